@@ -48,10 +48,7 @@ async def serve(settings: AuthSettings) -> AsyncIterator[Endpoints]:
 
 
 def _mail_rounds(services: Services) -> Rounds:
-    def metaservers() -> list[str]:
-        return [services.metaserver_url, *(each.url for each in services.further.listed())]
-
-    probe = Probe(metaservers, services.join_token, services.ca_pem)
+    probe = Probe(services.metaserver_urls, services.join_token, services.ca_pem)
     return Rounds(services.mailer, services.reset_requests, probe, services.changes)
 
 

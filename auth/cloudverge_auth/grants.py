@@ -76,6 +76,7 @@ class Grant(msgspec.Struct, frozen=True):
     by_name: str = ""
     to_deleted: bool = False
     by_disabled: bool = False
+    deleted: bool = False
 
 
 async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
@@ -325,7 +326,8 @@ where id = $1 and (given_by = $2 or secret_hash is null and exists (
 """
 _CHANGE = """
 update grants set rw = coalesce($2, rw), until = case when $3 then $4 else until end,
-    password_hash = case when $5 then $6 else password_hash end, root = coalesce($7, root)
+    password_hash = case when $5 then $6 else password_hash end, root = coalesce($7, root),
+    item = case when $7 is null then item end
 where id = $1
 """
 _FROM_ONE = """

@@ -56,6 +56,8 @@ class Opened(msgspec.Struct, frozen=True):
     is_limited: bool = False
     by: str = ""
     by_name: str = ""
+    item: int | None = None
+    generation: int = 0
 
 
 class Links:
@@ -90,7 +92,7 @@ class Links:
         return link, secret
 
     async def follow(self, space: SpaceId, files: Iterable[tuple[int, int]]) -> None:
-        """Let links to replaced files open those that took their place: (old, new)."""
+        """For a metaserver without items: let links to replaced files open those that took their place: (old, new)."""
         old, new = zip(*files, strict=True)
         async with connection(self._pool) as connected:
             await connected.execute(_FOLLOW, space, old, new)
@@ -164,8 +166,9 @@ values ('link', $1, $2, $3, $4, $5, $6, $7, $8, $9) returning id
 """
 _OPENED: Final = """
 select g.id, space_id as space, root as ino, path, until, g.password_hash, is_folder,
-    max_downloads is not null as is_limited, u.name as by, u.display_name as by_name
+    max_downloads is not null as is_limited, u.name as by, u.display_name as by_name, bound.*
 from working_grants g join users u on u.id = g.given_by
+cross join lateral (select item, generation from grants where id = g.id) bound
 """
 _FIND_SHARED: Final = f"{_OPENED} where kind = 'file' and g.id = $1 and to_user = $2"
 _FIND: Final = f"""{_OPENED}
@@ -173,8 +176,9 @@ where kind = 'link' and secret_hash = $1 and ($2 or max_downloads is null or dow
 """
 # A folder that takes the place of an empty one was never shared.
 _FOLLOW: Final = """
-update grants g set root = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
+update grants g set root = k.new, item = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
 where g.space_id = $1 and g.kind in ('link', 'file') and not g.is_folder and g.ended_at is null and g.root = k.old
+    and g.generation = 0
 """
 _COUNT: Final = """
 update grants set downloads = downloads + 1

@@ -5,7 +5,7 @@ import time
 from collections.abc import AsyncIterator, Callable
 from contextlib import asynccontextmanager, suppress
 from dataclasses import dataclass, field
-from functools import partial
+from functools import cached_property, partial
 from pathlib import Path
 from urllib.parse import urlsplit
 
@@ -17,6 +17,7 @@ from cloudverge_auth import invites, namereuse, notices, ssorefresh
 from cloudverge_auth.accounts import Accounts, Quota
 from cloudverge_auth.certificates import Authority
 from cloudverge_auth.changes import Changes
+from cloudverge_auth.fileitems import FileItems
 from cloudverge_auth.links import Links
 from cloudverge_auth.mail.mailer import Mailer
 from cloudverge_auth.mail.resets import Requests
@@ -80,6 +81,15 @@ class Services:
     def file_links_url(self) -> str:
         """The beginning of new links to files. The web server has all previews, and finds a metaserver that answers."""
         return self.links_url or self.web_url or self.metaserver_url
+
+    def metaserver_urls(self) -> list[str]:
+        """The configured one comes first."""
+        return [self.metaserver_url, *(each.url for each in self.further.listed())]
+
+    @cached_property
+    def file_items(self) -> FileItems:
+        """For these metaservers."""
+        return FileItems(self.pool, self.metaserver_urls, self.join_token, self.ca_pem)
 
     @property
     def passkeys(self) -> Passkeys:

@@ -63,6 +63,7 @@ from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.namespace import nameindex
 from cloudverge_metaserver.namespace.changedby import DeviceChanges
 from cloudverge_metaserver.namespace.finding import Finding
+from cloudverge_metaserver.namespace.itemholders import ItemHolders
 from cloudverge_metaserver.namespace.nameindex import NameIndex
 from cloudverge_metaserver.namespace.past import History
 from cloudverge_metaserver.namespace.paths import Paths
@@ -189,7 +190,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
         servers = await _servers(stack, joined, wake, activity)
-        audit = AuditLog(database, Auditor(database, settings.audit_days, authority.replaced))
+        audit = AuditLog(database, Auditor(database, settings.audit_days))
         links = _links(stack, joined, desk, servers, as_client)
         barring = Barring(revocations, database, servers, links, desk, activity.note)
         keys = await _keys_of_auth(stack, joined, barring, as_client)
@@ -211,10 +212,11 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         marks = DeviceMarks(database, continuity, join_token)
         routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake)
         _add_handlers(routes, database, settings, sealer, suspicions)
-        contents = Contents(database, links, desk, suspicions.suspect)
+        contents, holders = Contents(database, links, desk, suspicions.suspect), ItemHolders(database)
+        finding = Finding(database, NameIndex(database))
         own_keys = _rotating(stack, cluster, signing, revocations)
-        gateway = _gateway(settings, authority, contents, own_keys, revocations, audit)
-        people = ForPeople(gateway, Paths(database), audit, health, Finding(database, NameIndex(database)))
+        gateway = _gateway(settings, authority, contents, own_keys, revocations, holders)
+        people = ForPeople(gateway, Paths(database), audit, health, finding, holders)
         purger = Purger(database, authority, lambda: revocations.deleted)
         jobs = _jobs(settings, cluster, links, sealer, audit, wake, repairer=repairer, purger=purger)
         _keep_running(stack, keys.run, revocations.run, suspicions.run, *_when_leading(roster, *jobs))
@@ -392,7 +394,9 @@ def _frame_routes(
         committed=cluster.continuity.committed,
         sessions_changed=wake.sessions_changed,
     )
-    routes.add(FrameType.PURGE, Purging(database, leasing.logged).purge)
+    purging = Purging(database, leasing.logged)
+    routes.add(FrameType.PURGE, purging.purge)
+    routes.add(FrameType.PURGE_PREVIEW, purging.preview)
     return routes
 
 
@@ -418,12 +422,10 @@ def _gateway(
     contents: Contents,
     cookies: OwnKeys,
     revocations: Revocations,
-    audit: AuditLog,
+    holders: ItemHolders,
 ) -> LinkGateway:
     is_secure = bool(settings.tls or settings.links_port)
-    return LinkGateway(
-        authority, contents, cookies, revocations.ended, audit.auditor.catch_up, secure=is_secure
-    )
+    return LinkGateway(authority, contents, cookies, revocations.ended, holders, secure=is_secure)
 
 
 def _jobs(

@@ -30,7 +30,7 @@ async def visit(auth, secret, *, count=False, address="10.0.0.1", **more):
 
 
 async def test_a_link_gives_access_to_one_file(start_auth):
-    auth = await start_auth(metaserver_url="https://10.0.0.1:7422", links_url="https://files.example/")
+    auth = await start_auth(metaserver_url="https://127.0.0.1:9", links_url="https://files.example/")
     ann = await auth.sign_up("ann")
     until = int(time.time()) + 500
     body = {"space": await ann.space(), "ino": 9, "path": "photos/b c.jpg", "until": until}

@@ -94,6 +94,10 @@ ROWS: dict[FrameType, tuple[Row, ...]] = {
         lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
         lambda a: m.Purge(a.own.space, a.other.session, (1,)),
     ),
+    FrameType.PURGE_PREVIEW: (
+        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
+        lambda a: m.Purge(a.own.space, a.other.session, (1,)),
+    ),
     FrameType.EVENTS: (lambda a: m.Events(*a.their_session()),),
     FrameType.ACQUIRE: (lambda a: m.Acquire(*a.their_session(), 1, 1, (m.WHOLE_SPACE,)),),
     FrameType.RELEASE: (lambda a: m.Release(*a.their_session(), 1, 1, 1, (m.WHOLE_SPACE,)),),

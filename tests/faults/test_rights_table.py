@@ -105,7 +105,7 @@ def test_a_frame_of_the_metaserver_serves_just_the_roles_of_its_row(site, age):
             with calling(site.address("metaserver-1"), ticket) as meta:
                 reply = meta.ask(
                     kind,
-                    Purge(owner.ids.space, owner.ids.session, ()) if kind is FrameType.PURGE else request,
+                    Purge(owner.ids.space, owner.ids.session, ()) if isinstance(request, Purge) else request,
                 )
             is_refused = isinstance(reply, ErrorReply) and any(each in reply.message for each in REFUSALS)
             assert is_refused == (role not in roles), (role, kind, reply)

@@ -4,6 +4,7 @@ import pytest
 
 from tests.history.conftest import ask
 from tests.history.test_restored_folders import delete_for_good, do, in_trash, remove
+from tests.history.test_trash import TRASH
 
 
 @pytest.fixture
@@ -52,7 +53,7 @@ def test_a_deleted_folder_keeps_a_file_whose_restored_copy_has_moved(mount, fold
 
 
 def test_a_file_stays_in_the_trash_if_only_a_copy_or_a_later_file_of_its_name_was_restored(mount, folder):
-    (folder / "a").unlink()
+    (folder / "a").rename(mount / TRASH / "files/a")  # after rm, the next file would be a save of this one
     ask(mount, "restore", path="r/a", to="r/copy")
     (item,) = ask(mount, "trash")["deleted"]
     (folder / "a").write_text("another file")

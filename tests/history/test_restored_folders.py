@@ -198,7 +198,6 @@ def test_the_old_path_of_a_folder_without_later_versions_is_purged(mount, then):
     [
         "mkdir s; touch s/f; rm s/f; mv s r; mv r s",
         "mkdir r; mv r s; touch s/f; rm s/f; mv s r; mv r s",
-        "mkdir r; touch r/f; mv r/f f; echo later > f; rm f; mv r s",
         "mkdir -p r o/sub; touch o/sub/f; rm o/sub/f; mv r s; mv o s",
         "mkdir r o; touch o/f; rm o/f; mv o r; mv r s",
     ],

@@ -133,7 +133,31 @@ class Household:
         (folder / "notes").rename(ann.cloud / ".Trash-0/files/notes")  # rm does not keep a file this young
         ann.cv("sync", folder)
         assert "notes" in ann.cv("trash", folder)
+        self._restore_some(ann, ann.cloud / "tidied")
         ann.cv("backup", *self.at, "--to", self.folder / "backups")
+
+    def _restore_some(self, ann, top):
+        """A folder is partly restored twice and then renamed, and a restored file is renamed."""
+        (top / "old").mkdir(parents=True)
+        for name in ("old/back", "old/left", "file", "gone"):
+            (top / name).write_text(name)
+        ann.cv("snapshot", top, "untidy")
+        for deleted, restored in (("old", "old/back"), ("old", "old/back"), ("file", "file"), ("gone", "")):
+            (top / deleted).rename(ann.cloud / ".Trash-0/files" / os.urandom(4).hex())
+            if restored:
+                ann.cv("restore", top / restored)
+        (top / "old").rename(top / "new")
+        (top / "file").rename(top / "renamed")
+        self.past = self.past_of(ann, top)
+
+    @staticmethod
+    def past_of(ann, top):
+        """The trash, and the times of versions."""
+        paths = ("new/back", "new/left", "file", "gone")
+        versions = {
+            (path, round(each["at"], 3)) for path in paths for each in ann.json("history", top / path)
+        }
+        return sorted(each["path"] for each in ann.json("trash", top)), versions
 
     def _work_offline(self, work):
         assert differences(self.stored, self.laptop.cloud / "files") == []  # this also fills the cache

@@ -163,6 +163,13 @@ def write_synced(path, text):
 
 
 @with_history
+def test_the_trash_and_the_versions_of_a_release_are_listed_as_before(home):
+    device = home.new_device_of_ann()
+    with device.mounted() as cloud:
+        assert home.past_of(device, cloud / "tidied") == home.past
+
+
+@with_history
 def test_the_history_of_a_release_is_restored_by_new_and_released_clients_together(home):
     with home.laptop.mounted("-o", "relatime") as new, home.desktop.mounted() as old:
         for device in (home.laptop, home.desktop):
@@ -230,8 +237,11 @@ def test_the_mail_server_the_addresses_and_the_mailed_links_of_a_release_work(ho
 def test_the_shares_of_files_and_with_teams_the_notices_and_the_favourites_of_a_release_stay(home):
     with home.bob.mounted("--grant", home.team_grant["id"]) as cloud:
         assert (cloud / "plan").read_text() == "the plan"
+    with home.new_device_of_ann().mounted() as cloud:  # as Emacs saves
+        (cloud / "offer").rename(cloud / "offer~")
+        (cloud / "offer").write_text("the new offer")
     with home.visitor("bob") as bob:
-        assert bob.get(f"/file/{home.file_grant['id']}/file").text == "the offer"
+        assert bob.get(f"/file/{home.file_grant['id']}/file").text == "the new offer"
         notices = bob.get("/notices").text
         assert all(text in notices for text in (DISPLAY_NAME, "offer", "for the team"))
     with home.visitor("ann") as ann:

@@ -163,10 +163,11 @@ def test_favourites_come_back_from_the_trash(ann):
 async def test_favourites_that_are_gone_do_not_fill_the_limit():
     place, visit = Place(1), AsyncMock(remembered=Remembered(), opened={}, forget_places=Mock())
     visit.who.key, visit.places.return_value = "ann", [(place, None)]
-    visit.device.people.successors.return_value = {}
+    visit.device.people.inodes_of.return_value = {2: 2, 9999: 9999}
+    visit.device.people.items_of.return_value = {9999: 9999}
     visit.device.people.inodes.return_value = Listed([SimpleNamespace(ino=2)])
     for ino in range(2, FAVOURITES_MAX + 2):
-        await visit.remembered.set_favourite("ann", at_moment(ino, 1 + ino % 2), is_favourite=True)
+        await visit.remembered.add_favourite("ann", at_moment(ino, 1 + ino % 2), ino)
     await set_favourite(visit, place, 9999, is_favourite=True)
     assert await favourites_in(visit, place) == {2, 9999}
 

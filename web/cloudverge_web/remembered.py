@@ -3,9 +3,9 @@
 auth has only a hash of each link. The page and the apps show its maker the address again.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 import msgspec
 import trio
@@ -13,6 +13,7 @@ from cachetools import LRUCache
 from msgspec.structs import replace
 
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_web import statefile
 from cloudverge_wire.limits import Turns
 
@@ -22,14 +23,42 @@ FAVOURITES_MAX: Final = 2000
 LINKS_MAX: Final = 1000  # the newest ones
 
 
+class Star(NamedTuple):
+    """A favourite item. ``ino``: the inode that it had when the metaserver was last asked; 0: it was gone."""
+
+    place: int
+    item: int
+    ino: int
+
+    @property
+    def number(self) -> int:
+        """That of its file for apps."""
+        return at_moment(self.ino, self.place)
+
+
 class Notes(msgspec.Struct, frozen=True):
-    """Of one user. ``favourites``: the numbers of files for apps. ``links``: addresses by the number of the grant."""
+    """Of one user. ``links``: addresses by the number of the grant.
+
+    ``favourites`` have no item: the tops of places, and those that an earlier release has stored. They are the numbers
+    of files for apps.
+    """
 
     favourites: frozenset[int] = frozenset()
     links: dict[int, str] = {}
+    stars: frozenset[Star] = frozenset()
+
+    @property
+    def marked(self) -> frozenset[int]:
+        """The numbers of all favourites for apps."""
+        return self.favourites.union(star.number for star in self.stars if star.ino)
+
+    @property
+    def count(self) -> int:
+        """The number of favourites, with those that are gone."""
+        return len(self.favourites) + len(self.stars)
 
     def __repr__(self) -> str:
-        return f"<{len(self.favourites)} favourites, {len(self.links)} links>"
+        return f"<{self.count} favourites, {len(self.links)} links>"
 
 
 class Remembered:
@@ -52,24 +81,40 @@ class Remembered:
             user, lambda notes: replace(notes, links=dict([*notes.links.items(), (grant, url)][-LINKS_MAX:]))
         )
 
-    async def set_favourite(self, user: str, number: int, *, is_favourite: bool) -> None:
-        """Mark a file, or remove its mark. Raises Refused."""
+    async def add_favourite(self, user: str, number: int, item: int | None) -> None:
+        """Mark a file. Raises Refused."""
 
         def change(notes: Notes) -> Notes:
-            marked = notes.favourites | {number} if is_favourite else notes.favourites - {number}
-            if len(marked) > FAVOURITES_MAX:
+            if item is None:
+                notes = replace(notes, favourites=notes.favourites | {number})
+            else:
+                notes = replace(notes, stars=notes.stars | {Star(moment_of(number), item, present(number))})
+            if notes.count > FAVOURITES_MAX:
                 raise Refused(
                     Code.TOO_BIG, f"you have {FAVOURITES_MAX} favourites, the maximum: remove one first"
                 )
-            return replace(notes, favourites=marked)
+            return notes
 
         await self._update(user, change)
 
-    async def renumber_favourites(self, user: str, numbers: Mapping[int, int]) -> None:
-        """Move marks to other files; to 0: remove them."""
+    async def remove_favourites(self, user: str, numbers: Collection[int]) -> None:
+        """Remove the marks of these files."""
 
         def change(notes: Notes) -> Notes:
-            return replace(notes, favourites=frozenset(numbers.get(n, n) for n in notes.favourites) - {0})
+            stars = frozenset(star for star in notes.stars if star.number not in numbers)
+            return replace(notes, favourites=notes.favourites.difference(numbers), stars=stars)
+
+        await self._update(user, change)
+
+    async def update_favourites(
+        self, user: str, moved: Mapping[Star, Star], converted: Mapping[int, Star]
+    ) -> None:
+        """Replace stars, and favourites without an item, unless the user has removed them meanwhile."""
+
+        def change(notes: Notes) -> Notes:
+            stars = frozenset(moved.get(star, star) for star in notes.stars)
+            new = (star for number, star in converted.items() if number in notes.favourites)
+            return replace(notes, favourites=notes.favourites.difference(converted), stars=stars.union(new))
 
         await self._update(user, change)
 

@@ -136,7 +136,7 @@ METASERVER: Final = _routes(
     (Rule(ANYONE), "GET /v1/keys  GET,HEAD /l/{secret}/file  GET,HEAD,POST /l/{secret:path}"),
     (Rule(TICKETS), """
         GET /v1/path  GET /v1/places  GET /v1/health  GET /v1/search  GET /v1/newest  GET /v1/page  GET /v1/sizes
-        GET /v1/recent  GET /v1/inodes  GET /v1/successors
+        GET /v1/recent  GET /v1/inodes  GET /v1/successors  GET /v1/items  GET /v1/items/inodes
     """),
     (Rule(MANAGERS | Role.GUEST), "GET /v1/log"),
     (Rule(TICKETS | Role.OPERATOR), "GET /v1/servers  GET /v1/status"),
@@ -148,7 +148,7 @@ METASERVER: Final = _routes(
     (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses"),
     (Rule(Role.ADMIN), "GET /v1/usage"),
     (Rule(Role.OPERATOR), """
-        GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check
+        GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
         GET /v1/servers/metaservers  GET,PUT /v1/servers/copies
         GET /v1/servers/buckets  GET,PUT /v1/servers/buckets/{name}
@@ -214,7 +214,7 @@ METASERVER_FRAMES: Final[dict[Frame, Role]] = {
     **dict.fromkeys((Frame.EVENTS, Frame.ACQUIRE, Frame.RELEASE, Frame.LOCK, Frame.LOCKS), WRITERS),
     **dict.fromkeys((Frame.VERSIONS, Frame.TRASH), MANAGERS | Role.GUEST),
     **dict.fromkeys((Frame.MOMENTS, Frame.CHANGED_BY, Frame.SNAPSHOT, Frame.RETENTION), MANAGERS),
-    Frame.PURGE: Role.OWNER,
+    **dict.fromkeys((Frame.PURGE, Frame.PURGE_PREVIEW), Role.OWNER),
 }
 
 # The right that the chunk ticket in the request must name. Only metaservers have tickets to control.

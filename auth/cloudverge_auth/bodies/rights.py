@@ -126,6 +126,7 @@ class GrantOut(BaseModel):
     For a team, ``to`` is team:NAME. ``to_name`` and ``by_name`` are display names.
     ``to_deleted``: that user or team is deleted, and has no access unless it is restored.
     ``by_disabled``: it gives no access while the user who made it is disabled or deleted.
+    For a file, ``root`` is its present inode, and ``deleted`` tells that the right reaches no file any more.
     """
 
     id: int
@@ -150,6 +151,7 @@ class GrantOut(BaseModel):
     by_name: str = ""
     to_deleted: bool = False
     by_disabled: bool = False
+    deleted: bool = False
 
 
 class Person(BaseModel):
@@ -183,7 +185,7 @@ class OpenLink(Body):
 class LinkOpened(BaseModel):
     """The file or folder behind a link; ``until`` in Unix seconds, 0: no end. ``is_limited``: in its downloads.
 
-    ``by``, ``by_name``: the name and the display name of the sender.
+    ``by``, ``by_name``: the name and the display name of the sender. ``item``, ``generation``: of a file.
     """
 
     id: int
@@ -195,3 +197,5 @@ class LinkOpened(BaseModel):
     is_limited: bool = False
     by: str = ""
     by_name: str = ""
+    item: int | None = None
+    generation: int = 0

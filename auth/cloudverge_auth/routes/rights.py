@@ -60,6 +60,7 @@ def _shown(grant: Grant) -> bodies.GrantOut:
         to_deleted=grant.to_deleted,
         by_disabled=grant.by_disabled,
         by_name=grant.by_name,
+        deleted=grant.deleted,
     )
 
 
@@ -76,9 +77,9 @@ def make_right_routes(services: Services) -> APIRouter:
         caller, until = caller_of_request(request), moment_of(body.until)
         wanted = Wanted(SpaceId(body.space), InodeId(body.root), body.path, body.rw, until, body.replaces)
         if body.to is not None:
-            return bodies.GrantMade(
-                id=await grants.give(services.pool, caller, wanted, body.to, is_file=body.is_file)
-            )
+            number = await grants.give(services.pool, caller, wanted, body.to, is_file=body.is_file)
+            await services.file_items.bind(number)
+            return bodies.GrantMade(id=number)
         if body.team is not None:
             number = await grants.give_to_team(
                 services.pool, caller, wanted, SpaceId(body.team), may_mean_user=body.may_mean_user
@@ -101,7 +102,7 @@ def make_right_routes(services: Services) -> APIRouter:
             found = await grants.received_containing(services.pool, caller, SpaceId(space), containing)
         else:
             found = await grants.list_grants(services.pool, caller, with_files=files)
-        return [_shown(grant) for grant in found]
+        return [_shown(grant) for grant in await services.file_items.current(found)]
 
     @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
     async def end(request: Request, grant: PathId) -> Fine:
@@ -156,6 +157,7 @@ def _add_links(router: APIRouter, services: Services) -> None:
         number, secret = await services.links.make(
             caller, wanted, password, body.max_downloads, is_folder=body.is_folder
         )
+        await services.file_items.bind(number)
         start = f"{services.web_url}/s" if body.is_folder else f"{services.file_links_url}/l"
         return bodies.LinkMade(id=number, url=f"{start}/{secret}")
 
@@ -167,4 +169,6 @@ def _add_links(router: APIRouter, services: Services) -> None:
         await grants.change(
             services.pool, services.links.passwords, caller_of_request(request), GrantId(grant), wanted
         )
+        if body.ino:
+            await services.file_items.bind(GrantId(grant))
         return Fine()

@@ -68,7 +68,7 @@ def make_server_routes(services: Services) -> APIRouter:
 
     @router.post("/v1/spaces/{space}/replaced")
     async def replaced(space: PathId, body: bodies.Replaced) -> Fine:
-        """Report files that took the place of others, so that public links open them."""
+        """For metaservers without items: report files that took the place of others, so that links open them."""
         await services.links.follow(SpaceId(space), ((file.old, file.new) for file in body.files))
         return Fine()
 
@@ -135,6 +135,8 @@ def _add_links(router: APIRouter, services: Services) -> None:
             is_limited=opened.is_limited,
             by=opened.by,
             by_name=opened.by_name,
+            item=opened.item,
+            generation=opened.generation,
         )
 
     @router.post("/v1/links/ticket", responses=refusals(403, 404, 429))

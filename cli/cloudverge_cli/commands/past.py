@@ -28,7 +28,7 @@ from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import parse_past, show_state, show_when
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused
 from cloudverge_protocol.plurals import count_in_words, items_in_words
 from cloudverge_protocol.refusals import is_about_device
 from cloudverge_protocol.retention import stored_form
@@ -84,7 +84,7 @@ def _warn(answer: dict[str, Any]) -> None:
 
 
 def history(path: AnyPath, as_json: AsJson = False) -> None:
-    """List the kept versions of a file. cv restore --at takes their times.
+    """List the kept versions of a file, also from before a rename. cv restore --at takes their times.
 
     Each folder also has a hidden folder .snapshots with its earlier states: cd .snapshots shows them.
     """
@@ -95,8 +95,10 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
         "SIZE": lambda row: size_in_words(row["size"]),
         "WHO": lambda row: row["user"],
         "DEVICE": lambda row: row["device"],
-        "": _remark,
     }
+    if any(row.get("earlier_path") for row in versions):
+        columns["SAVED AS"] = lambda row: row["earlier_path"]
+    columns[""] = _remark
     show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
 
 
@@ -374,13 +376,32 @@ def retention(
     typer.echo(answer["policy"] + ("  (the default of the cluster)" if answer["is_default"] else ""))
 
 
+def _show_purge(path: Path) -> None:
+    """Paths outside PATH are all shown, because the user may not expect them."""
+    try:
+        preview = ask_about(path, "purge-preview")
+    except ProtocolFault as error:  # the mount or the servers may be of an earlier release
+        say(f"what the purge would remove cannot be listed: {error.message}")
+        return
+    top = Path("/", located(path)[1])
+    own = [each for each in preview["paths"] if Path(each).is_relative_to(top)]
+    others = [each for each in preview["paths"] if not Path(each).is_relative_to(top)]
+    typer.echo(
+        "These paths lose their earlier versions:" if own or others else "No file has earlier versions."
+    )
+    for each in own[:SHOWN]:
+        typer.echo(f"  {clean(each)}")
+    if more := len(own[SHOWN:]) + preview["more"]:
+        typer.echo(f"  and {more} more")
+    for each in others:
+        typer.echo(f"  {clean(each)} (another name of a purged file or folder)")
+
+
 def purge(path: AnyPath, yes: Yes = False) -> None:
     """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners."""
     if not yes:
-        typer.confirm(
-            f"Remove all earlier versions of {clean(str(path))}, also in snapshots, and of all that was ever in it?",
-            abort=True,
-        )
+        _show_purge(path)
+        typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
     answer = ask_about(path, "purge")
     which = "only some" if answer.get("moved") else "all"
     typer.echo(f"{which} earlier versions of {clean(str(path))} are removed; cv log names this")

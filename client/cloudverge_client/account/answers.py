@@ -308,6 +308,12 @@ class Listed(msgspec.Struct, frozen=True):
     times: dict[int, float] = {}  # of recent files: when each was added or changed
 
 
+class Numbers(msgspec.Struct, frozen=True):
+    """The items of inodes, or the inodes of items."""
+
+    numbers: dict[int, int]
+
+
 class Successors(msgspec.Struct, frozen=True):
     """The present inodes for deleted ones."""
 

@@ -92,6 +92,21 @@ class MetaRoutes:
             found |= (await self._ask_meta(ticket, "/v1/successors", a.Successors, asked)).successors
         return found
 
+    async def items_of(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, int]:
+        """The item of each of these inodes that lies below the ticket's root. It outlasts saves and restores."""
+        return await self._numbers(ticket, "/v1/items", "inos", inos)
+
+    async def inodes_of(self, ticket: Ticket, items: Sequence[int]) -> dict[int, int]:
+        """The present inode of each of these items that lies below the ticket's root."""
+        return await self._numbers(ticket, "/v1/items/inodes", "items", items)
+
+    async def _numbers(self, ticket: Ticket, path: str, field: str, numbers: Sequence[int]) -> dict[int, int]:
+        found: dict[int, int] = {}
+        for at in range(0, len(numbers), PLACES_AT_ONCE):
+            asked = {field: ",".join(map(str, numbers[at : at + PLACES_AT_ONCE]))}
+            found |= (await self._ask_meta(ticket, path, a.Numbers, asked)).numbers
+        return found
+
     async def page(self, ticket: Ticket, folder: int, offset: int, limit: int) -> a.Listed:
         """A part of a folder: its folders, then its files, each in the order of the bytes of their names."""
         asked = {"ino": str(folder), "offset": str(offset), "limit": str(limit)}

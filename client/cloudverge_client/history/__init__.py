@@ -1,5 +1,5 @@
 """Earlier states of files and folders, and bringing them back.
 
-Reading order: pastfiles, comparing, restorejob, restore, opendatabases, restoredlogs, deletedlogs,
+Reading order: pastfiles, purging, comparing, restorejob, restore, opendatabases, restoredlogs, deletedlogs,
 undoplan, undodatabases, undo, trashfolder.
 """

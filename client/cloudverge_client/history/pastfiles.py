@@ -54,6 +54,13 @@ class Source(NamedTuple):
     path: tuple[bytes, ...]
     inode: Inode
     at_s: float = 0.0  # the time of this version; 0: it is from the trash
+    name: bytes = b""  # beside the other files of its time; empty: the last one of ``path``
+
+
+class _Found(NamedTuple):
+    versions: tuple[Version, ...]
+    moved: set[InodeId]  # see ``own_versions``
+    items: set[int]  # whose versions under earlier names are included
 
 
 class PastFiles:
@@ -108,14 +115,28 @@ class PastFiles:
         return None if path and is_snapshots(inode.ino) else inode  # a real one may have been deleted there
 
     async def at(self, path: Sequence[bytes], at_s: float) -> Source:
-        """What was at this path at a time, or what a list shows with this time. Raises Refused(NOT_FOUND)."""
+        """What was at this path at a time, or what a list shows with this time. Raises Refused(NOT_FOUND).
+
+        If nothing had the path then, it is the version that the file had under its earlier name.
+        """
+        version = _version_at(await self._versions_or_none(path, follows=True), at_s)
+        if version is None or not version.earlier_path:
+            return await self._at_path(path, at_s)
+        if not is_listed(at_s, version.at_s) and not _is_deletion(version, at_s):
+            try:
+                return await self._at_path(path, at_s)
+            except Refused as error:
+                if error.code != Code.NOT_FOUND or 0 < version.ended_s <= at_s:
+                    raise
+        return Source(tuple(path), version.inode, version.at_s, version.name)
+
+    async def _at_path(self, path: Sequence[bytes], at_s: float) -> Source:
         kept = await self._moments(ROOT_INODE)
         moment = next((each for each in reversed(kept) if micros(each.at_s) <= micros(at_s)), None)
-        known = await self._versions_or_none(path)
-        version = next((each for each in known if micros(each.at_s) <= micros(at_s)), None)
+        version = _version_at(await self._versions_or_none(path), at_s)
         if version is not None:
             source, is_named = Source(tuple(path), version.inode, version.at_s), is_listed(at_s, version.at_s)
-            if micros(just_before(version.ended_s)) <= micros(at_s) <= micros(version.ended_s):
+            if _is_deletion(version, at_s):
                 return source
             is_newer = moment is None or version.at_s > moment.at_s
             if not version.inode.is_dir:
@@ -201,19 +222,31 @@ class PastFiles:
             way.append(inode.ino)
         return [present(ino) for ino in way]
 
-    async def _versions_or_none(self, path: Sequence[bytes]) -> tuple[Version, ...]:
+    async def _versions_or_none(self, path: Sequence[bytes], *, follows: bool = False) -> tuple[Version, ...]:
         try:
-            return await self.versions(path)
+            return await self.versions(path, follows=follows)
         except Refused:
             return ()
 
-    async def versions(self, path: Sequence[bytes]) -> tuple[Version, ...]:
-        """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND)."""
-        return (await self._walk(path, is_strict=False))[0]
+    async def versions(self, path: Sequence[bytes], *, follows: bool = True) -> tuple[Version, ...]:
+        """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND).
+
+        ``follows``: also those that its file had under earlier names.
+        """
+        return (await self._walk(path, is_strict=False, follows=follows)).versions
 
     async def own_versions(self, path: Sequence[bytes]) -> tuple[tuple[Version, ...], set[InodeId]]:
-        """The same without the folders at or above the path that have moved since; and these folders."""
-        return await self._walk(path, is_strict=True)
+        """Those by name, without the folders at or above the path that have moved since; and these folders."""
+        return (await self._walk(path, is_strict=True))[:2]
+
+    async def items(self, path: Sequence[bytes]) -> set[int]:
+        """The items whose earlier names ``versions`` includes."""
+        return (await self._walk(path, is_strict=True, follows=True)).items
+
+    async def name_then(self, path: Sequence[bytes], version: Inode) -> bytes:
+        """See ``Source.name``, for one of ``versions``."""
+        versions = await self._versions_or_none(path, follows=True)
+        return next((each.name for each in versions if each.inode.ino == version.ino), b"")
 
     async def periods(self, path: Sequence[bytes]) -> dict[InodeId, Period | None]:
         """The inodes among ``versions``. For those that a folder has taken along: when they had this path."""
@@ -222,7 +255,7 @@ class PastFiles:
     async def taken_along(self, path: Sequence[bytes]) -> set[InodeId]:
         """The inodes with earlier versions that had this path, until their folder was moved."""
         try:
-            versions, _ = await self._walk(path, is_strict=False, follows_moves=True)
+            versions = (await self._walk(path, is_strict=False, follows_moves=True)).versions
         except Refused:
             return set()
         return {
@@ -232,27 +265,24 @@ class PastFiles:
         }
 
     async def _walk(
-        self, path: Sequence[bytes], *, is_strict: bool, follows_moves: bool = False
-    ) -> tuple[tuple[Version, ...], set[InodeId]]:
+        self, path: Sequence[bytes], *, is_strict: bool, follows_moves: bool = False, follows: bool = False
+    ) -> _Found:
         folders: dict[InodeId, Period | None] = {ROOT_INODE: None}
-        found, moved = list[Version](), set[InodeId]()
+        found, moved, items = list[Version](), set[InodeId](), set[int]()
         for depth, name in enumerate(path):
             if not folders and not moved:
                 raise Refused(
                     Code.NOT_FOUND,
                     f"no folder {shown(path[:depth])} is kept: it was renamed, has expired, or never existed",
                 )
-            found = [
-                replace(each, period=_overlap(period, each.period or period)) if period else each
-                for folder, period in folders.items()
-                for each in await self._versions_in(folder, name)
-            ]
+            found, items = await self._versions_in(folders, name, follows=follows and depth == len(path) - 1)
             if is_strict and (away := await self._moved_among(found)):
                 found, moved = [each for each in found if present(each.inode.ino) not in away], moved | away
             found.sort(key=lambda each: (not moment_of(each.inode.ino), each.inode.version), reverse=True)
             folders = await self._folders_among(found, follows_moves=follows_moves)
         times = distinct([each.at_s for each in found])
-        return tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True)), moved
+        versions = tuple(replace(each, at_s=at_s) for each, at_s in zip(found, times, strict=True))
+        return _Found(versions, moved, items)
 
     async def _moved_among(self, versions: Sequence[Version]) -> set[InodeId]:
         """The folders that once had the path of these versions, and now have another one, also in the trash."""
@@ -273,17 +303,37 @@ class PastFiles:
             ino: periods[ino] for ino in newest if follows_moves or ino in inos or not await self._exists(ino)
         }
 
-    async def _versions_in(self, folder: InodeId, name: bytes) -> tuple[Version, ...]:
-        """Those of a name in a folder that may be deleted.
+    async def _versions_in(
+        self, folders: dict[InodeId, Period | None], name: bytes, *, follows: bool
+    ) -> tuple[list[Version], set[int]]:
+        """Those of a name in folders that may be deleted, and the followed items.
 
-        If deleting it took a while, its last kept state may lack files. So this looks at all states.
+        If deleting a folder took a while, its last kept state may lack files. So this looks at all states.
         """
-        return (await self._meta.versions(Versions(self._space, folder, name))).versions
+        replies = [
+            (
+                period,
+                await self._meta.versions(
+                    Versions(self._space, folder, name, follows=follows and not period)
+                ),
+            )
+            for folder, period in folders.items()
+        ]
+        items = {item for _, reply in replies for item in reply.followed}
+        found: list[Version] = []
+        for period, reply in replies:
+            repeated = items.difference(reply.followed)  # the reply about another folder has their versions
+            found += (
+                replace(each, period=_overlap(period, each.period or period)) if period else each
+                for each in reply.versions
+                if each.item not in repeated
+            )
+        return found, items
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
         own, _ = await self.own_versions(path)
-        for version in own or await self.versions(path):
+        for version in own or await self.versions(path, follows=False):
             if version.ended_s or not await self._exists(present(version.inode.ino)):
                 return version.inode
         return None
@@ -313,7 +363,7 @@ class PastFiles:
         # A program that saves in place empties the file first, and a moment can lie in between.
         while now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
             del found[0]
-        return [Source(tuple(path), found[0].inode, found[0].at_s)]
+        return [Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)]
 
     async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> list[Source]:
         deleted = (await self._meta.trash(Trash(self._space, folder))).deleted
@@ -351,6 +401,14 @@ class PastFiles:
             if database == each.name or not each.inode.is_file or await self.now((database,), folder) is None:
                 return each.at_s
         return deleted[0].at_s
+
+
+def _version_at(versions: Sequence[Version], at_s: float) -> Version | None:
+    return next((each for each in versions if micros(each.at_s) <= micros(at_s)), None)
+
+
+def _is_deletion(version: Version, at_s: float) -> bool:
+    return micros(just_before(version.ended_s)) <= micros(at_s) <= micros(version.ended_s)
 
 
 def _overlap(one: Period, other: Period) -> Period:

@@ -94,6 +94,10 @@ class MetaClient:
         """Remove files from the past."""
         return await self._ask(FrameType.PURGE, request, m.Empty)
 
+    async def purge_preview(self, request: m.Purge) -> m.PurgePreview:
+        """What ``purge`` would remove."""
+        return await self._ask(FrameType.PURGE_PREVIEW, request, m.PurgePreview)
+
     async def feed(self, request: m.Feed) -> m.FeedReply:
         """Read the oplog."""
         return await self._ask(FrameType.FEED, request, m.FeedReply)

@@ -13,6 +13,7 @@ from typing import Final, TypeVar
 from msgspec.structs import asdict
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
+from cloudverge_client.history.purging import PurgePlan, Send
 from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.restorejob import Job
@@ -43,15 +44,13 @@ from cloudverge_client.space.requests import (
     handler,
 )
 from cloudverge_client.space.vfs import Vfs
-from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Refused, make_error
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, is_partial
-from cloudverge_protocol.messages import ChangedBy, Moment, Purge, Retention, Snapshot, Trash
-from cloudverge_protocol.messages.past import Period
+from cloudverge_protocol.messages import ChangedBy, Moment, Purge, PurgePreview, Retention, Snapshot, Trash
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
-PURGED_AT_ONCE: Final = 100  # files and folders, so that each request ends in time
 SHOWN_MAX: Final = 1_000  # steps of an undo that are listed
 LONG_UPLOAD_BYTES: Final = 1 << 20
 LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
@@ -96,6 +95,7 @@ class PastRequests:
             "snapshot": handler(SnapshotRequest, self._snapshot),
             "retention": handler(RetentionRequest, self._retention),
             "purge": handler(PurgeRequest, self.purge),
+            "purge-preview": handler(PurgeRequest, self._purge_preview),
         }
 
     def may_use(self, method: str) -> bool:
@@ -178,6 +178,7 @@ class PastRequests:
                     "deleted_at": version.ended_s or None,
                     "is_current": not moment_of(version.inode.ino),
                     "is_incomplete": is_partial(version.inode.upload),
+                    "earlier_path": os.fsdecode(version.earlier_path),
                 }
                 for version in versions
             ]
@@ -288,6 +289,8 @@ class PastRequests:
     ) -> list[Source]:
         if item := request.item:  # one of those that ``trash`` or ``history`` has listed
             source = Source(path, await self._files.listed(item))
+            if may_be_database(source.inode):
+                source = source._replace(name=await self._files.name_then(path, source.inode))
         elif moment is not None:
             source = await self._files.in_moment(path, moment)
         elif request.at is not None:
@@ -319,12 +322,13 @@ class PastRequests:
         """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
         if not may_be_database(source.inode):
             return []
+        name = source.name or source.path[-1]
         if moment_of(source.inode.ino) == DELETED:
-            return await restoring.logs.jobs_for(job, source.path[-1])
+            return await restoring.logs.jobs_for(job, name)
         jobs = []
         for end in LOGS:
             with suppress(Refused):  # no such name, or one that is too long
-                log = await self._vfs.names.lookup(source.inode.parent, source.path[-1] + end)
+                log = await self._vfs.names.lookup(source.inode.parent, name + end)
                 jobs.append(Job(log.ino, job.parent, job.name + end, job.path + end.decode()))
         return jobs
 
@@ -531,70 +535,38 @@ class PastRequests:
     @_explained
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
-        refusal = await self._sync_what_fits()
-        path, moved = _names(request.path), set[InodeId]()
-        elsewhere: dict[InodeId, Period | None] = {}
-        if items := request.items:
-            found = set(map(present, items))
-        else:
-            now = await self._files.now(path)
-            await self._vfs.changes.forget_past()  # a cached folder may have left the trash since
-            versions, moved = await self._files.own_versions(path)
-            found = {present(version.inode.ino) for version in versions}
-            found |= {now.ino} if now is not None else set()
-            if moved:
-                periods = await self._files.periods(path)
-                elsewhere = {ino: period for ino, period in periods.items() if ino not in found}
-            if refusal and (now is not None or is_unsent(self._vfs.ledger, found.union(elsewhere))):
-                raise refusal  # unsent changes would add states after the purge
-        if not found and not moved:
-            raise Refused(
-                Code.NOT_FOUND, f"there is no history of {shown(path)}: if it was renamed, try its other name"
-            )
-        unreached = (await self._files.taken_along(path)).difference(found, elsewhere) if moved else set()
-        check_still_wanted()
-        spared = await self._purge_moved(elsewhere)
-        await self._purge_all(tuple(found), snapshots=not items)
-        await self._vfs.changes.forget_past()
-        if not (count := len(found) + len(elsewhere) - spared):
-            why = ", and has versions that never had this path. To remove all," if spared else ":"
-            raise Refused(
-                Code.NOT_FOUND,
-                f"nothing was removed, because {shown(path)}, or a folder above it, was renamed or moved{why}"
-                " purge the new path. cv log with the old path of that folder shows it",
-            )
-        return {"purged": count, "moved": spared + len(unreached)}
-
-    async def _purge_moved(self, periods: dict[InodeId, Period | None]) -> int:
-        """Purge what has lost the path with its folder. Returns how many of these inodes must keep their past."""
-        spared = 0
-        for period in sorted(set(periods.values()), key=lambda each: each or (0, 0)):
-            inos = tuple(ino for ino in periods if periods[ino] == period)
-            try:
-                await self._purge_all(inos, snapshots=True, period=period)
-            except Refused as error:
-                if error.code != Code.NOT_EMPTY:
-                    raise
-                spared += len(inos)
-        return spared
-
-    async def _purge_all(
-        self, inos: tuple[InodeId, ...], *, snapshots: bool, period: Period | None = None
-    ) -> None:
-        for start in range(0, len(inos), PURGED_AT_ONCE):
-            await self._purge_some(inos[start : start + PURGED_AT_ONCE], snapshots=snapshots, period=period)
-
-    async def _purge_some(self, inos: tuple[InodeId, ...], *, snapshots: bool, period: Period | None) -> None:
-        """Fewer at once if the metaserver refuses them because very many files are below them."""
         try:
-            await self._meta.purge(
-                Purge(self._space, self._vfs.ledger.rights.session, inos, snapshots, period)
-            )
-        except ProtocolFault:
-            if len(inos) == 1:
-                raise
-            for half in (inos[: len(inos) // 2], inos[len(inos) // 2 :]):
-                await self._purge_some(half, snapshots=snapshots, period=period)
+            return await self._purge(request, self._meta.purge)
+        finally:
+            await self._vfs.changes.forget_past()
+
+    @_explained
+    async def _purge_preview(self, request: PurgeRequest) -> Answer:
+        """A request of its own, because a released mount would ignore a new field of ``purge``, and remove."""
+        previews: list[PurgePreview] = []
+
+        async def look(message: Purge) -> None:
+            previews.append(await self._meta.purge_preview(message))
+
+        await self._purge(request, look)
+        paths = sorted({os.fsdecode(path) for each in previews for path in each.paths})
+        return {"paths": paths, "more": sum(each.more for each in previews)}
+
+    async def _purge(self, request: PurgeRequest, send: Send) -> Answer:
+        refusal, path = await self._sync_what_fits(), _names(request.path)
+        if request.items:
+            plan = PurgePlan(path, set(map(present, request.items)))
+        else:
+            if refusal and await self._files.now(path) is not None:
+                raise refusal  # unsent changes would add states after the purge
+            await self._vfs.changes.forget_past()  # a cached folder may have left the trash since
+            plan = await PurgePlan.of(self._files, path)
+            if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
+                raise refusal
+        check_still_wanted()
+        form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=())
+        purged, moved = await plan.run(send, form)
+        return {"purged": purged, "moved": moved}
 
 
 def _names(path: str) -> tuple[bytes, ...]:

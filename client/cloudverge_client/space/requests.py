@@ -100,6 +100,7 @@ class VersionItem(Item):
     deleted_at: float | None
     is_current: bool
     is_incomplete: bool  # the servers have only a part of this save
+    earlier_path: str  # where it was saved; "": at this path
 
 
 class TrashItem(Item):

@@ -1,4 +1,4 @@
-"""Calls to auth: recent revocations, the file behind a link, and reports about deleted spaces and replaced files.
+"""Calls to auth: recent revocations, the file behind a link, and reports about deleted spaces.
 
 Every request carries the join token and has a deadline. Refusals by auth become the errors that they name. If auth
 does not accept this server's join token, or cannot be reached, the error is Unavailable: users must not be told that
@@ -7,7 +7,7 @@ and no log.
 """
 
 import asyncio
-from collections.abc import Callable, Mapping
+from collections.abc import Callable
 from pathlib import Path
 from typing import Final, TypeVar
 from urllib.parse import urlencode
@@ -23,7 +23,6 @@ from cloudverge_wire.listen import client_tls, trust_for
 ASK_WITHIN_S: Final = 5.0
 WAIT_S: Final = 5.0  # short, because a dead connection looks like a waiting one
 LATE_S: Final = 1.0
-REPLACED_AT_ONCE: Final = 1000
 
 T = TypeVar("T")
 
@@ -61,6 +60,8 @@ class OpenedLink(msgspec.Struct, frozen=True):
     is_limited: bool = True  # in its downloads
     by: str = ""
     by_name: str = ""
+    item: int | None = None  # see ``namespace/itemholders``
+    generation: int = 0
 
 
 class _History(msgspec.Struct):
@@ -114,13 +115,6 @@ class Authority:
     async def purged(self, space: SpaceId) -> None:
         """Report that all data of ``space`` has been removed here."""
         await self._ask(self._own, "POST", f"/v1/spaces/{space}/purged", {}, dict[str, object])
-
-    async def replaced(self, space: SpaceId, successors: Mapping[InodeId, InodeId]) -> None:
-        """Report the files that took the place of others, so that public links open them."""
-        files = [{"old": old, "new": new} for old, new in successors.items()]
-        for start in range(0, len(files), REPLACED_AT_ONCE):
-            body: dict[str, object] = {"files": files[start : start + REPLACED_AT_ONCE]}
-            await self._ask(self._own, "POST", f"/v1/spaces/{space}/replaced", body, dict[str, object])
 
     async def certify(self, csr: str, host: str) -> str:
         """A new certificate for the storage node at ``host``, which has proved its identity."""

@@ -17,6 +17,7 @@ from cloudverge_metaserver.access.roles import role_of
 from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.frameport import caller_of
+from cloudverge_metaserver.api.itemroutes import FIND, make_item_routes
 from cloudverge_metaserver.api.metaserverroutes import Peers, make_metaserver_routes
 from cloudverge_metaserver.api.operatorroutes import CHECK, MOUNTS, REPAIRS, make_operator_routes
 from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_people_routes
@@ -26,6 +27,7 @@ from cloudverge_metaserver.api.toleader import ToLeader
 from cloudverge_metaserver.api.usageroutes import make_usage_routes
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.namespace.finding import Finding
+from cloudverge_metaserver.namespace.itemholders import ItemHolders
 from cloudverge_metaserver.namespace.paths import Paths
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway, absent_page
 from cloudverge_metaserver.upkeep.filehealth import FileHealth
@@ -59,6 +61,7 @@ class ForPeople:
     log: AuditLog
     health: FileHealth
     finding: Finding
+    holders: ItemHolders
 
 
 def _role_of(claims: object) -> Role:
@@ -119,7 +122,11 @@ class _NoteActivity:
         self._app, self._activity = app, activity
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
-        if scope["type"] != "http" or scope["method"] == "GET" or scope["path"].endswith("/heartbeat"):
+        if (
+            scope["type"] != "http"
+            or scope["method"] == "GET"
+            or scope["path"].endswith(("/heartbeat", FIND))
+        ):
             await self._app(scope, receive, send)
             return
         self._activity.note()  # it may wait for a job
@@ -151,6 +158,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))
     api.include_router(make_finding_routes(people.finding))
+    api.include_router(make_item_routes(people.holders))
     check_declared(routes_of(api), METASERVER)
     describe(
         api,

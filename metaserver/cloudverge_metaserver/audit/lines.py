@@ -1,7 +1,5 @@
 """Converts operations of the oplog to lines of the audit log, and calculates their hash chain. Pure.
 
-``successors`` names the files that took the place of others, for public links.
-
 All changes of one session to the contents and attributes of one inode within a minute are one line. For example, a
 new file that is written and gets its mode is "created". Operations on names are never merged, so every name that a
 file ever had can be found. The log leaves out internal operations: access times, the end of chunks, and the removal
@@ -10,7 +8,7 @@ of files without a name.
 
 import hashlib
 import stat
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from datetime import UTC, datetime, timedelta
 from typing import Any, Final
 
@@ -88,7 +86,6 @@ class Gathering:
 
     def __init__(self) -> None:
         self.lines: list[Line] = []
-        self._successors: dict[InodeId, InodeId] = {}
         self._open: dict[tuple[SessionId, InodeId], Line] = {}  # lines that may get more operations
         self._folders: set[tuple[SessionId, int]] = set()  # with changed names
 
@@ -98,19 +95,6 @@ class Gathering:
         self._folders.update((session, folder) for folder, _ in names_met(op))
         if tell is not None:
             tell(self, Line(seq, seq, at, session, "", InodeId(0)), op)
-
-    @property
-    def replaced(self) -> list[InodeId]:
-        """The files that lost a name because another file took it."""
-        return list(self._successors)
-
-    def successors(self, named: Container[InodeId]) -> dict[InodeId, InodeId]:
-        """The file that has taken the place of each replaced file, except of those that are still ``named``."""
-        found: dict[InodeId, InodeId] = {}
-        for ino, successor in reversed(self._successors.items()):  # a successor was replaced later
-            if ino not in named:
-                found[ino] = found.get(successor, successor)
-        return found
 
     def _create(self, line: Line, op: Create) -> None:
         line.action, line.ino = "created", op.ino
@@ -150,8 +134,6 @@ class Gathering:
             other.action, other.new_parent, other.new_name = "renamed", op.parent, op.name
         else:
             other.action = "replaced"
-            self._successors.pop(op.target, None)  # the order is that of the last replacement
-            self._successors[op.target] = op.ino
             self._open.pop((line.session, op.target), None)
         self.lines.append(other)
 

@@ -6,15 +6,12 @@ pass is one transaction under the lock of the space's row in meta.audited. So ev
 even if several processes run the job. The oplog is never pruned beyond the last logged operation (see
 ``oplogpruning``).
 
-The job also tells auth which files took the place of others, so that public links follow. It does so before the
-transaction ends, and again if that fails.
-
 Lines older than the configured age are deleted. The row in meta.audited stores where the chain then begins.
 """
 
 import asyncio
 import time
-from collections.abc import Awaitable, Callable, Mapping
+from collections.abc import Mapping
 from typing import Any, Final
 
 from msgspec.structs import replace
@@ -23,7 +20,7 @@ from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.audit.lines import COLUMNS, Gathering, Line, Who, row_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
-from cloudverge_protocol.ids import InodeId, SessionId, SpaceId
+from cloudverge_protocol.ids import SessionId, SpaceId
 
 QUIET_S: Final = 2.0
 WAITING_S: Final = 60.0  # at most, however busy the space is
@@ -67,7 +64,6 @@ _FORMER: Final = """
     cross join lateral (select * from meta.incarnations where incarnation = k.incarnation offset 0) i
     where i.former_name is not null
 """
-_NAMED: Final = "select ino from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0"
 _TOLD: Final = "update meta.audited set seq = $2, n = $3, hash = $4 where space = $1"
 _KNOWN: Final = "select space from meta.audited where n >= first_n"
 _OLD: Final = """
@@ -78,23 +74,11 @@ _FORGET: Final = "delete from meta.audit where space = $1 and n <= $2"
 _FORGOTTEN: Final = "update meta.audited set first_n = $2, first_prev = $3 where space = $1"
 
 
-OnReplaced = Callable[[SpaceId, Mapping[InodeId, InodeId]], Awaitable[None]]
-
-
-async def _ignore(space: SpaceId, successors: Mapping[InodeId, InodeId]) -> None:
-    """Without auth, there are no links."""
-
-
 class Auditor:
-    """Runs one pass at a time. ``keep_days`` 0: keep all lines; None: the cluster's default.
+    """Runs one pass at a time. ``keep_days`` 0: keep all lines; None: the cluster's default."""
 
-    ``on_replaced`` gets the successor of each file.
-    """
-
-    def __init__(
-        self, database: Database, keep_days: float | None = 0, on_replaced: OnReplaced = _ignore
-    ) -> None:
-        self._database, self._keep_days, self._on_replaced = database, keep_days, on_replaced
+    def __init__(self, database: Database, keep_days: float | None = 0) -> None:
+        self._database, self._keep_days = database, keep_days
         self._forgot_at_s = float("-inf")
 
     async def run(self) -> bool:
@@ -140,9 +124,6 @@ class Auditor:
             await connection.execute(_TOLD, space, upto, head["n"] + len(records), end)
             if moved := {each.ino for each in gathered.lines if each.new_parent not in (None, each.parent)}:
                 await folderindex.follow_moves(connection, space, list(moved))
-            if gathered.replaced:
-                named = {InodeId(row[0]) for row in await connection.fetch(_NAMED, space, gathered.replaced)}
-                await self._on_replaced(space, gathered.successors(named))
         return bool(upto < last)
 
     async def _index(self, space: SpaceId) -> bool:

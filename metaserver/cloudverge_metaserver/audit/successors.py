@@ -1,6 +1,6 @@
 """Finds the files that have taken the place of deleted ones, as after a save by rename or a restore from the trash.
 
-This goes by names, so any new file with the old name counts. That suits favourites, but nothing that gives a right.
+This goes by names, so any new file with the old name counts. It serves only favourites that have no item yet.
 """
 
 from collections.abc import Collection

@@ -24,6 +24,7 @@ import structlog
 from cloudverge_metaserver.access.admission import NO_HISTORY, Admitted, LastMoment
 from cloudverge_metaserver.access.subtree import Confinement
 from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState
+from cloudverge_metaserver.commit.items import NameChange
 from cloudverge_metaserver.commit.workingset import PIECES_PER_REGION, BatchSet
 from cloudverge_protocol import attributelimit, rules
 from cloudverge_protocol.errors import (
@@ -134,6 +135,7 @@ class Applied:
     high_water: dict[Incarnation, EntryNumber] = field(default_factory=dict)
     ends: dict[ChunkId, int] = field(default_factory=dict)  # highest end of a committed extent
     done: set[ChunkId] = field(default_factory=set)
+    backups: tuple[InodeId, ...] = ()  # the folders in which a backup has got a new item
     refused: Entry | None = None
     error: CloudVergeError | None = None
     forged: int = 0  # receipts that no server has made
@@ -204,7 +206,10 @@ class Applier:
                     raise Denied(
                         Code.FENCED, "an earlier run of this mount made this change, and that run has ended"
                     )
-                self._apply(entry.op)
+                if isinstance(entry.op, NameChange):
+                    self._change_name(entry.op)
+                else:
+                    self._apply(entry.op)
             except CloudVergeError as error:
                 error.suspicious = error.is_suspicious or _is_impossible(entry.op)
                 return self._refuse(entry, error)
@@ -223,6 +228,14 @@ class Applier:
         self.result.refused = entry
         self.result.error = error.with_traceback(None)  # which would keep all rows in memory
         return self.result
+
+    def _change_name(self, op: NameChange) -> None:
+        inodes = self._ws.inodes
+        inode, target = inodes.get(op.ino), inodes.get(op.target) if type(op) is Rename else None
+        self._apply(op)
+        self._ws.items.apply(
+            op, Seq(self.result.seq + 1), self._standing.session, inode or inodes[op.ino], target
+        )
 
     def _apply(self, op: Operation) -> None:
         """Check the operation, apply its rule, and count its cost."""

@@ -24,7 +24,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import Admitted, admit, check_writer, is_limited, sharer_of
 from cloudverge_metaserver.access.guestpast import visible_past
 from cloudverge_metaserver.access.quotas import attribute_use
-from cloudverge_metaserver.access.subtree import Confinement, Openers, confinement_of
+from cloudverge_metaserver.access.subtree import Confinement, Openers, confinement_of, inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.chunks.durability import count_receipts
 from cloudverge_metaserver.chunks.rows import load_chunks, write_receipts
@@ -37,12 +37,12 @@ from cloudverge_metaserver.commit.apply import (
     fresh,
 )
 from cloudverge_metaserver.commit.history import Past, replaced
-from cloudverge_metaserver.commit.load import TooMuch, load_batch, presumed_absent
+from cloudverge_metaserver.commit.items import Arrival
+from cloudverge_metaserver.commit.load import Presumed, TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
 from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
 from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
 from cloudverge_metaserver.commit.removedregions import remove_regions
-from cloudverge_metaserver.commit.restored import record_restored, restores_among
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
     write_chunks,
@@ -59,7 +59,6 @@ from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.attributelimit import ceiling_of
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ID_MAX, ChunkId, EntryNumber, Incarnation, InodeId, Seq
-from cloudverge_protocol.keys import Keys
 from cloudverge_protocol.messages import Batch, BatchReply, Receipt
 from cloudverge_protocol.operations import (
     ChunkDone,
@@ -121,16 +120,18 @@ async def commit_batch(
     if kept is not None and not kept.is_for(identity, batch):
         kept = None
     applied = None
-    absent = None if kept is None or database.is_changing(identity.space) else _presumed_absent(kept, batch)
-    if kept is not None and absent is not None:
-        applied = await _commit_kept(database, kept, batch, open_elsewhere, absent)
+    presumed = None if kept is None or database.is_changing(identity.space) else _presumed_absent(kept, batch)
+    if kept is not None and presumed is not None:
+        applied = await _commit_kept(database, kept, batch, open_elsewhere, presumed)
         if applied is None:
             kept = None  # its rows contain changes that were not committed
     if kept is None or applied is None:
         async with turn:
             kept, applied = await _commit(database, kept, identity, batch, open_elsewhere)
+        if presumed is not None:
+            kept.reuses_names = not presumed.absent.dentries.isdisjoint(kept.ws.items.departures)
     met = (InodeId(ino) for entry in applied.entries for ino in inodes_met(entry.op))
-    kept_spaces.put(identity.space, kept, set(met) if kept_spaces.has(identity.space) else ())
+    kept_spaces.put(identity.space, kept, {*met, *applied.backups} if kept_spaces.has(identity.space) else ())
     _note(identity, applied)
     return _reply(applied, kept.admitted.used_bytes)
 
@@ -180,6 +181,8 @@ async def _commit(
             batch = _cut(batch, admitted.high_water, error.fits)
             ops = ops[: error.fits]
             await _load(connection, kept, ops)
+        if identity.is_confined:
+            await _confine_backups(connection, identity, kept, ops)
         kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted)
         room = await _attribute_room(connection, admitted, ops)
         applied, statement, used_bytes, past = _apply(
@@ -188,9 +191,17 @@ async def _commit(
         await remove_regions(connection, admitted.space, kept.ws, past)
         write_space(statement, applied, used_bytes)
         await statement.run(connection)
-        await record_restored(connection, admitted.space, (entry.op for entry in applied.entries))
     kept.settle(applied, used_bytes, admitted.revision)
     return kept, applied
+
+
+async def _confine_backups(
+    connection: Connection, identity: Identity, kept: Kept, ops: Sequence[Operation]
+) -> None:
+    """A guest chooses the times of operations, and must not take an item from a folder that has left the grant."""
+    items, arrivals = kept.ws.items, (op for op in ops if isinstance(op, Arrival))
+    folders = {folder for folder, _ in items.backups_for(arrivals, kept.admitted.session)}
+    items.outside = folders - await inside(connection, identity.space, identity.root, folders)
 
 
 def _needs_attribute_room(admitted: Admitted, ops: Sequence[Operation]) -> bool:
@@ -216,9 +227,9 @@ async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnati
 
 
 async def _commit_kept(
-    database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, absent: Keys
+    database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, presumed: Presumed
 ) -> Applied | None:
-    """Commit in one statement if the space is unchanged, and lacks the rows ``absent``. Otherwise return None; then
+    """Commit in one statement if the space is unchanged, and ``presumed`` is true. Otherwise return None; then
     ``kept`` must not be used any more.
 
     The receipt keys of servers are not rows of the space. If receipts seem to be missing, the entries are tried again
@@ -227,7 +238,7 @@ async def _commit_kept(
     applied, statement, used_bytes, _ = _apply(kept, batch, open_elsewhere)
     if isinstance(applied.error, ChunkFault):
         return None
-    write_space_at(statement, applied, used_bytes, kept.admitted.revision, absent)
+    write_space_at(statement, applied, used_bytes, kept.admitted.revision, presumed)
     async with database.turn(kept.admitted.space):
         if is_small(batch):
             written = await statement.commit_in(database.grouping)
@@ -236,21 +247,24 @@ async def _commit_kept(
                 written = await statement.commit_on(connection)
     if not written:
         return None
-    kept.ws.known.add(absent)
+    kept.ws.known.add(presumed.absent)
     kept.settle(applied, used_bytes, kept.admitted.revision + 1)
     return applied
 
 
-def _presumed_absent(kept: Kept, batch: Batch) -> Keys | None:
+def _presumed_absent(kept: Kept, batch: Batch) -> Presumed | None:
     """See ``presumed_absent``. None if anything must be loaded."""
     if not _incarnations_of(batch) <= kept.admitted.high_water.keys():
         return None
     ops = fresh(batch.entries, kept.admitted.high_water)
     if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
         return None
-    if _needs_attribute_room(kept.admitted, ops) or restores_among(ops):
+    if _needs_attribute_room(kept.admitted, ops):
         return None
-    return presumed_absent(ops, kept.ws) if _chunks_of(batch, ops) <= kept.chunks.keys() else None
+    if not _chunks_of(batch, ops) <= kept.chunks.keys():
+        return None
+    presumed = presumed_absent(ops, kept.admitted.session, kept.ws)
+    return None if presumed and presumed.absent.dentries and kept.reuses_names else presumed
 
 
 async def _load(connection: Connection, kept: Kept, ops: Sequence[Operation]) -> None:
@@ -301,7 +315,8 @@ def _apply(
     durable = {receipt.chunk: chunks[receipt.chunk].durable for receipt in counted}
     write_chunks(statement, applied, usage, durable)
     write_rows(statement, ws, admitted.session, past)
-    write_log(statement, applied, admitted.session)
+    write_log(statement, applied, admitted.session, ws.items.vacated)
+    applied.backups = tuple(folder for folder, _ in ws.items.backups)
     if is_limited(admitted.limits):
         grown_inodes = applied.used_inodes - admitted.used_inodes
         write_growth(statement, admitted.session, usage.used_bytes, grown_inodes)

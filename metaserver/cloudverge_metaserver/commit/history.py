@@ -33,10 +33,13 @@ _INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, delete
     from unnest({{0}}::bigint[], {{1}}::bigint[], {{2}}::boolean[]) k(ino, until, deleted)
     cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # a list of columns
-_DENTRIES: Final = """insert into meta.past_dentries select d.*, k.until, k.deleted, (select now())
-    from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(parent, name, until, deleted)
+_NAME: Final = "space, parent, name, ino, kind, dentry, version, item, generation"
+_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, ended_at)
+    select d.*, k.until, k.deleted, (select now())
+    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[]) k(parent, name, until, deleted)
     cross join lateral (
-        select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d"""
+        select {_NAME} from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
+"""  # noqa: S608
 _REGIONS: Final = """insert into meta.past_extents select e.*, k.until, k.deleted, (select now())
     from unnest({0}::bigint[], {1}::bigint[], {2}::bigint[], {3}::boolean[]) k(ino, region, until, deleted)
     cross join lateral (

@@ -18,6 +18,7 @@ class KnownKeys:
         self._xattrs: set[InodeId] = set()
         self._orphans: set[InodeId] = set()
         self._made: set[InodeId] = set()
+        self._departures: set[Name] = set()  # of ``_dentries``: those that were read, and not presumed absent
 
     @property
     def count(self) -> int:
@@ -39,6 +40,14 @@ class KnownKeys:
         """This inode is new, so all of its rows are known."""
         self._inodes.add(ino)
         self._made.add(ino)
+
+    def add_departures(self, names: Iterable[Name]) -> None:
+        """The departures from these names have been loaded."""
+        self._departures.update(names)
+
+    def has_departures(self, name: Name, ino: InodeId) -> bool:
+        """Whether it is known if this inode has ever left this name."""
+        return name in self._departures or ino in self._made or name[0] in self._made
 
     def without(self, keys: Keys, inodes: Mapping[InodeId, Inode]) -> Keys:
         """``keys`` without those that are known; ``inodes`` are the loaded rows."""

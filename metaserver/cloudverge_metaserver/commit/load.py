@@ -11,15 +11,20 @@ the whole space once per key.
 """
 
 from collections.abc import Sequence
+from typing import NamedTuple
 
 from msgspec.structs import replace
 
+from cloudverge_metaserver.commit.itemrows import DEPARTURES, departures_in
+from cloudverge_metaserver.commit.items import GAP_NS, Arrival, Item, place_of
+from cloudverge_metaserver.commit.restored import load_restorable
 from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_metaserver.database.past import enter
-from cloudverge_metaserver.database.rows import DENTRY, INODE, Connection, dentry_of, inode_of, unpack_extents
+from cloudverge_metaserver.database.rows import INODE, Connection, inode_of, unpack_extents
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.extents import bytes_in
-from cloudverge_protocol.ids import Incarnation, InodeId, SessionId, SpaceId, region_of
+from cloudverge_protocol.ids import ID_MAX, Incarnation, InodeId, SessionId, SpaceId, region_of
+from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.keys import Keys, Name, Span, named_all, read_all, then_all
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Link, Operation, Rename, Write
@@ -29,10 +34,11 @@ _INODES = f"""
     cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # column lists are constants
 _DENTRIES = f"""
-    select {DENTRY} from unnest($2::bigint[], $3::bytea[]) k(parent, name)
-    cross join lateral (
+    select k.parent, k.name, {DEPARTURES}, d.ino, d.kind, d.dentry, d.version,
+        d.item, d.generation, d.born_ns, d.moved_seq
+    from unnest($2::bigint[], $3::bytea[]) k(parent, name) left join lateral (
         select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
-    ) d
+    ) d on true
 """  # noqa: S608
 PIECES_MAX = 1_000_000  # of the regions that one batch touches
 WRITTEN_MAX = 200_000  # the same for writes in more regions than ``manyextents`` needs at a time
@@ -94,6 +100,13 @@ class TooMuch(ProtocolFault):
         self.suspicious, self.fits = False, fits
 
 
+class Presumed(NamedTuple):
+    """What a batch has not loaded: these rows do not exist, and no item has left these names since this time."""
+
+    absent: Keys
+    vacated_before_ns: int
+
+
 async def load_batch(
     connection: Connection, space: SpaceId, session: SessionId, ops: Sequence[Operation], ws: BatchSet
 ) -> None:
@@ -105,12 +118,17 @@ async def load_batch(
     first.inodes = set()
     # Only inodes that really do not exist need no lookup: a manipulated client may "create" an existing one.
     made = {op.ino for op in ops if type(op) is Create and ws.inode(op.ino) is None}
+    arrivals = _arrivals(ops, named)
+    first.dentries |= _with_unknown_departures(arrivals, made, ws)
     first.dentries = {name for name in first.dentries if name[0] not in made}
     await _load(connection, space, session, ops, _without(first, made), ws)
-    await _load(connection, space, session, ops, _without(ws.unknown(_then(ops, named, ws)), made), ws)
+    more = _then(ops, named, ws.items.backups_for(arrivals, session), ws)
+    await _load(connection, space, session, ops, _without(ws.unknown(more), made), ws)
+    if copies := [op for op in arrivals if type(op) is Create and op.like]:
+        ws.items.restorable = await load_restorable(connection, space, copies)
 
 
-def presumed_absent(ops: Sequence[Operation], ws: BatchSet) -> Keys | None:
+def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) -> Presumed | None:
     """The unknown inodes and names that the operations create. None if ``load_batch`` would load other rows, too.
 
     An honest mount creates only what does not exist. So the commit can check that, and need not load it first.
@@ -118,8 +136,11 @@ def presumed_absent(ops: Sequence[Operation], ws: BatchSet) -> Keys | None:
     named = named_all(ops)
     missing = ws.unknown(named)
     made, names = set[InodeId](), set[Name]()
+    arrivals = _arrivals(ops, named)
     for op in ops:
         if type(op) is Create:
+            if op.like:
+                return None
             made.add(op.ino)
             names.add((op.parent, op.name))
         elif type(op) is Link:
@@ -132,14 +153,40 @@ def presumed_absent(ops: Sequence[Operation], ws: BatchSet) -> Keys | None:
     missing.inodes -= made
     missing.dentries -= names
     missing.orphans -= made
-    if _without(missing, made) or ((more := _then(ops, named, ws)) and _without(ws.unknown(more), made)):
+    if _without(missing, made) or _with_unknown_departures(arrivals, made, ws):
         return None
-    return absent
+    more = _then(ops, named, ws.items.backups_for(arrivals, session), ws)
+    if more and _without(ws.unknown(more), made):
+        return None
+    first_ns = min((op.now_ns for op in arrivals), default=0)
+    return Presumed(absent, max(-ID_MAX, min(ID_MAX, first_ns - GAP_NS)))
 
 
-def _then(ops: Sequence[Operation], named: Keys, ws: BatchSet) -> Keys:
+def _arrivals(ops: Sequence[Operation], named: Keys) -> list[Arrival]:
+    """The operations that give a free name. ``named`` has no invalid name."""
+    return [
+        op
+        for op in ops
+        if isinstance(op, Arrival)
+        and not (type(op) is Rename and op.target)
+        and place_of(op) in named.dentries
+    ]
+
+
+def _with_unknown_departures(arrivals: Sequence[Arrival], made: set[InodeId], ws: BatchSet) -> set[Name]:
+    """The names to which an older file may be coming back."""
+    older = ((place_of(op), op.ino) for op in arrivals if op.ino not in made)
+    return {name for name, ino in older if name[0] not in made and not ws.known.has_departures(name, ino)}
+
+
+def _then(ops: Sequence[Operation], named: Keys, backups: set[Name], ws: BatchSet) -> Keys:
     """The keys of the second round. Of the loaded names, only those of this batch count."""
-    return then_all(ops, {name: ws.dentries[name] for name in named.dentries if name in ws.dentries})
+    keys = then_all(ops, {name: ws.dentries[name] for name in named.dentries if name in ws.dentries})
+    keys.dentries |= backups
+    keys.inodes.update(
+        folder for folder, _ in backups
+    )  # ``recentrows`` notices changes of others by the folder
+    return keys
 
 
 def _without(keys: Keys, made: set[InodeId]) -> Keys:
@@ -166,9 +213,7 @@ async def _load(
         for record in await connection.fetch(_INODES, space, list(keys.inodes)):
             ws.load_inode(inode_of(record))
     if keys.dentries:
-        parents, names = zip(*keys.dentries, strict=True)
-        for record in await connection.fetch(_DENTRIES, space, parents, names):
-            ws.load_dentry(dentry_of(record))
+        await _load_names(connection, space, keys.dentries, ws)
     if keys.spans:
         inos, lows, highs = zip(*merged(keys.spans), strict=True)
         most = _pieces_max(ops)
@@ -194,6 +239,15 @@ async def _load(
             ws.load_inode(inode)
         keys.inodes.update(inode.ino for inode in above)
     ws.known.add(keys)
+
+
+async def _load_names(connection: Connection, space: SpaceId, names: set[Name], ws: BatchSet) -> None:
+    for parent, name, departures, *row in await connection.fetch(_DENTRIES, space, *zip(*names, strict=True)):
+        if row[0] is not None:
+            ws.load_dentry(Dentry(parent, name, *row[:4]), Item(*row[4:]))
+        if departures:
+            ws.items.departures[parent, name] = departures_in(departures)
+    ws.known.add_departures(names)
 
 
 async def _load_orphans(

@@ -51,6 +51,8 @@ class Kept:
     )  # when ``admitted`` was loaded from the database
     spent_bytes: int = 0  # since then, at most
     spent_inodes: int = 0
+    # A new name had a departure. Then new names are loaded first, because each wrong presumption drops all rows.
+    reuses_names: bool = False
     unweighed: int = 0  # batches since its bytes were counted
 
     def is_for(self, identity: Identity, batch: Batch) -> bool:

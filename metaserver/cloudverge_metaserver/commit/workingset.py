@@ -23,6 +23,7 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cloudverge_metaserver.access.subtree import Openers
+from cloudverge_metaserver.commit.items import Item, Items
 from cloudverge_metaserver.commit.knownkeys import KnownKeys
 from cloudverge_protocol.extents import bytes_in, chunk_bytes, chunk_changes
 from cloudverge_protocol.ids import ChunkId, Incarnation, InodeId, Seq, SessionId
@@ -70,6 +71,7 @@ class BatchSet:
         self.trash_versions: dict[InodeId, Seq] = {}  # and the version of that state
         self.unlinked: set[Name] = set()  # names that were removed from files which have others
         self.left: dict[Name, InodeId] = {}  # what a changed name referred to before the batch
+        self.items = Items()  # without undo: it follows an entry only when that is accepted
         self.known = KnownKeys()
         # keys of the changed rows, with the seq of the last change
         self.changed_inodes: dict[InodeId, Seq] = {}
@@ -93,9 +95,10 @@ class BatchSet:
         if not inode.nlink:
             self.nameless.add(inode.ino)
 
-    def load_dentry(self, dentry: Dentry) -> None:
+    def load_dentry(self, dentry: Dentry, item: Item) -> None:
         key = dentry.parent, dentry.name
         self.dentries[key] = dentry
+        self.items.names[key] = item
         self.versions.dentries[key] = dentry.version
 
     def load_region(self, ino: InodeId, region: int, extents: Extents, version: Seq) -> None:
@@ -141,6 +144,7 @@ class BatchSet:
                 self.nameless.discard(ino)
             elif ino in self.ended:
                 self.nameless.add(ino)
+        self.items.settle()
         self.ended.clear()
         self.trashed.clear()
         self.unlinked.clear()
@@ -170,6 +174,7 @@ class BatchSet:
         return (
             sum(_ROW_BYTES + len(inode.target) for inode in self.inodes.values())
             + sum(_ROW_BYTES + len(name) for _, name in self.dentries)
+            + sum(_ROW_BYTES * len(departures) for departures in self.items.departures.values())
             + sum(_EXTENT_BYTES * len(extents) for extents in self.before.values())
             + sum(len(value) for held in self.attributes.values() for value in held.values())
         )

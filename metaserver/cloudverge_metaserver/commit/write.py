@@ -4,18 +4,22 @@ Rows are deleted by their physical place (ctid). Subqueries that the planner can
 ``load``), and the lock of the space keeps the rows where they are meanwhile.
 """
 
+from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final
 
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import Past, write_moment, write_past
+from cloudverge_metaserver.commit.itemrows import VACATED_NS, columns_of
+from cloudverge_metaserver.commit.items import Departure
+from cloudverge_metaserver.commit.load import Presumed
 from cloudverge_metaserver.commit.workingset import BatchSet, Usage
 from cloudverge_metaserver.database.past import NEXT_NUMBER
 from cloudverge_metaserver.database.rows import pack_extents, pack_operation
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import ChunkId, SessionId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
-from cloudverge_protocol.keys import Keys
+from cloudverge_protocol.keys import Name
 
 _inode_fields: Final = attrgetter(
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns", "rdev",
@@ -35,11 +39,13 @@ _PUT_INODES: Final = """insert into meta.inodes (space, ino, mode, uid, gid, nli
         target = excluded.target, hole_bytes = excluded.hole_bytes, upload = excluded.upload,
         version = excluded.version"""
 _DROP_INODES: Final = "delete from meta.inodes where space = $1 and ino = any({0}::bigint[])"
-_PUT_DENTRIES: Final = """insert into meta.dentries (space, parent, name, ino, kind, dentry, version)
+_PUT_DENTRIES: Final = """insert into meta.dentries (space, parent, name, ino, kind, dentry, version,
+        item, generation, born_ns, moved_seq)
     select $1::bigint, * from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::integer[], {4}::bigint[],
-        {5}::bigint[])
+        {5}::bigint[], {6}::bigint[], {7}::bigint[], {8}::bigint[], {9}::bigint[])
     on conflict (space, parent, name) do update set ino = excluded.ino, kind = excluded.kind,
-        dentry = excluded.dentry, version = excluded.version"""
+        dentry = excluded.dentry, version = excluded.version, item = excluded.item, generation = excluded.generation,
+        born_ns = excluded.born_ns, moved_seq = excluded.moved_seq"""
 _DROP_DENTRIES: Final = """delete from meta.dentries where ctid = any(array(
     select t.ctid from unnest({0}::bigint[], {1}::bytea[]) k(parent, name) cross join lateral (
         select ctid from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) t))"""
@@ -73,6 +79,11 @@ _CHUNKS: Final = """update meta.chunks c set live_bytes = c.live_bytes + k.live,
 _OPLOG: Final = """insert into meta.oplog (space, seq, session, incarnation, number, op, at)
     select $1::bigint, k.seq, {0}::bigint, k.incarnation, k.number, k.op, (select now())
     from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[]) k(seq, incarnation, number, op)"""
+_OPLOG_WITH_DEPARTURES: Final = """insert into meta.oplog (space, session, at,
+        seq, incarnation, number, op, vacated, vacated_ns, departure)
+    select $1::bigint, {0}::bigint, (select now()), * from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[],
+        {4}::bytea[], {5}::bytea[], {6}::bigint[], {7}::bytea[])"""
+_NO_DEPARTURE: Final = None, None, None
 _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
     from unnest({1}::bigint[], {2}::bigint[]) k(incarnation, number)
     where i.incarnation = k.incarnation and i.session = {0}"""
@@ -92,13 +103,13 @@ _AT: Final = """, revision = revision + 1 where space = (
     ) returning space"""
 # The main query takes the space's lock before any other part runs. Without it, the division by zero undoes all parts.
 _IF_HELD: Final = "select 1 / count(*) from {before}"
-_AND_ABSENT: Final = """ where not exists (
-        select from unnest({0}::bigint[]) k(ino)
+_AND_ABSENT: Final = f""" where not exists (
+        select from unnest({{0}}::bigint[]) k(ino)
         cross join lateral (select from meta.inodes where space = $1 and ino = k.ino offset 0) i
     ) and not exists (
-        select from unnest({1}::bigint[], {2}::bytea[]) k(parent, name) cross join lateral (
-            select from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
-    )"""
+        select from unnest({{1}}::bigint[], {{2}}::bytea[]) k(parent, name) where {VACATED_NS} >= {{3}} or exists (
+            select from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0)
+    )"""  # noqa: S608  # our own text
 
 
 def write_rows(statement: Statement, ws: BatchSet, session: SessionId, past: Past) -> None:
@@ -131,7 +142,9 @@ def _write_dentries(statement: Statement, ws: BatchSet) -> None:
         if dentry is None:
             dropped.append(key)
         else:
-            dentries.append((*_dentry_fields(dentry), seq))
+            dentries.append((*_dentry_fields(dentry), seq, *ws.items.names[key]))
+    for key in ws.items.backups.difference(ws.changed_dentries):  # mounts see no change, so the version stays
+        dentries.append((*_dentry_fields(ws.dentries[key]), ws.versions.dentries[key], *ws.items.names[key]))
     statement.add_rows(_PUT_DENTRIES, dentries)
     statement.add_rows(_DROP_DENTRIES, dropped)
 
@@ -192,8 +205,13 @@ def write_chunks(statement: Statement, applied: Applied, usage: Usage, durable: 
     )
 
 
-def write_log(statement: Statement, applied: Applied, session: SessionId) -> None:
-    """Add the oplog entries and the highest entry number of each incarnation."""
+def write_log(
+    statement: Statement,
+    applied: Applied,
+    session: SessionId,
+    vacated: Mapping[int, tuple[Name, Departure]] | None = None,
+) -> None:
+    """Add the oplog entries with their departures, and the highest entry number of each incarnation."""
     if not applied.entries:
         return
     first = applied.seq - len(applied.entries) + 1
@@ -201,7 +219,11 @@ def write_log(statement: Statement, applied: Applied, session: SessionId) -> Non
         (seq, entry.incarnation, entry.number, pack_operation(entry.op))
         for seq, entry in enumerate(applied.entries, first)
     ]
-    statement.add(_OPLOG, session, *zip(*rows, strict=True))
+    if vacated:
+        more = (columns_of(*vacated[seq]) if seq in vacated else _NO_DEPARTURE for seq, *_ in rows)
+        statement.add(_OPLOG_WITH_DEPARTURES, session, *zip(*rows, strict=True), *zip(*more, strict=True))
+    else:
+        statement.add(_OPLOG, session, *zip(*rows, strict=True))
     if applied.high_water:
         statement.add(_HIGH_WATER, session, list(applied.high_water), list(applied.high_water.values()))
 
@@ -221,18 +243,18 @@ def write_space(statement: Statement, applied: Applied, grown_bytes: int) -> Non
 
 
 def write_space_at(
-    statement: Statement, applied: Applied, grown_bytes: int, revision: int, absent: Keys
+    statement: Statement, applied: Applied, grown_bytes: int, revision: int, presumed: Presumed
 ) -> None:
     """``write_space`` for a statement that is a transaction of its own.
 
     It divides by zero, and changes nothing, unless the space is still at ``revision``, no other transaction
-    has its lock, and it lacks the inodes and dentries of ``absent``.
+    has its lock, and what is ``presumed`` is true.
     """
     write_moment(statement, applied.last)
     text = _SPACES[applied.last.is_new] + _AT
     statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s, revision)
-    if absent:
+    if absent := presumed.absent:
         parents, names = zip(*absent.dentries, strict=True) if absent.dentries else ((), ())
-        statement.add(_IF_HELD + _AND_ABSENT, list(absent.inodes), parents, names)
+        statement.add(_IF_HELD + _AND_ABSENT, list(absent.inodes), parents, names, presumed.vacated_before_ns)
     else:
         statement.add(_IF_HELD)

@@ -32,18 +32,17 @@ BEGAN: Final = """greatest(changed_at, (
     select at + interval '10 us' from meta.moments where space = $1 order by seq desc limit 1
 ))"""
 NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
-# SQL about a row of past_dentries. Its folder was restored, and the new one still exists.
-IS_BACK: Final = """({0}.restored_as is not null and exists (
-    select from meta.inodes where space = $1 and ino = {0}.restored_as and nlink > 0 offset 0
-))"""
-# The new one has another place, also if that is in the trash. It has taken the past of its source along.
-IS_ELSEWHERE: Final = "({0}.restored_as is not null and meta.has_moved({0}))"
+# SQL about a past name. The name of the inode that has its item now, also in the trash.
+SUCCESSOR: Final = "meta.successor($1, coalesce({0}.item, {0}.ino), {0}.until)"
+# SQL about a row of meta.names. The last names of the folders from which this one was restored.
+EARLIER_FOLDERS: Final = """(
+    select distinct on (ino) * from meta.names_of_item($1, {0}.item)
+    where {0}.kind = 16384 and {0}.stated is not null and ino <> {0}.ino and until < {0}.until order by ino, until desc
+)"""
 # The file was deleted together with this name.
 WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and version < {0}.until offset 0
 )"""
-# Its file was restored, and the new one exists, or is in the trash itself.
-FILE_IS_BACK: Final = "({0}.restored_file is not null and meta.is_kept({0}.space, {0}.restored_file))"
 # The next commit would record the same moment, because it is the state before that commit.
 _RECORD: Final = f"""
     with due as (

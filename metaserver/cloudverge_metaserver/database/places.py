@@ -1,10 +1,13 @@
 """Finds the paths of inodes."""
 
-from collections.abc import Sequence
+from collections.abc import Collection, Sequence
 from typing import Final
 
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
+from cloudverge_protocol.keys import Name
+
+SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
 
 _PLACES: Final = """
     with recursive up(ino, at, names) as (
@@ -36,6 +39,24 @@ _OF_SNAPSHOTS: Final = """
     )
     select ino, names from up where at = 1
 """
+_LAST_PATHS: Final = """
+    with recursive up(ino, at, names) as (
+        select ino, ino, '{}'::bytea[] from unnest($2::bigint[]) k(ino)
+        union all
+        select u.ino, d.parent, d.name || u.names from up u
+        cross join lateral (select meta.item_of($1, u.at) as item offset 0) own
+        cross join lateral meta.last_name($1, own.item) d where u.at <> 1 and cardinality(u.names) < 256
+    )
+    select ino, names from up where at = 1
+"""
+
+
+async def last_paths(connection: Connection, space: SpaceId, names: Collection[Name]) -> dict[Name, bytes]:
+    """For users: each name with the present or last path of its folder. If that is not kept or too long, alone."""
+    rows = await connection.fetch(_LAST_PATHS, space, list({folder for folder, _ in names})) if names else []
+    paths = {row["ino"]: b"/".join((b"", *row["names"], b"")) for row in rows}
+    shown = {folder: path for folder, path in paths.items() if len(path) <= SHOWN_BYTES_MAX}
+    return {(folder, name): shown.get(folder, b"") + name for folder, name in names}
 
 
 async def deleted_with_snapshots(connection: Connection, space: SpaceId) -> dict[InodeId, bytes]:

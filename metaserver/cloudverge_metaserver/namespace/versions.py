@@ -19,8 +19,8 @@ from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.past import FILE_IS_BACK, IS_BACK, IS_ELSEWHERE, WAS_LAST
-from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
+from cloudverge_metaserver.database.places import last_paths, names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
     INODE,
@@ -33,6 +33,7 @@ from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_E
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_partial
+from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Unlink, preserved_by
@@ -51,51 +52,54 @@ _WHO: Final = """
         where o.space = $1 and o.seq = {} offset 0
     ) who on true
 """
-# ``holders``: the files and folders that have the name, or were deleted with it. ``sources``: the deleted folders from
-# which these were restored. A source whose folder has moved on has no time of deletion under its old name,
-# like any folder that was renamed.
+_HAS_SUCCESSOR: Final = f"exists (select from {SUCCESSOR} offset 0)"  # our own text
+# ``holders``: the folders that have the name, or were deleted with it. A folder that was restored and has
+# moved on is none, like any folder that was renamed. ``sources``: the deleted folders from which holders were restored.
+# ``followed``: the items of files whose last name this is.
 _VERSIONS: Final = f"""
-    with all_names as (
-        select ino, version, {ID_MAX}::bigint as until, true as is_last, false as is_elsewhere, false as is_back
-        from meta.dentries where space = $1 and parent = $2 and name = $3
-        union all
-        select ino, version, until, deleted, {IS_ELSEWHERE.format("d")}, {FILE_IS_BACK.format("d")}
-        from meta.past_dentries d where space = $1 and parent = $2 and name = $3
+    with here as (
+        select * from meta.names where space = $1 and parent = $2 and name = $3
     ), holders as (
-        select ino from all_names where is_last and not is_elsewhere
+        select * from here d where kind = 16384 and (is_now or deleted and not exists (
+            select from {SUCCESSOR.format("d")} n
+            where n.name <> $3 or meta.item_of($1, n.parent) <> meta.item_of($1, $2) offset 0
+        ))
     ), sources as (
-        select d.* from holders h cross join lateral (
-            select ino, version, until from meta.past_dentries where space + 0 = $1 and restored_as + 0 = h.ino offset 0
-        ) d
+        select d.* from holders h cross join lateral {EARLIER_FOLDERS.format("h")} d
+    ), followed as (
+        select k.item from (select distinct item from here where $4 and kind <> 16384) k
+        cross join lateral meta.last_name($1, k.item) last where last.parent = $2 and last.name = $3
     ), names as (
-        select ino, version, until from all_names
-        union all
-        select * from sources
+        select *, max(version) over inode as named_since, max(until) over inode as named_until,
+            parent = $2 and name = $3 as is_here
+        from (
+            select * from here union select * from sources
+            union select n.* from followed k cross join lateral meta.names_of_item($1, k.item) n
+        ) found window inode as (partition by ino)
     ), rows as (
-        select i.*, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
-        from (select distinct ino from names where until = {ID_MAX}) n
-        cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = n.ino offset 0) i
-        union
-        select i.* from names n
-        cross join lateral (
+        select distinct on (i.version, i.ino) i.*, n.parent as folder, n.name, n.item, n.is_here, n.named_since,
+            n.named_until, i.deleted and n.kind <> 16384 and {_HAS_SUCCESSOR.format("n")} as is_restored
+        from names n cross join lateral (
+            select {KEPT_COLUMNS}, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
+            from meta.inodes where space = $1 and ino = n.ino and n.is_now
+            union all
             select {KEPT_COLUMNS}, until, deleted, ended_at from meta.past_inodes
-            where space = $1 and ino = n.ino offset 0
-        ) i
-        where i.version < n.until and i.version >= n.version
+            where space = $1 and ino = n.ino and version < n.until and version >= n.version offset 0
+        ) i order by i.version desc, i.ino, n.is_here desc limit {ROWS_MAX}
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, gone.since as named_since, gone.seq as named_until,
-        i.deleted and i.ino in (select ino from all_names where is_back) as is_restored,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.named_since, i.named_until, i.is_restored,
+        i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
+        i.is_here or i.name = $3 and meta.item_of($1, i.folder) = meta.item_of($1, $2) as has_the_path,
         i.ino in (select ino from sources) as is_source,
         i.mode & 61440 = 16384 and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
-        (select op from meta.oplog where space = $1 and seq = gone.seq and i.deleted) as ended_by,
+        (select op from meta.oplog where space = $1 and seq = i.named_until and i.deleted) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
             order by m.seq desc limit 1
         ) as number
     from rows i {_WHO.format("i.version")}
-    left join (select ino, max(version) as since, max(until) as seq from names group by ino) gone on gone.ino = i.ino
-    order by i.version desc limit {ROWS_MAX}
+    order by i.version desc
 """  # noqa: S608  # column lists and our own numbers
 # When the contents or extended attributes of these files changed. Size and mtime do not always show it.
 _CHANGES: Final = """
@@ -120,21 +124,13 @@ _LINKS: Final = f"""{_TREE}
     select parent, name, ino from below d where kind <> 16384 and {LIVES_ELSEWHERE} limit {LINKS_MAX}
 """  # noqa: S608
 _MISSING_FILES: Final = f"{_TREE} select count(*) from below d where {WENT_EARLY}"  # noqa: S608
-# No restored file or folder stands for it. "case" keeps the slowest test for the end.
-_IS_MISSING: Final = (
-    f"{WAS_LAST} and case when {IS_BACK} or {FILE_IS_BACK} then false else not {IS_ELSEWHERE} end"
-)
-# The same for queries that drop the contents of deleted folders later.
-_IS_MISSING_AT_TOP: Final = f"""{WAS_LAST} and case
-    when {{0}}.restored_as is null and {{0}}.restored_file is null then true
-    when not exists (select from meta.inodes where space = $1 and ino = {{0}}.parent offset 0) then false
-    else not {IS_BACK} and not {IS_ELSEWHERE} and not {FILE_IS_BACK} end
-"""
+# The trash has the last deleted state of each item that is gone.
+_IS_GONE: Final = f"{WAS_LAST} and not {_HAS_SUCCESSOR}"
 _IS_FREE: Final = """not exists (
     select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
         and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
 )"""
-_SUCCESSOR: Final = """cross join lateral (
+_NAMESAKE: Final = """cross join lateral (
     select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
 ) n"""
 _BELOW: Final = "(select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
@@ -148,40 +144,42 @@ _ITEMS: Final = f"""
     {_WHO.format("d.until")}
     order by d.ended_at desc
 """  # noqa: S608
+# "case" keeps the slower tests from the many names in deleted folders.
 _TRASH: Final = f"""
     with found as (
-        select *, parent as folder from meta.past_dentries d where {{}} and {_IS_MISSING_AT_TOP.format("d")}
-            and exists (select from meta.inodes f where f.space = $1 and f.ino = d.parent and f.nlink > 0)
-            and {_IS_FREE.format("d.parent")}
-            and not exists (
+        select *, parent as folder from meta.past_dentries d where {{}} and deleted and case
+            when not exists (select from meta.inodes where space = $1 and ino = d.parent and nlink > 0) then false
+            when not {_IS_FREE.format("d.parent")} then false
+            else {_IS_GONE.format("d")} and not exists (
                 select from meta.past_dentries n
                 where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
-                    and {_IS_MISSING.format("n")} offset 0
-            )
+                    and {_IS_GONE.format("n")} offset 0
+            ) end
         order by d.ended_at desc limit {TRASH_MAX}
     )
     {_ITEMS}
 """  # noqa: S608
-# A deleted folder is not listed while another one has its path, as after a restore that has stopped halfway. What the
-# new folder lacks is listed in its place, also after a restored folder was moved.
+# What a deleted folder still has is listed in the folder that has its item now, or else its path.
 # ``pairs`` has each such deleted folder with the present one.
 _LEFT_BEHIND: Final = f"""
-    with recursive pairs(earlier, folder) as (
-        select d.ino, d.restored_as from meta.past_dentries d
-        where d.space + 0 = $1 and {IS_BACK.format("d")} and {WAS_LAST.format("d")}
+    with recursive folders as (
+        select * from meta.past_dentries where space + 0 = $1 and deleted and kind = 16384
+    ), pairs(earlier, item, folder) as (
+        select d.ino, null::bigint, n.ino from folders d cross join lateral (
+            select ino from meta.dentries where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) offset 0
+        ) n
         union
-        select d.ino, n.ino from meta.past_dentries d {_SUCCESSOR.format("d.parent")}
-        where d.space + 0 = $1 and d.kind = 16384 and {_IS_MISSING_AT_TOP.format("d")}
+        select d.ino, d.item, n.ino from folders d {_NAMESAKE.format("d.parent")} where {_IS_GONE.format("d")}
         union
         select more.* from pairs p cross join lateral (
-            select d.ino, n.ino from {_BELOW} {_SUCCESSOR.format("p.folder")}
-            where d.kind = 16384 and {_IS_MISSING.format("d")}
+            select d.ino, d.item, n.ino from {_BELOW} {_NAMESAKE.format("p.folder")}
+            where d.kind = 16384 and {_IS_GONE.format("d")}
             union all
-            select ino, p.folder from meta.past_dentries where space + 0 = $1 and restored_as + 0 = p.earlier offset 0
+            select ino, null, p.folder from meta.names_of_item($1, p.item) where ino <> p.earlier
         ) more
     ), newest as (
         select distinct on (p.folder, d.name) d.*, p.folder from pairs p cross join lateral {_BELOW}
-        where {_IS_FREE.format("p.folder")} and {_IS_MISSING.format("d")} order by p.folder, d.name, d.until desc
+        where {_IS_FREE.format("p.folder")} and {_IS_GONE.format("d")} order by p.folder, d.name, d.until desc
     ), found as (select * from newest order by ended_at desc limit {TRASH_MAX})
     {_ITEMS}
 """  # noqa: S608
@@ -204,20 +202,22 @@ class PastFiles:
                 await announce_restore(connection, message.space)
         parent = Scope(identity.root).inward(message.parent)
         async with self._database.snapshot() as connection:
-            rows = await connection.fetch(_VERSIONS, message.space, parent, message.name)
+            rows = await connection.fetch(_VERSIONS, message.space, parent, message.name, message.follows)
             authors = await authors_of(connection, message.space, identity.name)
             kept = list(filter(_is_version, rows))
             if identity.is_confined:
                 kept = await _versions_inside(connection, identity, parent, kept)
             alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
             changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, message.space, list(alike))}
+            paths = await _earlier_paths(connection, identity, message.name, kept)
 
         def state(row: asyncpg.Record) -> tuple[int, ...]:
             return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
 
-        versions = (_version(list(same), authors) for _, same in groupby(kept, state))
+        versions = (_version(list(same), authors, paths) for _, same in groupby(kept, state))
         return VersionsReply(
-            tuple(_for_guest(each, identity) if identity.is_confined else each for each in versions)
+            tuple(_for_guest(each, identity) if identity.is_confined else each for each in versions),
+            tuple({row["item"] for row in kept if row["is_followed"]}),
         )
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
@@ -269,6 +269,16 @@ async def _links_below(
     return TrashReply((), is_complete, links=tuple((row[0], row[1], row[2]) for row in rows), missing=missing)
 
 
+async def _earlier_paths(
+    connection: Connection, identity: Identity, name: bytes, rows: list[asyncpg.Record]
+) -> dict[Name, bytes]:
+    """Guests get no folders, because these may lie outside by now."""
+    names = {(row["folder"], row["name"]) for row in rows if row["is_followed"] and not row["has_the_path"]}
+    if identity.is_confined:
+        return {each: each[1] for each in names if each[1] != name}
+    return await last_paths(connection, identity.space, names)
+
+
 def _is_version(row: asyncpg.Record) -> bool:
     """A state in the middle of an upload is none."""
     if row["is_now"] or row["deleted"]:
@@ -301,21 +311,24 @@ async def _trash_inside(
 async def _versions_inside(
     connection: Connection, identity: Identity, parent: InodeId, rows: list[asyncpg.Record]
 ) -> list[asyncpg.Record]:
-    """The versions that lay in this folder while that was inside, since the grant."""
+    """The versions that lay in a folder while that was inside, since the grant."""
     is_inside = bool(await inside(connection, identity.space, identity.root, [parent]))
     deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows if row["deleted"]))
     earlier = [row for row in rows if not (row["is_now"] or row["deleted"])]
-    asked = (at_moment(ino, row["number"]) for row in earlier for ino in (row["ino"], parent))
+    asked = (at_moment(ino, row["number"]) for row in earlier for ino in (row["ino"], row["folder"]))
     seen = await visible_past(connection, identity, asked)
 
     def is_visible(row: asyncpg.Record) -> bool:
         if row["is_source"] and row["deleted"] and is_inside:
             return any(ino == row["ino"] for ino, _ in deleted)
         if row["is_now"] or row["deleted"]:
-            return is_inside if row["is_now"] else (row["ino"], parent) in deleted
-        return {at_moment(row["ino"], row["number"]), at_moment(parent, row["number"])} <= seen
+            return is_inside if row["is_now"] else (row["ino"], row["folder"]) in deleted
+        return {at_moment(row["ino"], row["number"]), at_moment(row["folder"], row["number"])} <= seen
 
-    return list(filter(is_visible, rows))
+    # Earlier names must not tell which name a file has got outside.
+    visible = list(filter(is_visible, rows))
+    known = {row["item"] for row in visible if row["is_here"]}
+    return [row for row in visible if row["is_source"] or row["item"] in known]
 
 
 def _for_guest(version: Version, identity: Identity) -> Version:
@@ -330,7 +343,7 @@ def _contents(row: asyncpg.Record) -> tuple[int, ...]:
     return row["ino"], row["size"], row["mtime_ns"], row["mode"], row["uid"], row["gid"]
 
 
-def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
+def _version(rows: list[asyncpg.Record], authors: Authors, paths: dict[Name, bytes]) -> Version:
     """``rows`` begin with the newest, from which the contents can be read. The oldest tells who made them."""
     newest, oldest = rows[0], rows[-1]
     number = 0 if newest["is_now"] else DELETED if newest["deleted"] else newest["number"]
@@ -346,4 +359,7 @@ def _version(rows: list[asyncpg.Record], authors: Authors) -> Version:
         ended_by.now_ns if isinstance(ended_by, Unlink) else 0,
         (newest["named_since"], newest["named_until"]) if newest["is_elsewhere"] else None,
         newest["is_restored"],
+        newest["item"],
+        newest["name"] if newest["is_followed"] else b"",
+        paths.get((oldest["folder"], oldest["name"]), b""),
     )

@@ -7,7 +7,8 @@ The web server has a richer page for the same links. It gets ``/l/SECRET?facts``
 """
 
 import time
-from collections.abc import Awaitable, Callable
+from collections.abc import Callable
+from contextlib import suppress
 from typing import Final
 
 import msgspec
@@ -16,6 +17,7 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_metaserver.access.authserver import Authority, OpenedLink
+from cloudverge_metaserver.namespace.itemholders import ItemHolders, SharedFile
 from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
@@ -28,7 +30,7 @@ from cloudverge_metaserver.publiclinks.pages import (
 )
 from cloudverge_metaserver.publiclinks.streaming import Download, Slots
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_wire.httperrors import status_of
@@ -57,10 +59,7 @@ Ended = Callable[[int, SpaceId], bool]
 
 
 class LinkGateway:
-    """The handlers of /l/... ``secure``: send the cookie over TLS only.
-
-    ``catch_up``: returns when auth knows which files of a space have taken the place of others.
-    """
+    """The handlers of /l/... ``secure``: send the cookie over TLS only."""
 
     def __init__(
         self,
@@ -68,11 +67,11 @@ class LinkGateway:
         contents: Contents,
         cookies: Sealer,
         ended: Ended,
-        catch_up: Callable[[SpaceId], Awaitable[None]],
+        holders: ItemHolders,
         *,
         secure: bool,
     ) -> None:
-        self._authority, self._contents, self._ended, self._catch_up = authority, contents, ended, catch_up
+        self._authority, self._contents, self._ended, self._holders = authority, contents, ended, holders
         self._passwords, self._downloads = Passwords(cookies, is_secure=secure), Downloads()
         self._slots = Slots()
 
@@ -147,12 +146,16 @@ class LinkGateway:
     async def _look(self, visitor: Visitor, *, resume: bool = False) -> tuple[OpenedLink, Inode]:
         """The link and the current state of its file."""
         link = await self._open(visitor, resume=resume)
-        try:
-            return link, await self._contents.find(link.space, link.ino)
-        except Refused:  # another file may have taken its place just now
-            await self._catch_up(link.space)
-        link = await self._open(visitor, resume=resume)
-        return link, await self._contents.find(link.space, link.ino)
+        shared = SharedFile(space=link.space, ino=link.ino, item=link.item, generation=link.generation)
+        with suppress(Refused):  # a save can replace the inode between the two queries
+            return link, await self._inode_of(shared)
+        return link, await self._inode_of(shared)
+
+    async def _inode_of(self, shared: SharedFile) -> Inode:
+        (file,) = await self._holders.find([shared])
+        if file.is_gone:
+            raise absent()
+        return await self._contents.find(SpaceId(file.space), InodeId(file.ino))
 
     async def _open(self, visitor: Visitor, *, count: bool = False, resume: bool = False) -> OpenedLink:
         link = await self._authority.open_link(

@@ -4,7 +4,8 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``openchunks``, ``repairwaits`` (``cv repairs``), ``salvageplan``, ``salvage`` and ``lostfiles`` (lost blocks),
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
 ``cleaning``, ``allextents``, ``backups``;
-``thinning``, ``purging``; ``roomplan`` (decides, pure), ``exclusive``, ``freeable``, ``makingroom`` (full disks);
+``thinning``, ``purging`` with ``purgereach``;
+``roomplan`` (decides, pure), ``exclusive``, ``freeable``, ``makingroom`` (full disks);
 ``quotashare``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 

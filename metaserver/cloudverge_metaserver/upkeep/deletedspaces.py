@@ -27,7 +27,8 @@ CLOSED_EPOCH: Final = Epoch(1 << 62)
 CLOSED_FOR_S: Final = 24 * 3600.0
 BY_SPACE: Final = (
     "dentries", "inodes", "extents", "xattrs", "past_dentries", "past_inodes", "past_extents", "past_xattrs", "moments",
-    "snapshots", "past_gaps", "orphans", "oplog", "audit", "audited", "name_indexed", "name_index", "leases",
+    "snapshots", "past_gaps",
+    "unreported", "orphans", "oplog", "audit", "audited", "name_indexed", "name_index", "leases",
     "attribute_use", "audit_folders",
 )  # fmt: skip
 

@@ -71,6 +71,7 @@ from cloudverge_protocol.messages.past import (
     MomentsReply,
     Named,
     Purge,
+    PurgePreview,
     Retention,
     RetentionReply,
     Snapshot,
@@ -126,6 +127,7 @@ __all__ = [
     "EventsReply", "Feed", "FeedReply", "Folder", "FrameType", "Hello", "HelloReply", "Ids", "IdsReply",
     "IncarnationClose", "Load", "LoadReply", "Lock", "LockOwner", "LockReply", "LockedRange", "Locks",
     "LocksReply", "Message", "Moment", "Moments", "MomentsReply", "Named", "OwnedLocks", "Place", "Purge",
+    "PurgePreview",
     "RangeTicket", "Read", "ReadReply", "Recall", "Receipt", "Release", "ReplicaClean", "ReplicaDelete",
     "ReplicaDigest", "ReplicaFetch", "ReplicaList", "ReplicaListed",
     "ReplicaSeal", "ReplicaStat", "ReplicaState", "ReplicaStates", "ReplicaVerified",
@@ -167,6 +169,7 @@ class FrameType(enum.IntEnum):
     SNAPSHOT = 43
     PURGE = 44
     RETENTION = 45
+    PURGE_PREVIEW = 46
     APPEND = 60
     READ = 61
     REPLICA_SEAL = 62
@@ -211,6 +214,7 @@ REQUESTS: Final[dict[FrameType, type[Message]]] = {
     FrameType.SNAPSHOT: Snapshot,
     FrameType.PURGE: Purge,
     FrameType.RETENTION: Retention,
+    FrameType.PURGE_PREVIEW: Purge,
     FrameType.APPEND: Append,
     FrameType.READ: Read,
     FrameType.REPLICA_SEAL: ReplicaSeal,
@@ -255,6 +259,7 @@ REPLIES: Final[dict[FrameType, type[Message]]] = {
     FrameType.SNAPSHOT: SnapshotsReply,
     FrameType.PURGE: Empty,
     FrameType.RETENTION: RetentionReply,
+    FrameType.PURGE_PREVIEW: PurgePreview,
     FrameType.APPEND: AppendReply,
     FrameType.READ: ReadReply,
     FrameType.REPLICA_SEAL: ReplicaState,

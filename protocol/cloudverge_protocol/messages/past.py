@@ -4,11 +4,13 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages.base import Message
 
 PURGED_AT_ONCE = 10_000
+
+ItemNumber = Annotated[int, Meta(ge=-ID_MAX, le=ID_MAX)]
 
 
 class Moments(Message, frozen=True):
@@ -40,12 +42,14 @@ class Versions(Message, frozen=True):
     """The kept versions of the file or folder ``name`` in ``parent``. It need not exist any more.
 
     ``restoring``: the caller is restoring, so the server keeps all states of the space for the next minutes.
+    ``follows``: also list the versions that the files with this name had under earlier names.
     """
 
     space: SpaceId
     parent: InodeId
     name: bytes
     restoring: bool = False
+    follows: bool = False
 
 
 Period = tuple[int, int]  # from one seq until another
@@ -57,7 +61,10 @@ class Version(Message, frozen=True):
     ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
     deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``. ``unlinked_ns``: the time of
     the ``Unlink`` on its device, which may have sent it much later; 0: not known. ``period``: for a folder that
-    has got another path, when it last had this one. ``is_restored``: a deleted file whose restored copy is kept.
+    has got another path, when it last had this one. ``is_restored``: a deleted file whose item has a newer inode.
+
+    ``item``: of its name. ``name``: its name in the moment of ``inode``. ``earlier_path``: where it was saved, if that
+    is another place; guests get only the name.
     """
 
     inode: Inode
@@ -70,12 +77,16 @@ class Version(Message, frozen=True):
     unlinked_ns: int = 0
     period: Period | None = None
     is_restored: bool = False
+    item: int = 0
+    name: bytes = b""
+    earlier_path: bytes = b""
 
 
 class VersionsReply(Message, frozen=True):
-    """All of them, the newest first."""
+    """All of them, the newest first. ``followed``: the items whose earlier names are included."""
 
     versions: tuple[Version, ...]
+    followed: tuple[int, ...] = ()
 
 
 class Trash(Message, frozen=True):
@@ -224,7 +235,7 @@ class Purge(Message, frozen=True):
 
     ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
     ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
-    it is refused with NOT_EMPTY.
+    it is refused with NOT_EMPTY. ``items``: see ``VersionsReply.followed``; their versions go, too.
     """
 
     space: SpaceId
@@ -232,3 +243,11 @@ class Purge(Message, frozen=True):
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
     snapshots: bool | None = None
     period: Period | None = None
+    items: Annotated[tuple[ItemNumber, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
+
+
+class PurgePreview(Message, frozen=True):
+    """The paths that would lose earlier versions, and how many ``more`` there are."""
+
+    paths: tuple[bytes, ...]
+    more: int = 0

@@ -1,10 +1,7 @@
 """The lines of the audit log: which changes are told, and in which words."""
 
-from datetime import UTC, datetime
-
 import pytest
 
-from cloudverge_metaserver.audit.lines import Gathering
 from cloudverge_metaserver.audit.reader import Asked
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
@@ -12,14 +9,12 @@ from cloudverge_protocol.operations import (
     Link,
     PunchHole,
     Reap,
-    Rename,
     Rmdir,
     Setattr,
     Setxattr,
     Truncate,
     Unlink,
 )
-from tests.fixtures.steps import with_lines_run
 from tests.metaserver.audit.conftest import FOLDER, moved
 from tests.metaserver.conftest import NOW_NS
 
@@ -136,16 +131,6 @@ async def test_names_that_are_no_text_are_told(told, mount):
     made = mount.create(1, b"\xff\x01")
     await mount.do(made, Setxattr(made.ino, b"user.\xfe", b"", 0, NOW_NS))
     assert await told.lines(mount.who) == [("created", "\\xff\x01", "attribute user.\\xfe")]
-
-
-async def test_many_saves_of_one_file_cost_little_until_its_links_follow():
-    gathering, saves = Gathering(), 10_000
-    for n in range(1, saves):
-        save = Rename(1, b"new", 1, b"file", n + 1, n, 0, False, 0, 0, NOW_NS)
-        gathering.add(n, 1, datetime.now(UTC), save)
-    found, lines = with_lines_run(lambda: gathering.successors(named={saves}))
-    assert found == dict.fromkeys(range(1, saves), saves)
-    assert lines < 20 * saves
 
 
 async def test_a_path_that_is_not_utf8_comes_with_its_bytes(told, mount):

@@ -8,7 +8,7 @@ from cloudverge_metaserver.access import subtree
 from cloudverge_metaserver.commit import load, restored
 from cloudverge_metaserver.database import past
 from cloudverge_metaserver.namespace import listings, singlerows, versions
-from cloudverge_metaserver.upkeep import thinning
+from cloudverge_metaserver.upkeep import purgereach, thinning
 
 pytestmark = pytest.mark.anyio
 COUNT = 5000
@@ -110,11 +110,14 @@ async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, 
     assert rows_read(json.loads(text)[0]["Plan"]) < 30_000, text
 
 
-@pytest.mark.parametrize("record", [restored._RECORD_FOLDER, restored._RECORD_FILE], ids=["folder", "file"])
-async def test_a_restore_does_not_read_the_rest_of_the_past(first_deletion, record):
-    query = f"explain (analyze, format json) {record}"
-    ((text,),) = await first_deletion.sql(query, 1, 8, 50_000, 7, b"f8")
-    assert rows_read(json.loads(text)[0]["Plan"]) < 20, text
+@pytest.mark.parametrize(
+    ("query", "arguments"),
+    [(restored._SOURCES, ([8],)), (versions._VERSIONS, (7, b"f8", True)), (purgereach._INODES, ([8],))],
+    ids=["restore", "versions", "purge"],
+)
+async def test_a_request_about_one_item_does_not_read_the_rest_of_the_past(first_deletion, query, arguments):
+    ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
+    assert rows_read(json.loads(text)[0]["Plan"]) < 100, text
 
 
 async def test_thinning_finds_the_old_rows_of_the_trash_by_their_age(first_deletion):

@@ -65,7 +65,7 @@ class Facts:
         starred = set[int]()
         for place in set(visit.opened.values()):
             starred.update(at_moment(ino, place.number) for ino in await favourites_in(visit, place))
-        self.favourites = (await visit.remembered.of(visit.who.key)).favourites | starred
+        self.favourites = (await visit.remembered.of(visit.who.key)).marked | starred
         self.is_loaded = True
 
     def expect(self, files: Files, inode: Inode, tag: str) -> None:

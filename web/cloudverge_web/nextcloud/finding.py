@@ -82,7 +82,7 @@ async def _find(tree: Tree, query: Query) -> list[Found]:
     if query.is_favourite:
         for place in places:
             await current_favourites(visit, place)
-        return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).favourites))
+        return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).marked))
     if query.number:
         return await _by_numbers(tree, [int(query.number[:19])] if query.number[:19].isdecimal() else [])
     if query.types and not query.endings:

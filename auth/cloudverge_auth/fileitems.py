@@ -1,0 +1,125 @@
+"""Binds shared files and links to items, which outlast saves and renames (I39). Only the metaserver knows items.
+
+Clients name a file by its inode, and expect its present inode in lists. So auth asks a metaserver in both cases. If
+none answers, lists have the last known inode, and a new right reaches only its inode until a later list binds it.
+"""
+
+import asyncio
+import ssl
+from collections.abc import Callable, Sequence
+from functools import cached_property
+from typing import Final, TypeVar
+
+import asyncpg
+import msgspec
+import structlog
+from msgspec.structs import replace
+
+from cloudverge_auth.grants import Grant
+from cloudverge_protocol.ids import GrantId, InodeId
+from cloudverge_wire.database import connection
+
+BIND_WITHIN_S: Final = 4.0  # for each metaserver
+FIND_WITHIN_S: Final = 1.5
+AT_ONCE: Final = 200  # with the longest paths, they fit one request
+
+T = TypeVar("T")
+_log = structlog.get_logger("cloudverge.auth")
+
+_FILES: Final = """
+select id, space_id, root, path, item, generation from grants
+where id = any($1::bigint[]) and kind in ('link', 'file') and not is_folder
+"""
+# The giver may have bound the right to another file meanwhile.
+_STORE: Final = """
+update grants set root = $5, item = $6, generation = $7
+where id = $1 and (root, item, generation) is not distinct from ($2::bigint, $3::bigint, $4::bigint)
+"""
+
+
+class _File(msgspec.Struct, frozen=True):
+    """See ``SharedFile`` of the metaserver."""
+
+    space: int
+    ino: InodeId
+    path: str
+    item: int | None
+    generation: int
+    is_gone: bool = False
+
+    @property
+    def stored(self) -> tuple[int, int | None, int]:
+        return self.ino, self.item, self.generation
+
+
+class _Files(msgspec.Struct, frozen=True):
+    files: list[_File]
+
+
+class FileItems:
+    """``urls``: gives those of the metaservers."""
+
+    def __init__(
+        self, pool: asyncpg.Pool, urls: Callable[[], Sequence[str]], join_token: str, ca_pem: str
+    ) -> None:
+        self._pool, self._urls, self._join_token, self._ca_pem = pool, urls, join_token, ca_pem
+        self._answered = ""  # the metaserver to ask first
+
+    async def bind(self, grant: GrantId) -> None:
+        """Bind a right that was just given, if it is for a file."""
+        for file in (await self._load([grant])).values():
+            if found := await self._ask("/v1/items/bind", file, _File, BIND_WITHIN_S):
+                await self._store({grant: file}, {grant: found})
+
+    async def current(self, grants: list[Grant]) -> list[Grant]:
+        """The same grants. Those for files have their present inodes, or are marked as deleted."""
+        ids = [each.id for each in grants if each.kind in ("link", "file") and not each.is_folder]
+        found: dict[GrantId, _File] = {}
+        for start in range(0, len(ids), AT_ONCE):
+            known = await self._load(ids[start : start + AT_ONCE])
+            answer = await self._ask("/v1/items/find", _Files(list(known.values())), _Files, FIND_WITHIN_S)
+            if answer is None:
+                break
+            found.update(zip(known, answer.files, strict=True))
+            await self._store(known, found)
+        return [
+            replace(each, root=file.ino, deleted=file.is_gone) if (file := found.get(each.id)) else each
+            for each in grants
+        ]
+
+    async def _load(self, ids: Sequence[GrantId]) -> dict[GrantId, _File]:
+        async with connection(self._pool) as connected:
+            return {row[0]: _File(*row[1:]) for row in await connected.fetch(_FILES, ids)}
+
+    async def _store(self, known: dict[GrantId, _File], found: dict[GrantId, _File]) -> None:
+        changes = [
+            (grant, *old.stored, *found[grant].stored)
+            for grant, old in sorted(known.items())
+            if not found[grant].is_gone and found[grant].stored != old.stored
+        ]
+        if changes:
+            async with connection(self._pool) as connected:
+                await connected.executemany(_STORE, changes)
+
+    @cached_property
+    def _trust(self) -> ssl.SSLContext:
+        return ssl.create_default_context(cadata=self._ca_pem or None)
+
+    async def _ask(self, path: str, body: object, reply: type[T], within_s: float) -> T | None:
+        import httpx  # a cluster without shared files does not need its memory
+
+        headers = {"authorization": f"Bearer {self._join_token}", "content-type": "application/json"}
+        for url in sorted(filter(None, self._urls()), key=lambda url: url != self._answered):
+            try:
+                async with (
+                    asyncio.timeout(within_s),
+                    httpx.AsyncClient(verify=self._trust, trust_env=False) as http,
+                ):
+                    answer = await http.post(url + path, content=msgspec.json.encode(body), headers=headers)
+                found = msgspec.json.decode(answer.raise_for_status().content, type=reply)
+            except (TimeoutError, httpx.HTTPError, msgspec.DecodeError) as error:
+                _log.warning("a metaserver did not answer about shared files", url=url, reason=repr(error))
+            else:
+                self._answered = url
+                return found
+        return None

@@ -1,0 +1,84 @@
+"""Turns the purge of a path into requests to the metaserver. A preview sends the same requests."""
+
+from collections.abc import Awaitable, Callable, Sequence
+from dataclasses import dataclass, field
+from typing import Final, Self
+
+from msgspec.structs import replace
+
+from cloudverge_client.history.pastfiles import PastFiles, shown
+from cloudverge_protocol.errors import Code, ProtocolFault, Refused
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.messages import Purge
+from cloudverge_protocol.messages.past import Period
+from cloudverge_protocol.moments import present
+
+AT_ONCE: Final = 100  # files and folders, so that each request ends in time
+
+Send = Callable[[Purge], Awaitable[object]]
+
+
+@dataclass(slots=True)
+class PurgePlan:
+    """What has had a path."""
+
+    path: Sequence[bytes]
+    found: set[InodeId]
+    items: tuple[int, ...] = ()  # of the files whose last name this is
+    elsewhere: dict[InodeId, Period | None] = field(
+        default_factory=dict
+    )  # they lost the path with their folder
+    unreached: int = 0  # the same, but that folder still exists
+
+    @classmethod
+    async def of(cls, files: PastFiles, path: Sequence[bytes]) -> Self:
+        """Raises Refused(NOT_FOUND)."""
+        now, (versions, moved) = await files.now(path), await files.own_versions(path)
+        found = {present(version.inode.ino) for version in versions} | ({now.ino} if now else set())
+        if not found and not moved:
+            raise Refused(
+                Code.NOT_FOUND, f"there is no history of {shown(path)}: if it was renamed, try its other name"
+            )
+        plan = cls(path, found, tuple(await files.items(path)))
+        if moved:
+            plan.elsewhere = {
+                ino: period for ino, period in (await files.periods(path)).items() if ino not in found
+            }
+            plan.unreached = len((await files.taken_along(path)).difference(found, plan.elsewhere))
+        return plan
+
+    async def run(self, send: Send, form: Purge) -> tuple[int, int]:
+        """Returns how many inodes were purged, and how many keep their past. ``form``: a request without inodes."""
+        spared = 0
+        for period in sorted(set(self.elsewhere.values()), key=lambda each: each or (0, 0)):
+            inos = [ino for ino, own in self.elsewhere.items() if own == period]
+            try:
+                await _send_all(send, replace(form, period=period), inos)
+            except Refused as error:
+                if error.code != Code.NOT_EMPTY:
+                    raise
+                spared += len(inos)
+        for start in range(
+            0, len(self.items), AT_ONCE
+        ):  # first, because only the path leads to the earlier names
+            await send(replace(form, items=self.items[start : start + AT_ONCE]))
+        await _send_all(send, form, list(self.found))
+        if not (count := len(self.found) + len(self.elsewhere) - spared):
+            why = ", and has versions that never had this path. To remove all," if spared else ":"
+            raise Refused(
+                Code.NOT_FOUND,
+                f"nothing was removed, because {shown(self.path)}, or a folder above it, was renamed or moved{why}"
+                " purge the new path. cv log with the old path of that folder shows it",
+            )
+        return count, spared + self.unreached
+
+
+async def _send_all(send: Send, form: Purge, inos: list[InodeId], at_once: int = AT_ONCE) -> None:
+    for start in range(0, len(inos), at_once):
+        part = inos[start : start + at_once]
+        try:
+            await send(replace(form, inodes=tuple(part)))
+        except ProtocolFault:  # very many files are below them
+            if len(part) == 1:
+                raise
+            await _send_all(send, form, part, (len(part) + 1) // 2)

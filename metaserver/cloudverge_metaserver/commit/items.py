@@ -1,0 +1,235 @@
+"""Decides which item each name has (I39). Pure.
+
+An *item* is what a user calls "my file". Programs save by making a new inode, and a restore makes one, too. So shares
+of files, links, favourites, versions and the trash refer to the item. When a file gets a name, the first rule that
+fits decides:
+
+1. A name in use keeps its item, as with ``cp``. The item that the arriving file has brought is then *gone*.
+2. A file that comes back gets its item back, if that is gone. It is the same inode, or a restored copy.
+3. A new file continues a save, if the same session has just vacated the name. The backup gets a new item.
+4. Otherwise the item follows the file. A further hard link gets an item of its own.
+
+Rules 1 and 3 hold only between regular files. Two more rules protect rights:
+
+5. Sharing an item ends the save that may be under way (``namespace/itemholders``).
+6. An item that comes back after a deletion has a new generation, which earlier rights do not reach.
+
+All times are those of the operations, so a late batch and an offline journal get the same result as a prompt one.
+"""
+
+from collections.abc import Container, Iterable
+from dataclasses import dataclass, field
+from typing import Final, NamedTuple
+
+import msgspec
+
+from cloudverge_protocol.ids import InodeId, Seq, SessionId
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.keys import Name
+from cloudverge_protocol.moments import present
+from cloudverge_protocol.operations import RENAME_EXCHANGE, Create, Link, Rename, Rmdir, Unlink
+
+GAP_NS: Final = 2 * 10**9  # between the steps of a save
+NEW_NS: Final = 60 * 10**9  # the highest age of a file that can continue a save
+DEPARTURES_MAX: Final = 8  # the newest ones of a name count
+
+Arrival = Create | Link | Rename
+NameChange = Arrival | Unlink | Rmdir
+
+
+class Item(NamedTuple):
+    """The identity of a name. The fields are columns of ``meta.dentries``."""
+
+    number: int | None  # None: the number of the inode, because the item has never had another inode
+    generation: int  # the seq that made the item, or brought it back after a deletion
+    born_ns: int | None = None  # None: as old as the inode
+    moved_seq: int | None = None  # the rename to this name, while that can be the beginning of a save
+
+    def detached(self, inode: Inode) -> "Item":
+        """The item of ``inode`` in a form that another inode can take."""
+        return Item(self.number or inode.ino, self.generation, self.birth_ns(inode))
+
+    def birth_ns(self, inode: Inode) -> int:
+        """The birth of the item or of its inode, whichever is earlier."""
+        return inode.btime_ns if self.born_ns is None else min(self.born_ns, inode.btime_ns)
+
+
+class Departure(msgspec.Struct, frozen=True, array_like=True):
+    """An item has left the name of a regular file. The oplog stores this beside the operation."""
+
+    seq: Seq
+    session: SessionId  # 0: no save continues it
+    at_ns: int
+    ino: InodeId
+    item: Item
+    to: Name | None  # None: the item is gone
+    is_deleted: bool = False
+
+    def is_prompt(self, session: SessionId, now_ns: int) -> bool:
+        """Whether an operation can belong to the same save."""
+        return self.session == session and 0 <= now_ns - self.at_ns <= GAP_NS
+
+
+@dataclass(slots=True)
+class Restorable:
+    """What one batch needs to know about the past that it copies."""
+
+    # the item of each source, by its inode, and by the last place of that item: the item of a folder, and a name
+    sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
+    folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
+    named: set[int] = field(default_factory=set)  # those items of the sources that are not gone
+
+
+def place_of(op: Arrival) -> Name:
+    """The name that an operation gives."""
+    return (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)
+
+
+class Items:
+    """The items of the names that one session has loaded, and the departures from these names, the newest first."""
+
+    def __init__(self) -> None:
+        self.names: dict[Name, Item] = {}
+        self.departures: dict[Name, tuple[Departure, ...]] = {}
+        self.restorable = Restorable()
+        self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
+        # what the batch must write, beside the items of the names that it has changed
+        self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
+        self.backups: set[Name] = set()
+
+    def settle(self) -> None:
+        """The batch is committed."""
+        self.vacated.clear()
+        self.backups.clear()
+        if self.restorable.folders:
+            self.restorable = Restorable()
+
+    def backups_for(self, ops: Iterable[Arrival], session: SessionId) -> set[Name]:
+        """The names from which rule 3 may take an item. They must be loaded before ``apply``."""
+        return {
+            last.to
+            for op in ops
+            for last in self.departures.get(place_of(op), ())[:1]
+            if last.to is not None and last.is_prompt(session, op.now_ns)
+        }
+
+    def apply(self, op: NameChange, seq: Seq, session: SessionId, inode: Inode, target: Inode | None) -> None:
+        """Follow an operation that the rules have accepted.
+
+        ``inode`` and ``target`` are the rows before the operation. For a Create, ``inode`` is the new row.
+        """
+        if isinstance(op, Create):
+            if op.like:
+                self._put(place_of(op), inode, Item(self._restored(op), seq))
+            elif op.name:
+                self._arrive(op, seq, session, inode, Item(None, seq))
+        elif isinstance(op, Link):
+            self._arrive(op, seq, session, inode, Item(-seq if inode.nlink else None, seq))
+        elif not isinstance(op, Rename):
+            item = self._take((op.parent, op.name), inode).detached(inode)
+            saver = SessionId(0) if _is_thrown_away(op, item, inode) else session
+            self._depart(
+                (op.parent, op.name), inode, Departure(seq, saver, op.now_ns, op.ino, item, None, True)
+            )
+        elif target is None:
+            self._move(op, seq, session, inode)
+        elif target.ino != inode.ino:
+            replace = self._replace_file if inode.is_file and target.is_file else self._replace_other
+            replace(op, seq, session, inode, target)
+
+    def _move(self, op: Rename, seq: Seq, session: SessionId, inode: Inode) -> None:
+        old, new = (op.parent, op.name), place_of(op)
+        own = self._take(old, inode)._replace(moved_seq=seq)
+        self._arrive(op, seq, session, inode, own)
+        to = new if self.names[new] is own else None
+        self._depart(old, inode, Departure(seq, session, op.now_ns, op.ino, own.detached(inode), to))
+
+    def _replace_file(self, op: Rename, seq: Seq, session: SessionId, inode: Inode, target: Inode) -> None:
+        """Rule 1."""
+        old, new = (op.parent, op.name), place_of(op)
+        own = self._take(old, inode).detached(inode)
+        self._put(new, inode, self.names[new].detached(target))
+        if op.flags & RENAME_EXCHANGE:
+            self._put(old, target, own)
+        else:
+            self._depart(old, inode, Departure(seq, session, op.now_ns, op.ino, own, None))
+
+    def _replace_other(self, op: Rename, seq: Seq, _session: SessionId, inode: Inode, target: Inode) -> None:
+        """Rule 4, where at most one of the two is a regular file. No program saves in this way."""
+        old, new, nobody = (op.parent, op.name), place_of(op), SessionId(0)
+        own, other = self._take(old, inode), self._take(new, target)
+        to = old if op.flags & RENAME_EXCHANGE else None
+        self._put(new, inode, own)
+        if to is not None:
+            self._put(to, target, other)
+        self._depart(old, inode, Departure(seq, nobody, op.now_ns, op.ino, own.detached(inode), new))
+        self._depart(
+            new, target, Departure(seq, nobody, op.now_ns, op.target, other.detached(target), to, not to)
+        )
+
+    def _arrive(self, op: Arrival, seq: Seq, session: SessionId, inode: Inode, own: Item) -> None:
+        """Rules 2 to 4, for a free name."""
+        place, taken = place_of(op), None
+        if (departures := self.departures.get(place)) and inode.is_file:
+            taken = _returned(departures, op, seq, session)
+            if (
+                taken is None
+                and _is_new(own, inode, op.now_ns)
+                and departures[0].is_prompt(session, op.now_ns)
+            ):
+                taken = self._continued(departures[0], seq)
+        self._put(place, inode, taken or own)
+
+    def _restored(self, op: Create) -> int | None:
+        """Rule 2 for a copy of the past. A copy in another place is a new item, and so is a second copy."""
+        known = self.restorable
+        number = known.sources.get((present(op.like), known.folders.get(op.parent, op.parent), op.name))
+        if number is None or number in known.named:
+            return None
+        known.folders[op.ino] = number
+        return number
+
+    def _continued(self, last: Departure, seq: Seq) -> Item | None:
+        """Rule 3. The backup must not have been moved, replaced or shared since."""
+        if last.to is not None:
+            backup = self.names.get(last.to)
+            if backup is None or backup.moved_seq != last.seq or last.to[0] in self.outside:
+                return None
+            self.names[last.to] = Item(-seq, seq, backup.born_ns)
+            self.backups.add(last.to)
+        return last.item
+
+    def _put(self, place: Name, inode: Inode, item: Item) -> None:
+        self.names[place] = item
+        if self.restorable.sources:
+            self.restorable.named.add(item.number or inode.ino)
+
+    def _take(self, place: Name, inode: Inode) -> Item:
+        item = self.names.pop(place)
+        self.restorable.named.discard(item.number or inode.ino)
+        return item
+
+    def _depart(self, place: Name, inode: Inode, departure: Departure) -> None:
+        if inode.is_file:
+            self.departures[place] = (departure, *self.departures.get(place, ()))[:DEPARTURES_MAX]
+            self.vacated[departure.seq] = place, departure
+
+
+def _returned(departures: tuple[Departure, ...], op: Arrival, seq: Seq, session: SessionId) -> Item | None:
+    """Rule 2 for the same inode. A gone item returns only to the name that it has left, so its last departure tells."""
+    own = next((each.item.number for each in departures if each.ino == op.ino), None)
+    last = next((each for each in departures if each.item.number == own), None)
+    if last is None or last.to is not None or isinstance(op, Create):
+        return None
+    is_restore = last.is_deleted and not last.is_prompt(session, op.now_ns)
+    return last.item._replace(generation=seq) if is_restore else last.item
+
+
+def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:
+    return abs(now_ns - item.birth_ns(inode)) <= NEW_NS
+
+
+def _is_thrown_away(op: Unlink | Rmdir, item: Item, inode: Inode) -> bool:
+    """Mounts also set ``trashed`` when any program deletes an old file soon after a save, as git checkout does."""
+    was_just_saved = op.now_ns - max(inode.mtime_ns, inode.btime_ns) < NEW_NS
+    return op.trashed and (_is_new(item, inode, op.now_ns) or not was_just_saved)

@@ -1,0 +1,156 @@
+"""Finds the item of a file, and the file that has an item now: for shares of files, links and favourites (I39).
+
+A right is bound to an item and its generation (``commit/items``). Until auth has bound it, it reaches only its inode.
+"""
+
+from collections.abc import Sequence
+from typing import Annotated, Final
+
+import asyncpg
+import pydantic
+
+from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.paths import check_epoch, name_text
+from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
+
+HARD_LINKS_MAX: Final = 1_000
+OLD_HARD_LINK: Final = -1  # the generation, see schema/0046_items.sql
+
+Number = Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)]
+
+_HOLDERS: Final = """
+    select k.space, k.item, d.parent, d.ino, d.generation from unnest($1::bigint[], $2::bigint[]) k(space, item)
+    cross join lateral (
+        (select * from meta.dentries where space * 1 = k.space and item + 0 = k.item offset 0)
+        union all
+        (select * from meta.dentries where space + 0 = k.space and ino + 0 = k.item and item is null offset 0)
+    ) d
+"""
+_NAMES: Final = f"""
+    select k.space, k.ino, d.parent, d.name, coalesce(d.item, d.ino) as item, d.generation
+    from unnest($1::bigint[], $2::bigint[]) k(space, ino) cross join lateral (
+        select * from meta.dentries where space + 0 = k.space and ino + 0 = k.ino limit {HARD_LINKS_MAX}
+    ) d order by d.dentry
+"""  # noqa: S608  # our own number
+_END_SAVE: Final = """
+    update meta.dentries set moved_seq = null where space + 0 = $1 and ino + 0 = $2 and moved_seq is not null
+"""
+# Releases without items told auth of replaced files with a delay. This finds what they had not told before the
+# upgrade. In the audit log, the line before "replaced" is about the file that took the place.
+_UNREPORTED: Final = """
+    with recursive chain(space, first, ino, n) as (
+        select space, ino, ino, 0::bigint from unnest($1::bigint[], $2::bigint[]) k(space, ino)
+        union all
+        select c.space, c.first, (select ino from meta.audit where space = c.space and n = a.n - 1), a.n
+        from chain c join meta.unreported u using (space) cross join lateral (
+            select n from meta.audit where space = c.space and ino = c.ino and n > c.n and action = 'replaced'
+                and seq_first > u.low and seq_first <= u.high order by n desc limit 1
+        ) a
+    ) select space, first, ino from chain where n > 0 and ino is not null order by n
+"""
+
+
+class SharedFile(pydantic.BaseModel):
+    """What auth stores about the file of a share or a link. ``item`` null: the right is not bound yet.
+
+    In an answer, ``ino`` is the present inode. If the file ``is_gone``, it is an inode without a name, or 0.
+    """
+
+    space: Number
+    ino: Number
+    path: str = ""
+    item: Number | None = None
+    generation: Number = 0
+    is_gone: bool = False
+
+
+class ItemHolders:
+    """The handlers."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+
+    async def bind(self, file: SharedFile) -> SharedFile:
+        """The item for a new right. The giver means the present name, so a save under way does not take it along."""
+        async with self._database.on_space(SpaceId(file.space)) as connection:
+            await connection.execute(_END_SAVE, file.space, file.ino)
+            names = await connection.fetch(_NAMES, [file.space], [file.ino])
+            meant = await _at_path(connection, file, names) or names
+        return _bound(file, meant[0]) if len(meant) == 1 else file.model_copy(update={"is_gone": not names})
+
+    async def find(self, files: Sequence[SharedFile]) -> list[SharedFile]:
+        """What each of these rights reaches now, in the same order."""
+        async with self._database.snapshot() as connection:
+            found = await _by_item(connection, files)
+            if lost := [index for index, file in enumerate(found) if file.is_gone]:
+                again = await _without_item(connection, [found[index] for index in lost])
+                for index, file in zip(lost, again, strict=True):
+                    found[index] = file
+        return found
+
+    async def items(self, identity: Identity, inos: Sequence[int]) -> dict[int, int]:
+        """The item of each of these inodes that has a name below the caller's root."""
+        return {row["ino"]: row["item"] for row in reversed(await self._visible(identity, _NAMES, inos))}
+
+    async def inodes(self, identity: Identity, items: Sequence[int]) -> dict[int, int]:
+        """The inode of each of these items that has a name below the caller's root, in any generation."""
+        return {row["item"]: row["ino"] for row in await self._visible(identity, _HOLDERS, items)}
+
+    async def _visible(self, identity: Identity, query: str, numbers: Sequence[int]) -> list[asyncpg.Record]:
+        async with self._database.snapshot() as connection:
+            await check_epoch(connection, identity)
+            rows = await connection.fetch(query, [identity.space] * len(numbers), numbers)
+            folders = await inside(connection, identity.space, identity.root, (row["parent"] for row in rows))
+        return [row for row in rows if row["parent"] in folders]
+
+
+async def _by_item(connection: Connection, files: Sequence[SharedFile]) -> list[SharedFile]:
+    rows = await connection.fetch(_HOLDERS, [file.space for file in files], [file.item for file in files])
+    holders = {(row["space"], row["item"], row["generation"]): row for row in rows}
+    return [
+        _bound(file, name)
+        if (name := holders.get((file.space, file.item, file.generation)))
+        else file.model_copy(update={"is_gone": True})
+        for file in files
+    ]
+
+
+async def _without_item(connection: Connection, files: list[SharedFile]) -> list[SharedFile]:
+    """Rights whose item has no name. Those that are not bound, or older than items, may still have a file."""
+    spaces, names = [file.space for file in files], dict[tuple[int, int], list[asyncpg.Record]]()
+    for row in await connection.fetch(_NAMES, spaces, [file.ino for file in files]):
+        names.setdefault((row["space"], row["ino"]), []).append(row)
+    rows = await connection.fetch(
+        _UNREPORTED, spaces, [None if file.generation else file.item for file in files]
+    )
+    replaced, found = {(row["space"], row["first"]): row["ino"] for row in rows}, []
+    for file in files:
+        own = names.get((file.space, file.ino), [])
+        is_old = not file.generation and file.item == file.ino
+        meant = [row for row in own if file.item is None or (is_old and row["generation"] == OLD_HARD_LINK)]
+        if meant:
+            exact = await _at_path(connection, file, meant)
+            found.append(_bound(file, exact[0]) if exact else file.model_copy(update={"is_gone": False}))
+        elif is_old and (item := replaced.get((file.space, file.ino))):
+            found += await _by_item(connection, [file.model_copy(update={"item": item})])
+        else:  # lists must not show the right at a file that has only the inode
+            found.append(file.model_copy(update={"ino": 0}) if own else file)
+    return found
+
+
+async def _at_path(
+    connection: Connection, file: SharedFile, names: list[asyncpg.Record]
+) -> list[asyncpg.Record]:
+    above = await names_above(
+        connection, SpaceId(file.space), list({InodeId(row["parent"]) for row in names})
+    )
+    wanted = file.path.strip("/").split("/")
+    return [row for row in names if [*map(name_text, (*above.get(row["parent"], ()), row["name"]))] == wanted]
+
+
+def _bound(file: SharedFile, name: asyncpg.Record) -> SharedFile:
+    return SharedFile(space=file.space, ino=name["ino"], item=name["item"], generation=name["generation"])

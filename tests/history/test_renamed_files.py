@@ -1,0 +1,104 @@
+"""Versions, the trash and purges follow a file through renames, moves and saves."""
+
+import sqlite3
+from contextlib import closing
+
+import pytest
+
+from tests.fixtures.cluster import program, try_program
+from tests.history.conftest import ask, time_between
+from tests.history.test_restored_folders import delete_for_good, do, in_trash
+
+
+@pytest.fixture
+def renamed(mount):
+    """The file new/final has the versions 1, 22 and 333. The first two were saved as old/draft."""
+    do(mount, "mkdir old new; printf 1 > old/draft; printf 22 > t; mv t old/draft; mv old/draft new/final")
+    do(mount, "printf 333 > t; mv t new/final")
+    return mount
+
+
+def history(mount, path):
+    """A commit can lie between the creation of a file and its contents."""
+    return [each for each in ask(mount, "history", path=path)["versions"] if each["size"]]
+
+
+def sizes(mount, path):
+    return [each["size"] for each in history(mount, path)]
+
+
+def test_versions_follow_a_move_and_tell_the_name_that_they_had(renamed):
+    found = [(each["size"], each["earlier_path"]) for each in history(renamed, "new/final")]
+    assert found == [(3, ""), (2, "/old/draft"), (1, "/old/draft")]
+    assert "/old/draft" in program("cv", "history", renamed / "new/final")
+    assert sizes(renamed, "old/draft") == [2, 1]
+    assert in_trash(renamed) == []
+
+
+def test_each_listed_time_restores_its_version_under_the_new_name(renamed):
+    for version in history(renamed, "new/final")[1:]:
+        ask(renamed, "restore", path="new/final", at=version["at"])
+        assert (renamed / "new/final").stat().st_size == version["size"]
+
+
+def test_a_time_before_the_rename_gives_what_had_the_path_or_else_the_file_itself(mount):
+    do(mount, "echo other > used; echo first > a; echo first > b")
+    then = time_between()
+    do(mount, "mv used away; echo second > a; echo second > b; touch used; rm used; mv b free")
+    program("cv", "restore", mount / "free", "--at", then)
+    program("cv", "restore", mount / "used", "--at", then)
+    assert [(mount / name).read_text() for name in ("free", "used")] == ["first\n", "other\n"]
+
+
+def test_a_database_from_before_its_rename_comes_back_with_its_log(mount):
+    with closing(sqlite3.connect(mount / "a.db", isolation_level=None)) as database:
+        database.executescript("pragma journal_mode = wal; create table t (n); insert into t values (1)")
+        mount.sync()
+        with_log = ask(mount, "history", path="a.db", keep=True)["versions"][0]
+        ask(mount, "snapshot", path="", name="kept")
+    do(mount, "true; mv a.db b.db")
+    ask(mount, "restore", path="b.db", at=with_log["at"], to="copy.db")
+    with closing(sqlite3.connect(mount / "copy.db")) as database:
+        assert database.execute("select n from t").fetchall() == [(1,)]
+
+
+def test_the_old_folder_neither_brings_a_moved_file_back_nor_takes_its_versions_out_of_the_trash(renamed):
+    do(renamed, "rmdir old")
+    ask(renamed, "restore", path="old", to="copy")
+    assert list((renamed / "copy").iterdir()) == []
+    delete_for_good(renamed, "old")
+    assert sizes(renamed, "new/final") == [3, 2, 1]
+
+
+def test_a_file_leaves_the_trash_with_its_earlier_saves(renamed):
+    do(renamed, "rm new/final")
+    assert in_trash(renamed) == ["/new/final"]
+    delete_for_good(renamed, "new/final")
+    assert in_trash(renamed) == []
+
+
+@pytest.mark.parametrize("path", ["new/final", "new"])
+def test_a_purge_shows_the_earlier_names_before_it_asks_and_then_removes_their_versions(renamed, path):
+    refused = try_program("cv", "purge", renamed / path, input="n\n")
+    assert "/old/draft (another name" in refused.stdout.partition("Remove all")[0]
+    assert sizes(renamed, "new/final") == [3, 2, 1]
+    program("cv", "purge", renamed / path, input="y\n")
+    assert (sizes(renamed, "new/final"), sizes(renamed, "old/draft")) == ([3], [])
+
+
+def test_a_purge_spares_the_later_versions_of_a_file_that_was_once_its_backup(mount):
+    do(mount, "printf 1 > f; mv f kept && printf 22 > f; printf 333 > kept; printf 4444 > kept; mv f g")
+    ask(mount, "purge", path="g")
+    assert (sizes(mount, "g"), sizes(mount, "kept")) == ([2], [4, 3, 1])
+
+
+def test_a_purge_of_a_folder_spares_what_was_moved_out_and_deleted_elsewhere(mount):
+    do(mount, "mkdir -p Downloads/album Photos; echo 1 > Downloads/thesis; mv Downloads/* Photos")
+    do(mount, "echo wedding > Photos/album/new; echo finished > Photos/thesis")
+    ask(mount, "snapshot", path="Photos", name="kept")
+    do(mount, "rm -r Photos/album Photos/thesis")
+    ask(mount, "purge", path="Downloads")
+    assert sizes(mount, "Downloads/thesis") == []
+    ask(mount, "restore", path="Photos")
+    for top in (mount / "Photos", mount / "Photos/.snapshots/kept"):
+        assert [(top / name).read_text() for name in ("album/new", "thesis")] == ["wedding\n", "finished\n"]

@@ -1,0 +1,298 @@
+"""What a user expects of the identity of files (I39), as a small file system that turns commands into operations.
+
+A ``Doc`` is "my file". The model shares no code with ``commit/items``, and keeps its state in another way: each doc
+knows the name that it has left last. The contents of a file are its size, which is a new number for each write.
+"""
+
+import itertools
+import stat
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from cloudverge_protocol import rules
+from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.memoryset import MemorySet
+from cloudverge_protocol.moments import DELETED, at_moment
+from cloudverge_protocol.operations import RENAME_EXCHANGE, Create, Link, Rename, Rmdir, Truncate, Unlink
+
+SECOND = 10**9
+START = "new f; new s; mkdir d; new d/x; write d/x; mkdir d/e; sleep; share f"
+FILES = "f", "s", "g", "d/x"
+STEPS = [
+    *(
+        f"{verb} {path}"
+        for verb in ("new", "write", "rm", "trash", "restore", "undo", "share")
+        for path in FILES
+    ),
+    *(f"{verb} {one} {other}" for verb in ("mv", "ln") for one, other in itertools.permutations(FILES, 2)),
+    *(
+        "swap f s",
+        "swap f g",
+        "swap f d/x",
+        "swap f d/e",
+        "mv d/x d/e/y",
+        "mv d/e g",
+        "mv g d/e",
+        "mv d g",
+        "mv g d",
+    ),
+    *("rm d", "rm d/e", "mkdir d", "restore d", "restore d/e", "wait", "sleep", "ann", "bob", "guest"),
+]
+
+
+class Impossible(Exception):
+    """The command does not fit the files. Nothing has changed."""
+
+
+@dataclass(eq=False)
+class Doc:
+    born_ns: int
+    is_folder: bool
+    place: tuple | None = None
+    life: int = 0  # grows with each return from the trash
+    left: tuple | None = None  # the place that it has left last
+    saver: str = ""  # who may continue a save there
+    left_ns: int = 0
+    was_deleted: bool = False
+
+
+@dataclass(eq=False)
+class Right:
+    doc: Doc
+    life: int
+    places: set  # that the doc has had since it was shared
+    texts: set = field(default_factory=set)  # that were at one of them
+    bound: object = None  # what the code under test has answered
+
+
+class Change(NamedTuple):
+    """An operation, with the rows that it has met."""
+
+    op: object
+    inode: Inode
+    target: Inode | None
+
+
+class Model:
+    """``ids``: the ids of each device. The guest may change only what is in ``granted``."""
+
+    def __init__(self, ids, now_ns):
+        self.rows, self.ids, self.now_ns = MemorySet(), ids, now_ns
+        self.rows.put_inode(Inode(1, stat.S_IFDIR | 0o755, 0, 0, 2, 0, 0, 0, 0, 0, 0, 1))
+        self.device, self.granted, self.texts = "ann", 0, itertools.count(1)
+        self.docs, self.folders = {}, {1: Doc(0, True)}  # by place, and by inode
+        self.leavers = {}  # for each place: the inodes and docs that have left it, in order
+        self.rights, self.changes, self.backups = [], [], set()
+
+    # --- looking ---
+
+    def place(self, path):
+        above, _, name = path.rpartition("/")
+        folder = self.existing(self.place(above)) if above else self.rows.inode(1)
+        if not folder.is_dir:
+            raise Impossible
+        return folder.ino, name.encode()
+
+    def at(self, place):
+        name = self.rows.dentry(*place)
+        return name and self.rows.inode(name.ino)
+
+    def existing(self, place):
+        if (inode := self.at(place)) is None:
+            raise Impossible
+        return inode
+
+    def is_granted(self, folder):
+        while folder not in (1, self.granted):
+            folder = self.rows.inode(folder).parent
+        return folder == self.granted
+
+    def reached_by(self, right):
+        """The inode that a right must give."""
+        return self.at(right.doc.place).ino if right.doc.place and right.doc.life == right.life else None
+
+    def allowed(self, path):
+        place = self.place(path)
+        if self.device == "guest" and not self.is_granted(place[0]):
+            raise Impossible
+        return place
+
+    # --- commands ---
+
+    def do(self, verb, *paths):
+        if verb in self.ids:
+            self.device = verb
+        elif verb in ("wait", "sleep"):
+            self.now_ns += (3 if verb == "wait" else 61) * SECOND
+        else:
+            getattr(self, f"_{verb}")(*map(self.allowed, paths))
+        self._watch_rights()
+
+    def share(self, place):
+        if self.existing(place).is_dir:
+            raise Impossible
+        doc = self.docs[place]
+        doc.saver = ""
+        self.rights.append(Right(doc, doc.life, {place}))
+        self._watch_rights()
+        return self.rights[-1]
+
+    def restore(self, place, source, doc, folder):
+        """Copy the deleted inode ``source``, which ``doc`` had in ``folder``."""
+        like = at_moment(source.ino, DELETED)
+        self.rows.put_inode(replace(source, ino=like))
+        inode = self._apply(Create(*place, self._id(), self._id(), source.mode, 0, 0, self.now_ns, like=like))
+        if doc.place or self.folders[folder] is not self.folders[place[0]]:
+            doc = Doc(0, source.is_dir)
+        doc.life, doc.born_ns, doc.left = doc.life + 1, source.btime_ns, None
+        self._put(place, doc, inode)
+
+    def _new(self, place, kind=stat.S_IFREG):
+        inode = self._apply(Create(*place, self._id(), self._id(), kind | 0o755, 0, 0, self.now_ns))
+        self._arrive(place, Doc(self.now_ns, inode.is_dir), inode)
+        if inode.is_file:
+            self._write(place)
+
+    def _mkdir(self, place):
+        self._new(place, stat.S_IFDIR)
+
+    def _write(self, place):
+        self._apply(Truncate(self.existing(place).ino, next(self.texts), self.now_ns))
+
+    def _rm(self, place, is_trashed=False):
+        inode = self.existing(place)
+        for inner in [each for each in self.docs if each[0] == inode.ino]:
+            self._rm(inner, is_trashed)
+        self._apply((Rmdir if inode.is_dir else Unlink)(*place, inode.ino, False, self.now_ns, is_trashed))
+        doc = self._leave(place, inode, was_deleted=True)
+        # A mount sends the same operation for rm, if an old file was just saved.
+        may_be_rm = not self._is_new(doc.born_ns) and self._is_new(max(inode.mtime_ns, inode.btime_ns))
+        if is_trashed and not may_be_rm:
+            doc.saver = ""
+
+    def _trash(self, place):
+        self._rm(place, is_trashed=True)
+
+    def _ln(self, old, new):
+        inode = self._apply(Link(self.existing(old).ino, *new, self._id(), self.now_ns))
+        self._arrive(new, Doc(inode.btime_ns, False), inode)
+
+    def _mv(self, old, new):
+        inode, target = self._rename(old, new, 0)
+        doc = self._leave(old, inode)
+        if target is None:
+            self._arrive(new, doc, inode)
+        elif target.is_file:
+            self._keep(new, inode)
+        else:
+            self._leave(new, target)
+            self._put(new, doc, inode)
+
+    def _swap(self, one, other):
+        inode, target = self._rename(one, other, RENAME_EXCHANGE)
+        if inode.is_file and target.is_file:
+            self._keep(one, target)
+            self._keep(other, inode)
+        else:
+            first, second = self._leave(one, inode), self._leave(other, target)
+            first.saver = second.saver = ""
+            self._put(other, first, inode)
+            self._put(one, second, target)
+
+    # --- what a user expects ---
+
+    def _keep(self, place, inode):
+        self.docs[place].saver = ""
+        self._put(place, self.docs[place], inode)
+
+    def _arrive(self, place, own, inode):
+        leavers = self.leavers.get(place, []) if inode.is_file else []
+        former = next((doc for ino, doc in reversed(leavers) if ino == inode.ino), None)
+        last = leavers[-1][1] if leavers else None
+        if former and former.left == place and not former.place:
+            own = former
+            own.life += own.was_deleted and not self._is_saving(own)
+        elif last and last.left == place and self._is_saving(last) and self._is_new(own.born_ns):
+            if last.place:
+                self.backups.add((last.place, self.at(last.place).ino))
+                self._put(last.place, Doc(last.born_ns, False), self.at(last.place))
+            own = last
+        self._put(place, own, inode)
+
+    def _is_saving(self, doc):
+        may_reach = self.device != "guest" or not doc.place or self.is_granted(doc.place[0])
+        return doc.saver == self.device and self.now_ns - doc.left_ns <= 2 * SECOND and may_reach
+
+    def _is_new(self, born_ns):
+        return self.now_ns - born_ns <= 60 * SECOND
+
+    def _leave(self, place, inode, was_deleted=False):
+        doc = self.docs.pop(place)
+        doc.place, doc.left, doc.was_deleted = None, place, was_deleted
+        doc.saver, doc.left_ns = self.device, self.now_ns
+        if inode.is_file:
+            self.leavers[place] = [*self.leavers.get(place, ()), (inode.ino, doc)][-8:]
+        return doc
+
+    def _put(self, place, doc, inode):
+        self.docs[place], doc.place, doc.born_ns = doc, place, min(doc.born_ns, inode.btime_ns)
+        if inode.is_dir:
+            self.folders[inode.ino] = doc
+
+    def _watch_rights(self):
+        """Note what each right may give. It gains a place only by a move of contents that it could give already."""
+        for right in self.rights:
+            op = self.changes[-1].op if self.changes else None
+            if isinstance(op, Rename):
+                ends = {(op.parent, op.name), (op.new_parent, op.new_name)}
+                right.places |= {end for end in ends if self.at(end) and self.at(end).size in right.texts}
+            right.texts |= {inode.size for inode in map(self.at, right.places) if inode and inode.is_file}
+
+    # --- operations ---
+
+    def _id(self):
+        return next(self.ids[self.device])
+
+    def _rename(self, old, new, flags):
+        inode, target = self.existing(old), self.at(new)
+        if target and target.ino == inode.ino:
+            raise Impossible
+        ids = self._id(), self._id()
+        self._apply(
+            Rename(*old, *new, inode.ino, target.ino if target else 0, flags, False, *ids, self.now_ns),
+            target,
+        )
+        return inode, target
+
+    def _apply(self, op, target=None):
+        before = self.rows.inode(op.ino)
+        try:
+            rules.apply(op, self.rows)
+        except Refused:
+            raise Impossible from None
+        self.changes.append(Change(op, before or self.rows.inode(op.ino), target))
+        return self.changes[-1].inode
+
+
+class Numbering:
+    """Checks that the code under test gives each doc one item of its own, for all its life."""
+
+    def __init__(self):
+        self.items, self._docs = {}, {}
+
+    def check(self, model, items):
+        assert items.keys() == model.docs.keys()
+        for place, doc in model.docs.items():
+            assert self.items.setdefault(doc, items[place]) == items[place], f"{place} has lost its item"
+            assert self._docs.setdefault(items[place], doc) is doc, f"{place} has the item of another file"
+
+
+def check_right(model, right, ino):
+    """``ino``: what the right gives."""
+    assert ino is None or model.rows.inode(ino).size in right.texts, (
+        "a right gives what was never put at its file"
+    )
+    assert ino == model.reached_by(right), "a right does not give its file"

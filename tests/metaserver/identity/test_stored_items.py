@@ -1,0 +1,276 @@
+"""The real commit, versions, trash, purges and rights agree with the model, with batches that are cut at random."""
+
+import contextlib
+import random
+import stat
+
+import pytest
+from msgspec.structs import replace
+
+from cloudverge_metaserver.commit.recentrows import KeptSpaces
+from cloudverge_metaserver.database.earlylosses import Reason
+from cloudverge_metaserver.namespace.itemholders import ItemHolders, SharedFile
+from cloudverge_metaserver.namespace.versions import PastFiles
+from cloudverge_metaserver.upkeep.exclusive import Selection
+from cloudverge_metaserver.upkeep.purging import Purging
+from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_protocol.messages import Purge, Trash, Versions
+from cloudverge_protocol.moments import moment_of, present
+from cloudverge_protocol.operations import preserved_by
+from cloudverge_protocol.retention import POLICY
+from tests.fixtures.wiring import ignore
+from tests.metaserver.conftest import NOW_NS, identity, keep_history
+from tests.metaserver.identity.model import START, STEPS, Impossible, Model, Numbering, check_right
+
+pytestmark = pytest.mark.anyio
+LONGER = [
+    *STEPS,
+    *(f"purge {path}" for path in ("f", "g", "d/x", "d", "d/e")),
+    *("thin", "new g/y", "new d/e/y", "mv f d/e/y", "mv d/e/y s", "restore d/e/y", "restore g/x"),
+    *(f"mv {path} {backup}; new {path}" for path, backup in (("f", "g"), ("d/x", "d/e/y"), ("d/x", "g"))),
+    *(f"new d/t; mv d/t {path}" for path in ("f", "g", "d/x")),
+    *(f"trash {path}; restore {path}" for path in ("f", "g", "d/e")),
+    "guest; mv d/x d/z; new d/x; ann",
+    "rm d; restore d; restore d/x",
+]
+
+
+def states(versions):
+    return {(present(each.inode.ino), each.inode.size) for each in versions if each.inode.is_file}
+
+
+class Run:
+    """One sequence in a space of its own. Each batch ends with a moment."""
+
+    def __init__(self, world, seed, cuts=None):
+        self.world, self.space, self.chance = world, seed, random.Random(seed)
+        self.cuts = self.chance.choice((0.2, 0.6, 1)) if cuts is None else cuts
+        self.past, self.holders = PastFiles(world.database, POLICY), ItemHolders(world.database)
+        self.numbering, self.lines = Numbering(), []
+        self.committed, self.had = {}, {}  # the docs of each place and inode: now, and ever
+        self.last = {}  # the last committed place of each doc
+        self.deleted = {}  # the places at which docs have lost an inode for good
+        self.for_guest = set()  # names and contents
+
+    async def start(self):
+        self.mounts = {
+            name: await self.world.open(identity(self.space, device=number), shares=True)
+            for number, name in enumerate(("ann", "bob"), 1)
+        }
+        self.owner = self.mounts["ann"].who
+        await keep_history(self.world, self.space)
+        model = self.model = Model({name: mount.ids for name, mount in self.mounts.items()}, NOW_NS)
+        for line in START.split("; "):
+            await self._do(*line.split())
+            await self.commit()
+        model.granted = model.at((1, b"d")).ino
+        since = await self.world.value("select extract(epoch from clock_timestamp())::float8")
+        guest = identity(self.space, 2, 3, "editor", grant=7, root=model.granted, since=since)
+        self.mounts["guest"] = await self.world.open(guest)
+        model.ids["guest"] = self.mounts["guest"].ids
+        self._note()
+
+    async def play(self, lines):
+        await self.start()
+        try:
+            for line in lines.split("; "):
+                self.lines.append(line)
+                with contextlib.suppress(Impossible):
+                    await self._do(*line.split())
+                if self.chance.random() < self.cuts:
+                    await self.commit()
+            await self.commit()
+            await self.check_history()
+            await self.check_guest()
+        except AssertionError as error:
+            raise AssertionError(f"seed {self.space}: {' '.join(self.lines)}: {error}") from error
+
+    async def _do(self, verb, *paths):
+        own = getattr(self, f"do_{verb}", None)
+        if (
+            own or verb in self.mounts or verb == "trash"
+        ):  # the server ends a batch before it preserves a state
+            await self.commit()
+        await own(*paths) if own else self.model.do(verb, *paths)
+
+    async def commit(self):
+        model, mount = self.model, self.mounts[self.model.device]
+        if not model.changes:
+            return
+        self.lines.append("|")
+        if self.chance.random() < 0.2:
+            self.world.kept = KeptSpaces()  # as after a restart
+        entries = mount.entries(self._as_sent(change.op, mount.who.root) for change in model.changes)
+        while entries:
+            reply = await mount.send(entries)
+            assert not reply.refused_code, reply.refused_message
+            entries = entries[len(reply.seqs) :]
+            assert not entries or preserved_by(entries[0].op)
+        model.changes.clear()
+        self._note()
+        query = "select parent, name, coalesce(item, ino) from meta.dentries where space = $1"
+        self.numbering.check(model, {row[:2]: row[2] for row in await self.world.sql(query, self.space)})
+        found = await self.holders.find([right.bound for right in model.rights])
+        for right, file in zip(model.rights, found, strict=True):
+            check_right(model, right, None if file.is_gone else file.ino)
+
+    @staticmethod
+    def _as_sent(op, root):
+        return replace(op, **{name: 1 for name in ("parent", "new_parent") if getattr(op, name, 0) == root})
+
+    def _note(self):
+        model, before = self.model, self.committed
+        self.committed = {(place, model.at(place).ino): doc for place, doc in model.docs.items()}
+        for (place, ino), doc in before.items():
+            if model.rows.inode(ino) is None and (place, ino) not in model.backups:
+                self.deleted[doc] = place
+        for (place, ino), doc in self.committed.items():
+            self.had.setdefault((place, ino), set()).add(doc)
+            self.last[doc] = place
+            self.deleted.pop(doc, None)
+            if model.is_granted(place[0]):
+                self.for_guest |= {place[1], (ino, model.at(place).size)}
+
+    def doc_of(self, place, ino):
+        """None if the inode was there as several docs."""
+        docs = self.had[place, ino]
+        return next(iter(docs)) if len(docs) == 1 and (place, ino) not in self.model.backups else None
+
+    async def versions(self, place, follows=False):
+        return await self.past.versions(self.owner, Versions(self.space, *place, follows=follows))
+
+    async def kept(self):
+        places = {place for place, _ in self.had}
+        return {
+            (place, *state) for place in places for state in states((await self.versions(place)).versions)
+        }
+
+    async def trash(self):
+        reply = await self.past.trash(self.owner, Trash(self.space))
+        return {(each.parent, each.name): each.inode for each in reply.deleted}
+
+    # --- commands that need the server ---
+
+    async def do_share(self, path):
+        place = self.model.place(path)
+        right = self.model.share(place)
+        right.bound = await self.holders.bind(
+            SharedFile(space=self.space, ino=self.model.at(place).ino, path=path)
+        )
+
+    async def do_restore(self, path):
+        place = self.model.place(path)
+        source = (await self.trash()).get(place)
+        names = [at for at, ino in self.had if source and ino == present(source.ino) and at[1] == place[1]]
+        doc = len(names) == 1 and self.doc_of(names[0], present(source.ino))
+        if not doc or self.model.device == "guest":
+            raise Impossible
+        assert doc.place is None, "the trash lists a file that exists"
+        self.model.restore(place, replace(source, ino=present(source.ino)), doc, names[0][0])
+
+    async def do_undo(self, path):
+        await self.do_restore(path)
+        await self.commit()
+        await self.do_share(path)
+
+    async def do_thin(self):
+        rows = await self.world.sql(
+            "select number from meta.moments where space = $1 order by seq", self.space
+        )
+        chosen = Selection(moments={row[0] for row in rows[:-1] if self.chance.random() < 0.5}, files=set())
+        thinning = Thinning(self.world.database, self.world.servers, POLICY)
+        await thinning.delete_early(Reason.QUOTA, self.space, chosen)
+
+    async def do_purge(self, path):
+        await self.check_history()
+        place, before = self.model.place(path), await self.kept()
+        own = [each.inode for each in (await self.versions(place)).versions if not each.period]
+        listed, purging = await self.versions(place, follows=True), Purging(self.world.database, ignore)
+        inos = tuple({present(inode.ino) for inode in own})
+        message = Purge(self.space, self.mounts["ann"].opened.session, inos, True, items=listed.followed)
+        preview = await purging.preview(self.owner, message)
+        assert await self.kept() == before, "a preview has removed versions"
+        await purging.purge(self.owner, message)
+        places = {place} | self._below({present(inode.ino) for inode in own if stat.S_ISDIR(inode.mode)})
+        for each in places:
+            left = [
+                one for one in (await self.versions(each, follows=True)).versions if moment_of(one.inode.ino)
+            ]
+            assert not states(left), f"{each} has kept versions"
+        met = {it for (at, ino), docs in self.had.items() if at in places for it in (ino, *docs)}
+        met |= {ino for (_, ino), docs in self.had.items() if docs & met}
+        for at, ino, _ in before - await self.kept():
+            assert ino in met, f"{at} was never at or below {path}"
+            assert at[1] in {each.rpartition(b"/")[2] for each in preview.paths}, f"the preview lacks {at}"
+        for (_, ino), docs in self.had.items():
+            for doc in docs if ino in met else ():
+                self.deleted.pop(doc, None)
+        for doc in [doc for doc in self.last if doc in met and not doc.place and self.last[doc] in places]:
+            del self.last[doc]
+
+    def _below(self, folders):
+        """All places in these folders, and in the folders that are in them or have ended in them."""
+        docs = {self.model.folders[ino] for ino in folders}
+        places = {place for place, _ in self.had if self.model.folders[place[0]] in docs}
+        inner = {ino for ino, doc in self.model.folders.items() if self.last.get(doc) in places}
+        return places | self._below(inner - folders) if inner - folders else places
+
+    # --- properties ---
+
+    async def check_history(self):
+        """Each kept version is listed with its present or deleted file."""
+        model, trash, wanted = self.model, await self.trash(), {}
+        for place, ino, size in await self.kept():
+            doc = self.doc_of(place, ino)
+            if doc and (now := doc.place or self.deleted.get(doc)):
+                wanted.setdefault(now, set()).add((ino, size))
+        for place, own in wanted.items():
+            assert own <= states((await self.versions(place, follows=True)).versions), (
+                f"{place} lacks versions"
+            )
+        for folder, name in self.deleted.values():
+            if above := model.folders[folder].place or folder == 1:
+                place = 1 if folder == 1 else model.at(above).ino, name
+                assert place in trash or model.at(place), f"the trash lacks {place}"
+
+    async def check_guest(self):
+        guest, learnt = self.mounts["guest"].who, set()
+        for folder, name in {place for place, _ in self.had}:
+            asked = Versions(self.space, 1 if folder == guest.root else folder, name, follows=True)
+            versions = [
+                each for each in (await self.past.versions(guest, asked)).versions if each.inode.is_file
+            ]
+            learnt |= states(versions) | {
+                it for each in versions for it in (name, each.name, each.earlier_path) if it
+            }
+        deleted = (await self.past.trash(guest, Trash(self.space))).deleted
+        assert learnt | states(deleted) | {each.name for each in deleted} <= self.for_guest, (
+            "the guest has looked out"
+        )
+
+
+@pytest.mark.parametrize(
+    "seeds",
+    [range(1, 9), *(pytest.param(range(n, n + 100), marks=pytest.mark.slow) for n in (100, 200, 300))],
+    ids=str,
+)
+async def test_long_sequences_agree_with_the_model(world, seeds):
+    for seed in seeds:
+        await Run(world, seed).play("; ".join(random.Random(seed).choices(LONGER, k=40)))
+
+
+@pytest.mark.parametrize("cuts", [0, 1])
+@pytest.mark.parametrize(
+    "lines",
+    [
+        "mv f g; share g; new f",
+        "mv s f; bob; wait; new s; rm s; mv f s",
+        "share d/x; guest; mv d/x d/e/y; ann; mv d/e g; guest; new d/x",
+        "mv f d/e/y; bob; write d/e/y; ann; new f; bob; mv d/e/y d/e/z",
+        "new d/e/y; mv d/e g; new g/z; trash g; purge d",
+        "rm d; restore d; mv d g; restore g/x; purge g/x",
+        "write f; mv f d/y; write d/y; mv d/y d/z; mv d/z g; write g",
+    ],
+)
+async def test_rare_sequences_agree_with_the_model(world, lines, cuts):
+    await Run(world, 1, cuts).play(lines)
