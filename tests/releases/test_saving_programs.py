@@ -136,6 +136,7 @@ def test_a_move_that_is_taken_back_leaves_no_right_and_no_star_at_the_wrong_file
     files.ann.upload("salaries", b"secret")
     device = device_of(site[0], files.ann.name, CURRENT)
     with device.mounted() as cloud:
+        device.cv("snapshot", cloud, "before")
         for old, new, is_gone in (("salaries", "offer", False), ("offer", "salaries", True)):
             (cloud / old).replace(cloud / new)
             device.cv("sync", cloud)

@@ -57,7 +57,9 @@ async def test_a_resumed_download_of_another_version_starts_anew(browser, runnin
 
 async def test_a_link_follows_a_file_that_is_replaced_at_each_save(browser, auth, running, share, small):
     first, ino = small
-    link, name = share(ino, left=2), b"f%d" % ino
+    as_auth = {"authorization": f"Bearer {auth.join_token}"}
+    bound = await browser.post("/v1/items/bind", json={"space": running.space, "ino": ino}, headers=as_auth)
+    link, name = share(ino, left=2, bound=bound.json()), b"f%d" % ino
     assert (await browser.get(f"{link}/file")).content == first
     for n in range(3):
         data = os.urandom(5000 + n)
