@@ -4,6 +4,7 @@ Inodes of the past keep their real numbers for guests, because none of them stan
 """
 
 from collections.abc import Iterable
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -11,12 +12,31 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.guestpast import deleted_inside, visible_past
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.listings import no_folder, tree_at
+from cloudverge_metaserver.namespace.missingfiles import missing_in
 from cloudverge_metaserver.namespace.past import load_parts
 from cloudverge_metaserver.namespace.singlerows import load_moments
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
 from cloudverge_protocol.moments import DELETED, moment_of, present
+
+# The names in the folder $2 that were deleted since the grant, while the folder lay in $3. ``deleted_inside`` cannot
+# tell that for a missing file, because it needs the file's last state.
+_NAMES_INSIDE: Final = """
+    with recursive up(name, ino, at, seq) as (
+        select name, ino, parent, until - 1 from meta.past_dentries
+        where space = $1 and parent = $2 and name = any($5::bytea[]) and deleted
+            and meta.date_of(ended_at) >= to_timestamp($4)
+        union
+        select u.name, u.ino, d.parent, u.seq from up u cross join lateral (
+            (select parent, version, u.seq + 1 as until from meta.dentries
+                where space + 0 = $1 and ino + 0 = u.at offset 0)
+            union all
+            (select parent, version, until from meta.past_dentries where space + 0 = $1 and ino + 0 = u.at offset 0)
+        ) d where u.at <> $3 and d.version <= u.seq and d.until > u.seq
+    )
+    select name, ino from up where at = $3
+"""
 
 
 async def past_tree(connection: Connection, identity: Identity, message: Tree) -> TreeReply:
@@ -39,7 +59,21 @@ async def past_tree(connection: Connection, identity: Identity, message: Tree) -
         tuple(each for each in reply.extents if each[0] in seen),
         tuple(each for each in reply.with_xattrs if each in seen),
         tuple(each for each in reply.many_extents if each in seen),
+        await _missing(connection, identity, message.ino) if folder.complete else (),
     )
+
+
+async def _missing(connection: Connection, identity: Identity, folder: InodeId) -> tuple[Dentry, ...]:
+    """The files that a deleted folder has lost early, as far as the guest could see their names."""
+    missing = await missing_in(connection, identity.space, [folder]) if moment_of(folder) == DELETED else ()
+    if not missing:
+        return ()
+    names = [each.name for each in missing]
+    rows = await connection.fetch(
+        _NAMES_INSIDE, identity.space, present(folder), identity.root, identity.since, names
+    )
+    inside = {(row["name"], row["ino"]) for row in rows}
+    return tuple(each for each in missing if (each.name, present(each.ino)) in inside)
 
 
 async def with_past_rows(
