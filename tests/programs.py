@@ -12,6 +12,7 @@ from pathlib import Path
 DEBIAN = {
     "": "chromium-headless-shell dbus-daemon e2fsprogs",
     "cli/nautilus/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
+    "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",
     "oneaddress/": "nginx caddy nftables",
     "operating/test_database_failover": "patroni python3-etcd etcd-server",

@@ -1,5 +1,5 @@
 """Earlier states of files and folders, and bringing them back.
 
 Reading order: pastfiles, purging, comparing, restorejob, restore, opendatabases, restoredlogs, deletedlogs,
-undoplan, undodatabases, undo, trashfolder.
+undoplan, undodatabases, undo, trashpolicy, trashing, trashtexts, trashfolder, trashemptying, realtrash.
 """

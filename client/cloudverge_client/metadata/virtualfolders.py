@@ -15,11 +15,12 @@ import os
 import stat
 import time
 from collections import Counter
-from collections.abc import Collection, Mapping
+from collections.abc import Awaitable, Callable, Collection, Mapping
 from typing import Final, Protocol
 from urllib.parse import quote
 
 import trio
+from cachetools import LRUCache
 from msgspec.structs import replace
 
 from cloudverge_client.metadata.cache import Rows
@@ -36,6 +37,7 @@ OTHER_SNAPSHOTS: Final = b".cv-snapshots"
 FRESH_S: Final = 2.0
 FOLDERS_MAX: Final = 10_000
 TRASH_NAMES_MAX: Final = 100_000
+CHOSEN_MAX: Final = 10_000
 TRASH, FILES, INFO, EXPUNGED = (at_moment(number, VIRTUAL) for number in (2, 3, 4, 5))
 INFO_SUFFIX: Final = b".trashinfo"
 _TRASH_FOLDERS: Final = {b"files": FILES, b"info": INFO, b"expunged": EXPUNGED}
@@ -89,9 +91,16 @@ class VirtualFolders:
         self.taken_out: set[tuple[int, bytes, float]] = (
             set()
         )  # from the trash by this mount: parent, name, time
-        self._info_numbers: dict[bytes, InodeId] = {}
-        self._trash_names: dict[tuple[int, bytes, float], bytes] = {}  # never given to another file
+        self.info_numbers: dict[bytes, InodeId] = {}
+        self._trash_names: dict[
+            tuple[int, bytes, float], bytes
+        ] = {}  # only programs give one to another file
         self._copies = Counter[bytes]()  # of each name
+        self.chosen: LRUCache[int, bytes] = LRUCache(
+            CHOSEN_MAX
+        )  # the names that programs have moved inodes to
+        self.ask_trash: Callable[[], Awaitable[TrashReply | None]] = lambda: meta.trash(Trash(space))
+        self._last = TrashReply((), True)  # it stays if ``ask_trash`` gives None
         self.owner = owner  # uid and gid of the trash
 
     def is_fresh(self, folder: int) -> bool:
@@ -137,11 +146,12 @@ class VirtualFolders:
             )
 
     async def _load_trash(self) -> None:
-        reply = await self._meta.trash(Trash(self._space))
+        reply = self._last = await self.ask_trash() or self._last
         deleted, folders = reply.deleted, dict(reply.folders)
         keys = {(each.parent, each.name, each.at_s): each for each in reversed(deleted)}
         if len(self._trash_names) > TRASH_NAMES_MAX:
             self._trash_names = {key: name for key, name in self._trash_names.items() if key in keys}
+        self._give_chosen_names(keys)
         taken = set(self._trash_names.values())
         self.items = {}
         for key, each in keys.items():
@@ -162,6 +172,23 @@ class VirtualFolders:
         rows = {name: (node.row, at_s) for name, (node, at_s) in below.items() if node and node.row}
         self._show(TRASH, ROOT_INODE, 0o700, newest_s, rows)
 
+    def _give_chosen_names(self, listed: Mapping[tuple[int, bytes, float], Deleted]) -> None:
+        """A program undoes its move to the trash by the name that it has chosen there."""
+        keys = {name: key for key, name in self._trash_names.items()} if self.chosen else {}
+        for key, each in listed.items():
+            name = None if key in self._trash_names else self.chosen.pop(present(each.inode.ino), None)
+            if name and len(name + INFO_SUFFIX) <= NAME_MAX and keys.get(name) not in listed:
+                if name in keys:
+                    del self._trash_names[keys[name]]
+                self._trash_names[key], keys[name] = name, key
+
+    def drop(self, name: bytes, item: Deleted) -> None:
+        """This item has left the trash. Reading the list again for each one would make emptying it slow."""
+        self.taken_out.add((item.parent, item.name, item.at_s))
+        self.items.pop(name, None)
+        self._rows.drop_name(FILES, name)
+        self._rows.drop_name(INFO, name + INFO_SUFFIX)
+
     async def links_below(self, folder: int) -> TrashReply:
         """The names in a deleted folder whose files live on elsewhere. Its rows cannot have them."""
         return await self._meta.trash(Trash(self._space, present(folder), links=True))
@@ -177,8 +204,8 @@ class VirtualFolders:
 
     def put_info(self, name: bytes, text: bytes) -> Inode:
         """The inode of a file in ``info`` with these contents."""
-        next_number = at_moment(_INFO_START + len(self._info_numbers), VIRTUAL)
-        ino = self._info_numbers.setdefault(name, next_number)
+        next_number = at_moment(_INFO_START + len(self.info_numbers), VIRTUAL)
+        ino = self.info_numbers.setdefault(name, next_number)
         self.texts[ino] = text
         now_ns = time.time_ns()
         row = Inode(

@@ -30,7 +30,7 @@ class Behaviour(NamedTuple):
 
     device_name: str = ""  # in the names of conflict copies; the host name by default
     is_strict: bool = False  # an fsync always needs the servers
-    shows_past: bool = False  # each folder has a folder .snapshots, and the root the trash of the desktop
+    shows_past: bool = False  # each folder has a folder .snapshots
     is_resumable: bool = False  # the next start may have no servers, also after a power cut
 
 

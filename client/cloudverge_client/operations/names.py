@@ -75,6 +75,7 @@ class Names:
         self._content, self._handles, self._leases, self._shipper = content, handles, leases, shipper
         self._aside, self._gate, self._pages, self._orphans = aside, gate, pages, orphans
         self._acls, self._preserver, self._behaviour = acls, preserver, behaviour
+        self.shows_trash = behaviour.shows_past
         self.emptying: dict[object, set[int]] = {}  # the folders that each running ``Removal`` has entered
 
     async def lookup(self, parent: int, name: bytes) -> Inode:
@@ -107,11 +108,7 @@ class Names:
             raise NotLoaded(name=(parent, name))
         if name in (SNAPSHOTS, OTHER_SNAPSHOTS) and name == self._name_of_snapshots(parent):
             return self._view.shown(self._view.fresh_row(snapshots_in(parent)))
-        if (
-            parent == ROOT_INODE
-            and self._behaviour.shows_past
-            and name == b".Trash-%d" % self._view.owners.uid
-        ):
+        if parent == ROOT_INODE and self.shows_trash and name == b".Trash-%d" % self._view.owners.uid:
             return self._view.shown(self._view.fresh_row(TRASH))
         if self._leases.known.foreign and self._guard.is_reserved(parent, name):
             raise NameComing
@@ -297,6 +294,10 @@ class Names:
             (self._rmdir if is_dir else self._unlink)(parent, name, trashed)
 
         await self._runner.change(attempt)
+
+    def inode_at(self, parent: int, name: bytes) -> InodeId:
+        """The inode of a name that must exist. A part of an attempt."""
+        return self._entry(parent, name).ino
 
     def leads_to(self, parent: int, name: bytes, ino: int) -> bool:
         """Whether this name is that of this inode. A part of an attempt."""

@@ -4,6 +4,7 @@ Each name is deleted in the same step that finds its folder still in place. So a
 has at that moment.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -30,9 +31,12 @@ class _Level:
 
 
 class Removal:
-    """One deletion. ``trashed``: the trash keeps even new files."""
+    """One deletion. ``trashed``: the trash keeps even new files. ``check`` can refuse a file as it is deleted."""
 
-    def __init__(self, names: Names, listing: Listing, *, trashed: bool) -> None:
+    def __init__(
+        self, names: Names, listing: Listing, *, trashed: bool, check: Callable[[int], None] = lambda _: None
+    ) -> None:
+        self._check = check
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
 
@@ -64,7 +68,7 @@ class Removal:
             self._levels.append(_Level(parent, name, inode.ino))
             self._names.emptying[self].add(inode.ino)
             return
-        await self._names.remove(parent, name, self._check_way, trashed=self._trashed)
+        await self._names.remove(parent, name, lambda: self._check_file(parent, name), trashed=self._trashed)
         await self._forget(inode.ino)
 
     async def _go_on(self, level: _Level) -> None:
@@ -84,6 +88,10 @@ class Removal:
             raise
         del self._levels[depth:]
         await self._forget(level.ino)
+
+    def _check_file(self, parent: int, name: bytes) -> None:
+        self._check_way()
+        self._check(self._names.inode_at(parent, name))
 
     def _check_way(self) -> None:
         for depth, level in enumerate(self._levels):

@@ -11,8 +11,13 @@ import trio
 
 from cloudverge_client.filedata.interface import FileData, Sink, Spilled
 from cloudverge_client.history.deletedlogs import DeletedLogs, LogSource
+from cloudverge_client.history.realtrash import RealTrash
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
+from cloudverge_client.history.trashemptying import TrashEmptying
 from cloudverge_client.history.trashfolder import TrashFolder
+from cloudverge_client.history.trashing import Trashing
+from cloudverge_client.history.trashpolicy import TrashPolicy, TrashSource
+from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.conflictlist import ConflictList
 from cloudverge_client.journal.rebuild import Gate, Rebase
@@ -35,7 +40,7 @@ from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.copyrange import Copying
 from cloudverge_client.operations.defragment import Defragment
 from cloudverge_client.operations.files import Files
-from cloudverge_client.operations.filesystem import FileSystem
+from cloudverge_client.operations.filesystem import FileSystem, Layer
 from cloudverge_client.operations.holes import Holes
 from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
@@ -72,7 +77,6 @@ from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.lockrules import Key
-from cloudverge_protocol.messages import Purge
 
 RETRY_EVERY_S: Final = 1.0
 END_MARKS_EVERY_S: Final = 3.0
@@ -83,10 +87,8 @@ OUTDATED: Final = "files may be outdated: the changes of other devices are being
 _log = structlog.get_logger()
 
 
-class Meta(TreeSource, BatchTarget, FeedSource, LogSource, Protocol):
+class Meta(TreeSource, BatchTarget, FeedSource, LogSource, TrashSource, Protocol):
     """The part of the metaserver's client that ``Vfs`` needs."""
-
-    async def purge(self, request: Purge) -> object: ...
 
 
 class Sharing(NamedTuple):
@@ -126,9 +128,9 @@ class Vfs:
         self._build_sharing(setup, catch_up)
         self.catch_up = catch_up
         self._build_observers()
-        trash = self._trash_folder(setup.meta) if self.behaviour.shows_past else None
-        self._offer_names(self.names, self.attributes, self.listing, trash)
-        self._offer_files(self.files, trash)
+        self._offer_names(self.names, self.attributes, self.listing)
+        self._offer_files(self.files)
+        self._build_trash(setup)
         self.subscribe(self.changes)
         self.subscribe(self.listings)
         self.subscribe(self.incomplete)
@@ -335,24 +337,18 @@ class Vfs:
         self.walker = Walker(self.ledger, self.runner, self.view, self.loader)
         self.listings = Listings(self.ledger, self.loader, self.walker)
 
-    def _trash_folder(self, meta: Meta) -> TrashFolder:
-        def purge(inos: tuple[InodeId, ...]) -> Awaitable[object]:
-            return meta.purge(Purge(self.ledger.rights.space, self.ledger.rights.session, inos))
-
-        return TrashFolder(
-            self.ledger,
-            self.view,
-            self.barriers,
-            self.handles,
-            self.loader,
-            self.shipper,
-            self.names,
-            self.attributes,
-            self.files,
-            self.listing,
-            purge,
-            self.restoring,
-        )
+    def _build_trash(self, setup: Setup) -> None:
+        """The API and the web server only move files there. All other calls in the trash are for a kernel."""
+        view, folders = self.view, self.loader.virtual
+        policy = self._trash_policy = TrashPolicy(self.ledger.rights, setup.meta, setup.folder)
+        folders.ask_trash = policy.listed
+        trashing = Trashing(self.ledger, self.barriers, self.shipper, self.names, self.listing, policy)
+        texts = TrashTexts(Layer(self), self.ledger.rows, view, self.handles, folders)
+        trash = TrashFolder(texts, view, folders, trashing, policy.purge, self.restoring)
+        emptying = TrashEmptying(trash, view, self.handles, self.listing, trash.erase)
+        self._with_trash = RealTrash(emptying, view, trash.throw_away)
+        if self.behaviour.shows_past:
+            self.rename = trash.rename
 
     def restoring(self, manner: Manner = PLAIN, on_begin: Callable[[], None] = lambda: None) -> Restoring:
         """A new restore."""
@@ -381,14 +377,12 @@ class Vfs:
         """A new observer of what other devices do. It must be subscribed."""
         return ForeignChanges(self.ledger, self.runner, self.view, self.guard, self.loader)
 
-    def _offer_names(
-        self, names: Names, attributes: Attributes, listing: Listing, trash: TrashFolder | None
-    ) -> None:
+    def _offer_names(self, names: Names, attributes: Attributes, listing: Listing) -> None:
         self.lookup, self.forget = names.lookup, names.forget
         self.mknod, self.mkdir, self.symlink, self.link = names.mknod, names.mkdir, names.symlink, names.link
-        self.unlink, self.rename = (trash or names).unlink, (trash or names).rename
+        self.unlink, self.rename = names.unlink, names.rename
         self.rmdir, self.rename_with_whiteout = names.rmdir, names.rename_with_whiteout
-        self.getattr, self.setattr = attributes.getattr, (trash or attributes).setattr
+        self.getattr, self.setattr = attributes.getattr, attributes.setattr
         self.readlink, self.access, self.statfs = attributes.readlink, attributes.access, attributes.statfs
         self.opendir, self.releasedir, self.fsyncdir = listing.opendir, listing.releasedir, listing.fsyncdir
         self.readdir, self.listdir = listing.readdir, listing.listdir
@@ -398,8 +392,8 @@ class Vfs:
         self.getxattr, self.listxattr = xattrs.getxattr, xattrs.listxattr
         self.setxattr, self.removexattr = xattrs.setxattr, xattrs.removexattr
 
-    def _offer_files(self, files: Files, trash: TrashFolder | None) -> None:
-        self.create, self.open = (trash or files).create, (trash or files).open
+    def _offer_files(self, files: Files) -> None:
+        self.create, self.open = files.create, files.open
         self.tmpfile, self.release = files.tmpfile, files.release
         self.read, self.views, self.write = files.read, files.views, files.write
         self.flush, self.fsync = files.flush, files.fsync
@@ -426,14 +420,18 @@ class Vfs:
         self.ledger.subscribers.add(subscriber)
 
     def for_kernel(self) -> FileSystem:
-        """The file system to mount."""
-        return KernelFiles(self, self.successors, RealSnapshots(self.ledger, self.names, self.view).make)
+        """The file system to mount. It always has a trash, or file managers would make a real folder."""
+        self.names.shows_trash = True
+        return KernelFiles(
+            self._with_trash, self.successors, RealSnapshots(self.ledger, self.names, self.view).make
+        )
 
     @contextmanager
     def mounted(self, kernel: KernelCaches, *, has_acls: bool) -> Iterator[None]:
         """A kernel with these caches uses ``for_kernel()`` within this block."""
         caches = TranslatedCaches(kernel, self.successors)
         self.acls.is_enforced, self.orphans.kernel_forgets = has_acls, True
+        self._trash_policy.mounted.set()
         self.subscribe(self.successors)
         self.subscribe(caches)
         if self.recalls is not None:
@@ -455,6 +453,7 @@ class Vfs:
             Task.PREFETCH.start(nursery, self.loader.run_ahead)
             Task.JOURNAL.start(nursery, self._keep_trying)
             Task.REMOTE_CHANGES.start(nursery, self.changes.follow)
+            Task.TRASH_POLICY.start(nursery, self._trash_policy.run)
             Task.DEFRAGMENT.start(nursery, self._defragment.run)
             if isinstance(self.leases, Leases) and self.recalls is not None:
                 Task.LEASES.start(nursery, self.leases.run)

@@ -3,7 +3,8 @@
 Reading order:
 
 - the sub-package protocol, then device, requestloop, timeouts, polling;
-- from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, newnames, slowreads, listingsize;
+- from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, newnames, copiers, slowreads,
+  listingsize;
 - events for programs that watch files: replayanswers;
 - the mount: bindings, mount, directmount, kernelcache, innermounts, mountoptions;
 - the directory under it: mounttable, emptymountpoint, watchdog;

@@ -24,6 +24,7 @@ import trio
 
 from cloudverge_client.metadata.virtualfolders import OTHER_SNAPSHOTS
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest, StillWritten
+from cloudverge_mount.kernel.copiers import refuse_copier
 from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
@@ -248,10 +249,12 @@ class Handlers:
         return self._entry(request, await self._files.link(body.ino, request.node, body.new_name))
 
     async def _unlink(self, request: Request, body: arguments.Unlink) -> bytes:
+        refuse_copier(request.node, request.pid)
         await self._files.unlink(request.node, body.name)
         return replies.ok(request.unique)
 
     async def _rmdir(self, request: Request, body: arguments.Rmdir) -> bytes:
+        refuse_copier(request.node, request.pid)
         await self._files.rmdir(request.node, body.name)
         return replies.ok(request.unique)
 

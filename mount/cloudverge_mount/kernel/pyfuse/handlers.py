@@ -31,6 +31,7 @@ from pyfuse3 import (
 
 from cloudverge_client.operations.filesystem import Caller, FileSystem, SetattrRequest
 from cloudverge_client.waiting import Rounds
+from cloudverge_mount.kernel.copiers import refuse_copier
 from cloudverge_mount.kernel.goneinodes import AFTER_A_LOOKUP, GoneInodes
 from cloudverge_mount.kernel.kernelcache import attributes_s
 from cloudverge_mount.kernel.listingsize import ListingSize
@@ -200,9 +201,11 @@ class PyfuseHandlers(pyfuse3.Operations):
         return self._entry(await self._files.link(inode, new_parent_inode, new_name))
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: RequestContext) -> None:
+        refuse_copier(parent_inode, ctx.pid)
         await self._files.unlink(parent_inode, name)
 
     async def rmdir(self, parent_inode: int, name: bytes, ctx: RequestContext) -> None:
+        refuse_copier(parent_inode, ctx.pid)
         await self._files.rmdir(parent_inode, name)
 
     async def rename(
