@@ -4,11 +4,12 @@
 of that name, as many USB disks do. ``rsync --delete`` then deletes the items with the same calls as ``rm``.
 """
 
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
 from cloudverge_client.metadata.virtualfolders import FILES
-from cloudverge_client.operations.context import past_is_fixed
+from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.moments import DELETED, moment_of
 
 COPIERS: Final = (b"rsync", b"cp", b"tar", b"bsdtar", b"cpio", b"unzip")
@@ -18,9 +19,7 @@ def refuse_copier(folder: int, thread: int) -> None:
     """Raise Denied for a deletion in the trash if this thread belongs to such a program, or is unknown."""
     if folder != FILES and moment_of(folder) != DELETED:
         return
-    try:
-        program = Path(f"/proc/{thread}/comm").read_bytes().strip()
-    except OSError:
-        raise past_is_fixed() from None
-    if program in COPIERS:
-        raise past_is_fixed()
+    with suppress(OSError):
+        if Path(f"/proc/{thread}/comm").read_bytes().strip() not in COPIERS:
+            return
+    raise Denied(Code.READ_ONLY, "this program cannot delete in the trash: use rm or a file manager")
