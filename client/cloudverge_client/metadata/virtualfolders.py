@@ -172,7 +172,7 @@ class VirtualFolders:
         rows = {name: (node.row, at_s) for name, (node, at_s) in below.items() if node and node.row}
         self._show(TRASH, ROOT_INODE, 0o700, newest_s, rows)
 
-    def _give_chosen_names(self, listed: Mapping[tuple[int, bytes, float], Deleted]) -> None:
+    def _give_chosen_names(self, listed: Mapping[tuple[InodeId, bytes, float], Deleted]) -> None:
         """A program undoes its move to the trash by the name that it has chosen there."""
         keys = {name: key for key, name in self._trash_names.items()} if self.chosen else {}
         for key, each in listed.items():
