@@ -8,7 +8,7 @@ import pytest
 
 from cloudverge_client import open_space
 from cloudverge_client.api import transfer as transfers
-from cloudverge_client.api.transfer import Destination, transfer
+from cloudverge_client.api.transfer import Destination, move_between, transfer
 from cloudverge_protocol.errors import Refused
 
 
@@ -119,9 +119,16 @@ def test_what_is_saved_after_the_copy_stays(fs, old, team, mount, folder, monkey
 
 @pytest.mark.trio
 @pytest.mark.parametrize("name", ["a", "added", None])
+@pytest.mark.parametrize("is_app", [False, True])
 async def test_the_page_removes_nothing_that_is_saved_after_its_last_comparison(
-    options, space_name, team, mount, folder, monkeypatch, name
+    options, space_name, team, mount, folder, monkeypatch, name, is_app
 ):
+    async def move():
+        if is_app:
+            await move_between(source._files, path, to, b"old", lambda: None)
+        else:
+            await transfer(source._files, path, to, is_move=True)
+
     def compare_and_save(entries):
         compared.append(entries)
         if name and len(compared) == 2:
@@ -140,9 +147,9 @@ async def test_the_page_removes_nothing_that_is_saved_after_its_last_comparison(
         path, to = (folder.encode(), b"old"), Destination(target._files, (folder.encode(),))
         if name:
             with pytest.raises(Refused, match="changed while it was copied"):
-                await transfer(source._files, path, to, is_move=True)
+                await move()
             assert await source.read_bytes(f"{folder}/old/{name}") == b"b"
         else:
-            await transfer(source._files, path, to, is_move=True)
+            await move()
             assert await source.listdir(folder) == []
         assert await target.listdir(f"{folder}/old") == ["a", "b", "c"]

@@ -187,8 +187,8 @@ def test_parts_count_for_the_space_of_their_destination(cluster, ann, bob, guest
     assert len(ann.read("top/shared/big").content) == 2_000_000
     assert refused.status_code == 507
     assert "quota" in ElementTree.fromstring(refused.content).findtext("{http://sabredav.org/ns}message")
-    moved = his.request("MOVE", f"{shared}/plan", headers={"destination": f"{his.base_url}plan"})
-    assert "between spaces" in ElementTree.fromstring(moved.content).findtext(
+    copied = his.request("COPY", f"{shared}/plan", headers={"destination": f"{his.base_url}plan"})
+    assert "between spaces" in ElementTree.fromstring(copied.content).findtext(
         "{http://sabredav.org/ns}message"
     )
 

@@ -1,10 +1,11 @@
-"""Moves and copies files and folders, also to another space. Nothing is replaced: a name in use gets a number.
+"""Moves and copies files and folders, also to another space. Nothing is replaced.
 
 Between spaces, a move is a copy. The source goes to the trash only when the copy is stored, and only if it has not
 changed meanwhile. A copy that fails is removed.
 """
 
 import os
+import secrets
 import stat
 from collections.abc import Collection
 from contextlib import suppress
@@ -12,7 +13,7 @@ from typing import Final, NamedTuple
 
 import trio
 
-from cloudverge_client.api.files import Files, Path, caller_in, text_of
+from cloudverge_client.api.files import Check, Files, Path, caller_in, text_of
 from cloudverge_client.api.upload import WRITE_BYTES, NewFile, free_name
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.pacing import paced
@@ -33,7 +34,10 @@ class Destination(NamedTuple):
 
 
 async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool) -> bytes:
-    """Move or copy the file or folder at ``path``; returns its new name. Call ``store`` in both spaces afterwards."""
+    """Move or copy the file or folder at ``path``. Call ``store`` in both spaces afterwards.
+
+    Returns its new name, which has a number if its own is in use.
+    """
     target, inode = to.files, await source.find(path)
     folder, is_same = await target.find_folder(to.path), source is target
     if is_same and is_move and path[:-1] == to.path:
@@ -44,19 +48,51 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
     if is_same:
         await (source.move(path, folder, name) if is_move else source.copy(inode, folder, name))
         return name
-    if is_move:
-        await source.hold((await source.find(path[:-1])).ino, path[-1])  # fails for a reader, before the copy
-    entries = await _entries(source, path, inode)
-    if source.session.space == target.session.space:  # a shared folder, and another way to it
-        way = {to.root, *(each.ino for each in await target.chain(to.path))}
-        if way & {each.ino for each in entries.values()}:
-            raise _into_itself(path)
+    entries = await _entries_for(source, path, to, is_move=is_move)
     await _copy(source, entries, target, folder, name)
     if is_move:
-        if await _states(await _entries(source, path, await source.find(path))) != await _states(entries):
-            raise _changed(path)
-        await _remove_copied(source, path, entries)
+        await _remove_if_unchanged(source, path, entries)
     return name
+
+
+async def move_between(source: Files, path: Path, to: Destination, name: bytes, check: Check) -> Inode:
+    """Move to exactly this name in another space; returns the copy. ``check``: the conditions on the source."""
+    target, entries = to.files, await _entries_for(source, path, to, is_move=True)
+    await source.fs.runner.change(check)  # the removal notices each later change
+    above, folder = await source.find(path[:-1]), await target.find_folder(to.path)
+    # A sync app that has stopped waiting must not take half of a folder for the moved one.
+    own = b".cv-copy-%s" % secrets.token_hex(8).encode() if entries[()].is_dir else name
+    made = await _copy(source, entries, target, folder, own)
+    if own != name:
+        try:
+            await target.move((*to.path, own), folder, name)
+        except BaseException:
+            await _discard(target, folder, own)
+            raise
+        await target.store(folder)
+    try:
+        await _remove_if_unchanged(source, path, entries)
+    finally:
+        await source.store(above)
+    return made
+
+
+async def _entries_for(source: Files, path: Path, to: Destination, *, is_move: bool) -> dict[Path, Inode]:
+    """What must be copied. Raises Refused if it cannot go there."""
+    if is_move:
+        await source.hold((await source.find(path[:-1])).ino, path[-1])  # fails for a reader, before the copy
+    entries = await _entries(source, path, await source.find(path))
+    if source.session.space == to.files.session.space:  # a shared folder, and another way to it
+        way = {to.root, *(each.ino for each in await to.files.chain(to.path))}
+        if way & {each.ino for each in entries.values()}:
+            raise _into_itself(path)
+    return entries
+
+
+async def _remove_if_unchanged(files: Files, path: Path, entries: dict[Path, Inode]) -> None:
+    if await _states(await _entries(files, path, await files.find(path))) != await _states(entries):
+        raise _changed(path)
+    await _remove_copied(files, path, entries)
 
 
 def _changed(path: Path) -> Refused:
@@ -120,7 +156,9 @@ async def _states(entries: dict[Path, Inode]) -> Collection[object]:
     }
 
 
-async def _copy(source: Files, entries: dict[Path, Inode], target: Files, folder: Inode, name: bytes) -> None:
+async def _copy(
+    source: Files, entries: dict[Path, Inode], target: Files, folder: Inode, name: bytes
+) -> Inode:
     made: dict[Path, Inode] = {}
     try:
         async for below, inode in paced(entries.items()):
@@ -132,10 +170,15 @@ async def _copy(source: Files, entries: dict[Path, Inode], target: Files, folder
             await _copy_attributes(source, inode, target, made[below])
         await target.store(made[()])
     except BaseException:
-        with trio.move_on_after(CLEAN_UP_S, shield=True), suppress(CloudVergeError):
-            if made:  # others may have put files there: the trash keeps them
-                await target.remove(folder, name, trashed=True)
+        if made:
+            await _discard(target, folder, name)
         raise
+    return made[()]
+
+
+async def _discard(target: Files, folder: Inode, name: bytes) -> None:
+    with trio.move_on_after(CLEAN_UP_S, shield=True), suppress(CloudVergeError):
+        await target.remove(folder, name, trashed=True)  # others may have put files there
 
 
 async def _copy_one(source: Files, inode: Inode, target: Files, parent: Inode, name: bytes) -> Inode:

@@ -36,10 +36,12 @@ from cloudverge_client.api.files import (
     names_in,
     unconditional,
 )
+from cloudverge_client.api.transfer import Destination, move_between
 from cloudverge_client.api.upload import NewFile, name_taken
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.jsontext import readable
 from cloudverge_web.dav.announced import time_ns_of
@@ -441,11 +443,18 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     async def _transfer(self, path: Path, is_move: bool, is_whole: bool) -> None:
         files, inner = await self._tree.locate(path)
-        if files.space is not self.files.space or not inner or not self.inner:
+        if not inner or not self.inner:
             raise Refused(
                 Code.NOT_SUPPORTED,
-                "apps cannot move or copy files between spaces: use Move or copy on the page",
+                "a team or a shared folder cannot be moved, copied or replaced: choose the files in it",
             )
+        if files.space is not self.files.space:
+            if not is_move:
+                raise Refused(
+                    Code.NOT_SUPPORTED, "apps cannot copy files between spaces: use Move or copy on the page"
+                )
+            await self._move_to_space(files, inner)
+            return
         if self.inner[: len(inner)] == inner:
             raise Refused(Code.INVALID, "a file cannot replace the folder that it is in")
         folder, name = await files.find(inner[:-1]), checked_name(inner[-1])
@@ -466,6 +475,17 @@ class Resource(_DAVResource):  # type: ignore[misc]
         else:
             made = await self._copy_to(inner, folder, check, is_whole=is_whole)
         await files.store(made)
+        self.environ[ADDED].append(("OC-FileId", file_id(files, made)))
+
+    async def _move_to_space(self, files: Files, inner: Path) -> None:
+        """It replaces nothing, because a shared folder can be another way to the source itself."""
+        visit, name = self._tree.visit, checked_name(inner[-1])
+        folder = await files.folder_for_changes(inner)
+        if await files.hold(folder.ino, name) is not None:
+            raise name_taken(name)
+        to = Destination(files, inner[:-1], (await visit.ticket(visit.opened[files])).root or ROOT_INODE)
+        made = await move_between(self.files, self.inner, to, name, self._check)
+        self.environ["cloudverge.created"] = True
         self.environ[ADDED].append(("OC-FileId", file_id(files, made)))
 
     async def _put_at(self, source: Path, inner: Path, folder: Inode, check: Check) -> None:
