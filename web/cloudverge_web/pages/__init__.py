@@ -4,7 +4,7 @@ Reading order: rendering (templates and what all pages show), forms; then one mo
 (signing in and out), methods (passkeys and single sign-on), forgotten (passwords), notices with unread,
 browse (folders and files) with listing, previews and tables, editing with textsaving,
 search, changes (what the forms of these pages do) with
-selections, transfers, moving and undoing, past (trash and versions), sharing with sharerows and sharelists,
+selections, transfers, moving, leftbehind, undoing, past (trash and versions), sharing with sharerows and sharelists,
 linkdoor, linkpreviews, linkpage, filelinkpage and uploadlinkpage (visitors without
 an account), devices, account, security, admin with overview,
 shortlists (Recent and Favourites), activity with logpaging.

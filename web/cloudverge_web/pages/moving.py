@@ -10,6 +10,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.changes import new_folder
 from cloudverge_web.pages.forms import form_of, outdated
+from cloudverge_web.pages.leftbehind import left_behind
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.selections import Selection, Selections
 from cloudverge_web.pages.transfers import transfer_all
@@ -47,12 +48,24 @@ def make_moving_routes(pages: Pages, selections: Selections) -> APIRouter:
             if form.text("do") not in ("move", "copy"):
                 raise outdated()
             is_move, then = form.text("do") == "move", url_of("files", place, path)
+            if is_move and place != selection.place and form.has("ask"):  # the released form moves at once
+                return await _question(pages, request, selection, what)
             url = await transfer_all(visit, selections, selection, place, path, is_move=is_move, then=then)
             return RedirectResponse(url, 303)
         except CloudVergeError as error:
             return await _page(pages, request, selection, what, error.message, status_for(error))
 
     return router
+
+
+async def _question(pages: Pages, request: Request, selection: Selection, what: str) -> Response:
+    visit, (place, path) = visit_of(request), where(request.scope["raw_path"])
+    return await pages.page(
+        visit, "leftbehind.html", place=place, left=await left_behind(visit, selection),
+        source=await visit.name_of(selection.place), target=await visit.name_of(place),
+        count=len(selection.items), first=shown(next(iter(selection.items), b"")),
+        here=f"{url_of('choose', place, path)}?what={what}", back=url_of("files", *selection[:2]),
+    )  # fmt: skip
 
 
 async def _page(

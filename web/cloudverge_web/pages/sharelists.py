@@ -1,8 +1,7 @@
-"""The pages "Shared by me" and "Shared with me"."""
+"""The pages "Shared by me" and "Shared with me". They leave out the shares of deleted items."""
 
 import stat
 from collections.abc import Sequence
-from contextlib import suppress
 from functools import partial
 from typing import Any, Final
 
@@ -16,7 +15,7 @@ from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.devices import Place
 from cloudverge_web.filelinks import FileLinks
@@ -39,12 +38,13 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
         """The shares and links that the user has made, by item."""
         visit = visit_of(request)
         items = _by_item(await visit.device.people.grants(), visit.who.user)
-        grants, older = _page_of([shares[0] for shares in items.values()], before)
-        paths, names = await _paths_of(visit, grants), await visit.named_places()
+        newest = [shares[0] for shares in items.values()]
+        paths, names = await _paths_of(visit, newest), await visit.named_places()
+        grants, older = _page_of([each for each in newest if each.id in paths], before)
         rows = [
             _given(
                 items[each.space, each.root],
-                paths.get(each.id),
+                paths[each.id],
                 names.get(Place(each.space), each.space_name),
             )
             for each in grants
@@ -57,13 +57,13 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
         """The folders and files that the user has received."""
         visit = visit_of(request)
         visit.forget_places()  # so that the sidebar agrees with the list
-        found = await visit.device.people.grants(files=True)
+        found = [each for each in await visit.device.people.grants(files=True) if not each.deleted]
         best = strongest(
             [each for each in found if each.direction == "received" and each.by != visit.who.user]
         )
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         gone = await ask_each(grants, partial(_is_deleted, request, file_links))
-        rows = _received_rows(list(zip(grants, gone, strict=True)))
+        rows = [_received(each) for each, is_gone in zip(grants, gone, strict=True) if not is_gone]
         return await pages.page(
             visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
         )
@@ -84,7 +84,7 @@ def _by_item(grants: Sequence[Grant], user: str) -> dict[tuple[int, int], list[G
     """What the user has shared with others, by space and root."""
     items: dict[tuple[int, int], list[Grant]] = {}
     for each in grants:
-        if each.by == user and each.direction != "received" and not each.is_to_giver:
+        if each.by == user and each.direction != "received" and not (each.is_to_giver or each.deleted):
             items.setdefault((each.space, each.root), []).append(each)
     return items
 
@@ -97,10 +97,11 @@ def _page_of(grants: Sequence[Grant], before: int) -> tuple[list[Grant], int]:
 
 async def _paths_of(visit: Visit, grants: Sequence[Grant]) -> dict[int, Path]:
     """Where the items are now, by grant, without deleted ones. auth knows only where they were."""
-    found = {}
+    # The top folder of a space exists only from its first use on.
+    found: dict[int, Path] = {each.id: () for each in grants if each.root == ROOT_INODE}
     for space in {each.space for each in grants}:
         some, texts = [each for each in grants if each.space == space], dict[int, str]()
-        with suppress(Refused):  # the user has just left that space
+        with unless_gone():  # the user has just left that space
             ticket = await visit.ticket(Place(space))
             texts = await visit.device.people.places(ticket, [each.root for each in some])
         for each in (each for each in some if each.root in texts):
@@ -134,18 +135,12 @@ def _item(grant: Grant, name: str, url: str) -> dict[str, Any]:
     }
 
 
-def _given(grants: Sequence[Grant], path: Path | None, space_name: str) -> dict[str, Any]:
+def _given(grants: Sequence[Grant], path: Path, space_name: str) -> dict[str, Any]:
     """``grants``: those of one item, the newest first."""
     grant, shares = (
         grants[0],
         [share_row(each, shown(path[-1]) if path else "") for each in people_first(grants)],
     )
-    if path is None:
-        return _item(grant, name_of(grant), "") | {
-            "id": grant.id,
-            "shares": shares,
-            "folder": f"deleted from {space_name}",
-        }
     *above, name = space_name, *map(shown, path)
     folder = f"in {' / '.join(above)}" if above else "all files"
     return _item(grant, name, url_of("files", Place(grant.space), path)) | {
@@ -153,16 +148,6 @@ def _given(grants: Sequence[Grant], path: Path | None, space_name: str) -> dict[
         "shares": shares,
         "folder": folder,
     }
-
-
-def _received_rows(shares: Sequence[tuple[Grant, bool | None]]) -> list[dict[str, Any]]:
-    """``shares`` tell whether their item is deleted. Such a one has no row if its name was shared again."""
-    existing = {(each.space, each.path) for each, is_gone in shares if not is_gone}
-    return [
-        _received(each) | {"is_deleted": is_gone}
-        for each, is_gone in shares
-        if not (is_gone and (each.space, each.path) in existing)
-    ]
 
 
 def _received(grant: Grant) -> dict[str, Any]:

@@ -1,0 +1,71 @@
+"""Finds the shares, links and versions that a move to another space would leave behind."""
+
+from collections import deque
+from typing import Final, NamedTuple
+
+import trio
+
+from cloudverge_client.api.files import Files, Path, text_of, unless_gone
+from cloudverge_protocol.plurals import count_in_words
+from cloudverge_web.pages.selections import Selection, relocated
+from cloudverge_web.pages.sharerows import ShareRow, people_first, share_row
+from cloudverge_web.pages.sharing import given_in
+from cloudverge_web.views import shown
+from cloudverge_web.visits import Visit
+
+# The versions of each file take a request.
+CHECKED_MAX: Final = 200
+CHECKED_WITHIN_S: Final = 5.0
+
+
+class LeftBehind(NamedTuple):
+    """Each share and each count of versions comes with its path from the folder of the selection."""
+
+    shares: list[tuple[str, ShareRow]]
+    has_all_shares: bool
+    versions: list[tuple[str, str]]
+    has_all_versions: bool
+
+
+async def left_behind(visit: Visit, selection: Selection) -> LeftBehind:
+    """As far as the user may know it. Raises CloudVergeError."""
+    selection = await relocated(visit, selection)
+    is_owner = getattr(dict(await visit.places()).get(selection.place), "role", "") == "owner"
+    versions = await _versions(await visit.files(selection.place), selection)
+    return LeftBehind(await _shares(visit, selection), is_owner, *versions)
+
+
+async def _shares(visit: Visit, selection: Selection) -> list[tuple[str, ShareRow]]:
+    people, place, depth = visit.device.people, selection.place, len(selection.folder)
+    grants = [] if place.grant else [each for each in await given_in(people, place) if not each.deleted]
+    listed = await people.inodes(await visit.ticket(place), list({each.root for each in grants}))
+    below = {each.ino: each.names[depth:] for each in listed.files if each.names[:depth] == selection.folder}
+    return [
+        (_text(path), share_row(each))
+        for each in people_first(grants)
+        if (path := below.get(each.root)) and path[0] in selection.items
+    ]
+
+
+async def _versions(files: Files, selection: Selection) -> tuple[list[tuple[str, str]], bool]:
+    """Also returns whether all files were checked."""
+    due, found = deque[Path]((name,) for name in selection.items), list[tuple[str, str]]()
+    until_s, has_skipped = trio.current_time() + CHECKED_WITHIN_S, False
+    for _ in range(CHECKED_MAX):
+        if not due or trio.current_time() > until_s:
+            break
+        below = due.popleft()
+        with unless_gone():
+            inode = await files.find(path := (*selection.folder, *below))
+            if not inode.is_dir:
+                if count := sum(not each["is_current"] for each in await files.past.versions(text_of(path))):
+                    found.append((_text(below), count_in_words(count, "earlier version")))
+            elif inode.entries > CHECKED_MAX:
+                has_skipped = True
+            else:
+                due += [(*below, name) for name, _ in await files.children(inode)]
+    return found, not (due or has_skipped)
+
+
+def _text(path: Path) -> str:
+    return "/".join(map(shown, path))
