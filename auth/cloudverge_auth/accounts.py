@@ -3,6 +3,10 @@
 An unknown caller can only find out whether a name is taken, by trying to sign up with it while that is allowed. Login
 gives the same answer, after the same work, for a wrong password, an unknown user and a disabled one.
 
+A login may name a confirmed e-mail address that only one account has. "Too many attempts" depends only on the typed
+text, or it would tell which address belongs to which name. The limit that both have in common answers like a wrong
+password.
+
 Hashing takes time, so the user may change between the check of a password and its effect. Therefore the user's row is
 locked afterwards, and must still contain the hash that was checked.
 """
@@ -40,7 +44,7 @@ if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
 WRONG_MESSAGE = "user name or password is wrong"
-_ADDRESS_HINT = ": if your user name differs from your e-mail address, enter the user name"
+_ADDRESS_HINT = ": if your address is not confirmed, or several accounts have it, enter the user name"
 
 
 class Credentials(msgspec.Struct, frozen=True):
@@ -124,35 +128,36 @@ class Accounts:
 
     async def log_in(self, given: Credentials) -> SignIn:
         """Sign in an existing user; raises Denied(UNAUTHORIZED), Refused(BUSY)."""
-        user, known = await self._check(given)
+        user, name, known = await self._check(given)
         fresh = await self._passwords.hash(given.password) if self._passwords.is_outdated(known) else known
         made = None
         async with factors.guessing(self._pool, user, given.code), transaction(self._pool) as connected:
             if await connected.fetchval(_SAME, user, known):
-                actor = Actor(user, given.user, DeviceId(0), given.device)
+                actor = Actor(user, name, DeviceId(0), given.device)
                 codes = await factors.check(connected, actor, given.code, time.time())
                 if fresh != known:
                     await connected.execute(_SET_HASH, user, fresh)
-                made = await signins.begin(connected, user, given.user, given.device)
+                made = await signins.begin(connected, user, name, given.device)
                 made = msgspec.structs.replace(made, recovery_codes=codes)
-        await loginrate.give_back(self._pool, loginrate.login_charges(given.user, given.address))
+        await loginrate.give_back(self._pool, *_charges(given.user, name, given.address))
         # None: the password or its hash has changed, or the user was disabled. So check again.
         return made or await self.log_in(given)
 
-    async def _check(self, given: Credentials) -> tuple[UserId, str]:
-        """Charge an attempt, and check the password; returns the user and the stored hash."""
-        await loginrate.charge(self._pool, loginrate.login_charges(given.user, given.address))
+    async def _check(self, given: Credentials) -> tuple[UserId, str, str]:
+        """Charge an attempt, and check the password; returns the user, the user name and the stored hash."""
         async with connection(self._pool) as connected:
-            row = await connected.fetchrow(_USER, given.user)
+            name: str = await connected.fetchval(_NAME, given.user)
+            row = await connected.fetchrow(_USER, name)
+        may_try = await loginrate.charge(self._pool, *_charges(given.user, name, given.address))
         known: str | None = row["password_hash"] if row is not None else None
-        if not await self._passwords.check(known, given.password) or row is None or not known:
+        if not await self._passwords.check(known, given.password) or row is None or not (known and may_try):
             # The hint depends only on what was typed, so it tells nothing about any account.
             raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE + (_ADDRESS_HINT if "@" in given.user else ""))
-        return UserId(row["id"]), known
+        return UserId(row["id"]), name, known
 
     async def offer_totp(self, given: Credentials, host: str) -> Offer:
         """The secret for a user who cannot sign in without one; raises Denied(UNAUTHORIZED, FORBIDDEN)."""
-        user, known = await self._check(given)
+        user, name, known = await self._check(given)
         async with transaction(self._pool) as connected:
             if not await connected.fetchval(_SAME, user, known):
                 raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)
@@ -161,15 +166,15 @@ class Accounts:
                 raise Denied(
                     Code.FORBIDDEN, "this account needs no new second factor to sign in: start again"
                 )
-            return await factors.offer(connected, user, given.user, host)
+            return await factors.offer(connected, user, name, host)
 
     async def change_password(self, caller: Caller, old: str, new: str, address: str) -> str:
         """Set a new password and end all other sign-ins of the caller; raises Denied(FORBIDDEN), Refused(BUSY).
 
         Returns the e-mail address that the caller has lost by this, or "".
         """
-        charges = loginrate.login_charges(caller.user_name, address)
-        await loginrate.charge(self._pool, charges)
+        charges = _charges(caller.user_name, caller.user_name, address)
+        may_try = await loginrate.charge(self._pool, *charges)
         async with connection(self._pool) as connected:
             row = await connected.fetchrow(_USER, caller.user_name)
         known: str | None = row["password_hash"] if row is not None else None
@@ -177,9 +182,9 @@ class Accounts:
             raise Denied(
                 Code.FORBIDDEN, "this account uses single sign-on: change the password at its provider"
             )
-        if not await self._passwords.check(known, old):
+        if not await self._passwords.check(known, old) or not may_try:
             raise Denied(Code.FORBIDDEN, "the old password is wrong")
-        await loginrate.give_back(self._pool, charges)
+        await loginrate.give_back(self._pool, *charges)
         hashed = await self._passwords.hash_new(new, caller.user_name)
         async with transaction(self._pool) as connected:
             if await connected.fetchval(_SAME, caller.user, known):
@@ -221,12 +226,23 @@ class Accounts:
                 await audit.record(connected, caller, ACCOUNTS, "user.name", f"{caller.user_name}: {name}")
 
 
+def _charges(typed: str, name: str, address: str) -> tuple[list[loginrate.Charge], list[loginrate.Charge]]:
+    return loginrate.login_charges(typed, address), loginrate.account_charges(name, address)
+
+
 async def _set_password(connected: "PoolConnectionProxy", caller: Caller, user: UserId, hashed: str) -> None:
     """Store the hash and end the other sign-ins. The user's row must be locked."""
     await connected.execute(_SET_HASH, user, hashed)
     await signins.end_others(connected, user, caller.family, "password")
 
 
+# A user name wins over an address.
+_NAME = """
+select coalesce(
+    (select name from users where name = $1),
+    (select min(name) from recipients where lower(address) = $1 having count(*) = 1), $1
+)
+"""
 _USER = "select id, password_hash from users where name = $1 and disabled_at is null"
 _INSERT = """
 insert into users (name, password_hash, quota_bytes, quota_inodes) values ($1, $2, $3, $4) returning id

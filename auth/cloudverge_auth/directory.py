@@ -1,14 +1,14 @@
 """The users whom the page and apps suggest for sharing.
 
-These are the ones with whom the caller shares a space, a folder or a file right now, and so knows already. An
-administrator can open the list of all users.
+These are the ones with whom the caller shares a space, a folder or a file right now, or has invited, and so knows
+already. An administrator can open the list of all users.
 """
 
 from typing import Final
 
 import asyncpg
 
-from cloudverge_auth import audit
+from cloudverge_auth import audit, loginrate
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
@@ -28,6 +28,17 @@ async def names_known_to(pool: asyncpg.Pool, user: UserId) -> set[str]:
     """The user names that ``suggest`` would give to this user, with the user's own."""
     async with connection(pool) as connected:
         return {row["user"] for row in await connected.fetch(_SUGGESTED, user, "", MAX_SUGGESTED, True)}
+
+
+async def with_address(pool: asyncpg.Pool, caller: Caller, address: str) -> list[asyncpg.Record]:
+    """The suggested users who have confirmed this address. Wrong guesses are limited; raises Refused(BUSY)."""
+    charges = loginrate.lookup_charges(caller.user)
+    await loginrate.charge(pool, charges)
+    async with connection(pool) as connected:
+        found = await connected.fetch(_WITH_ADDRESS, caller.user, "", None, False, address)
+    if found:
+        await loginrate.give_back(pool, charges)
+    return found
 
 
 async def is_open(pool: asyncpg.Pool) -> bool:
@@ -54,6 +65,7 @@ with known as (
     where own.user_id = $1
     union select given_by from received_grants where user_id = $1
     union select to_user from working_grants where given_by = $1 and to_user is not null
+    union select used_by from invites where made_by = $1 and used_by is not null
 )
 select u.name as user, u.display_name, extract(epoch from u.created_at)::float as since
 from users u left join known k on k.id = u.id
@@ -61,3 +73,6 @@ where ($4 or u.id <> $1) and u.disabled_at is null and (k.id is not null or exis
     and strpos(lower(u.name || ' ' || u.display_name), lower($2)) > 0
 order by k.id is null, u.name limit $3
 """
+_WITH_ADDRESS = f"""
+select s.* from ({_SUGGESTED}) s join recipients r on r.name = s.user where lower(r.address) = lower($5) order by r.name
+"""  # noqa: S608  # our own text

@@ -67,6 +67,14 @@ def login_charges(user: str, address: str) -> list[Charge]:
     ]
 
 
+def account_charges(user: str, address: str) -> list[Charge]:
+    """The quiet charges of one login, which a user's name and e-mail address have in common."""
+    return [
+        Charge(_subject("account pair", user, network_of(address)), PER_PAIR),
+        Charge(_subject("account", user), PER_USER),
+    ]
+
+
 def sign_up_charges(address: str) -> list[Charge]:
     """The charges of one sign-up."""
     return [Charge(_subject("sign-up", network_of(address)), SIGN_UPS_PER_ADDRESS)]
@@ -125,15 +133,16 @@ def wait_of(rate: Rate, debt_s: float) -> float:
     return max(0.0, debt_s + rate.interval_s - rate.burst * rate.interval_s)
 
 
-async def charge(pool: asyncpg.Pool, charges: Sequence[Charge]) -> None:
+async def charge(pool: asyncpg.Pool, charges: Sequence[Charge], quiet: Sequence[Charge] = ()) -> bool:
     """Charge an attempt to all subjects. If one of them must wait, charge none and raise Refused(BUSY) with
-    ``retry_after_s``.
+    ``retry_after_s``. Returns whether the subjects of ``quiet`` could be charged, too.
     """
     async with database.connection(pool) as connection:
         # Unsaved time that a power failure loses would become debt.
         await ClockKeeper("auth").check(connection)
         async with connection.transaction():
             await _charge_all(connection, charges)
+            return not quiet or await affords(connection, quiet)
 
 
 async def affords(connection: "PoolConnectionProxy", charges: Sequence[Charge]) -> bool:
@@ -173,10 +182,11 @@ async def _charge_one(connection: "PoolConnectionProxy", each: Charge) -> float:
     return wait_s
 
 
-async def give_back(pool: asyncpg.Pool, charges: Sequence[Charge]) -> None:
+async def give_back(pool: asyncpg.Pool, charges: Sequence[Charge], quiet: Sequence[Charge] = ()) -> None:
     """Refund a successful attempt."""
     async with transaction(pool) as connection:
-        for each in sorted(charges, key=lambda c: c.subject):
+        # The rows are locked in the same order as by ``charge``.
+        for each in (*sorted(charges, key=lambda c: c.subject), *sorted(quiet, key=lambda c: c.subject)):
             await connection.execute(
                 "update login_rate set free_at = free_at - $2::interval where subject = $1",
                 each.subject,

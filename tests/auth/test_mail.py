@@ -6,7 +6,7 @@ from unittest.mock import AsyncMock
 import pyotp
 import pytest
 
-from cloudverge_auth import notices
+from cloudverge_auth import loginrate, notices
 from cloudverge_auth.mail import digests, rounds
 from cloudverge_auth.mail.alerts import LOOKS_UNTIL_OVER, Alerts
 from cloudverge_auth.mail.health import Health, problems_in
@@ -332,13 +332,57 @@ async def test_restoring_a_version_without_mail_says_that_mail_is_off(site):
     assert "Mail is off" in step.words
 
 
-async def test_who_knows_only_the_address_is_told_to_sign_in_with_the_user_name(site):
+async def log_in(site, user, password=PASSWORD):
+    return await site.auth.post("/v1/login", user=user, password=password)
+
+
+async def test_only_a_confirmed_address_of_one_account_signs_in(site):
+    assert (await log_in(site, BOB)).json()["user"] == "bob"
+    refused = [await log_in(site, BOB, NEW), await log_in(site, "nobody@example.org")]
+    await site.bob.do("PUT", "/v1/email", address=OTHER)
+    refused.append(await log_in(site, OTHER))
     await site.forget(BOB)
     assert site.box.take(BOB, "for bob").startswith("Your user name is “bob”.")
-    (said,) = {
-        (await site.auth.post("/v1/login", user=each, password=PASSWORD)).text for each in (BOB, OTHER)
-    }
+    await site.confirm(site.ann, BOB)
+    refused.append(await log_in(site, BOB))
+    (said,) = {each.text for each in refused}
     assert "enter the user name" in said
+
+
+async def test_a_user_name_wins_over_the_same_address(site):
+    await site.auth.post("/v1/signup", user=BOB, password=NEW)
+    assert (await log_in(site, BOB, NEW)).json()["user"] == BOB
+
+
+@pytest.mark.parametrize(("first", "second", "unknown"), [("bob", BOB, OTHER), (BOB, "bob", "nobody")])
+async def test_name_and_address_share_a_limit_that_does_not_tell_that_they_belong_together(
+    site, monkeypatch, first, second, unknown
+):
+    monkeypatch.setattr(loginrate, "PER_PAIR", loginrate.Rate(2, 3600.0))
+    for _ in range(3):
+        assert (await log_in(site, second)).is_success
+    assert [(await log_in(site, first, NEW)).status_code for _ in range(3)] == [401, 401, 429]
+    assert (await log_in(site, second)).text == (await log_in(site, unknown)).text
+
+
+async def test_an_address_finds_only_a_suggested_user_and_guesses_are_limited(site, monkeypatch):
+    async def found(address):
+        return [each["user"] for each in await site.ann.do("POST", "/v1/email/users", address=address)]
+
+    monkeypatch.setattr(loginrate, "LOOKUPS_PER_USER", loginrate.Rate(2, 3600.0))
+    assert await found(BOB) == []
+    await site.share()
+    assert await found(BOB.upper()) == ["bob"]
+    assert await found("@example.org") == []
+    with pytest.raises(AssertionError, match="too many attempts"):
+        await found(OTHER)
+
+
+async def test_an_invited_user_is_suggested_to_the_inviter(site):
+    invite = (await site.ann.do("POST", "/v1/admin/invites", admin=False))["invite"]
+    await site.auth.post("/v1/signup", user="carol", password=PASSWORD, invite=invite)
+    assert [each["user"] for each in await site.ann.get("/v1/people")] == ["carol"]
+    assert await site.bob.get("/v1/people") == []
 
 
 async def test_a_message_about_one_share_names_the_team_and_links_to_the_share(site):

@@ -81,6 +81,15 @@ def be_invited(site, tour):
     assert site.cluster.sql("select 1 from auth.users where display_name = 'Bob Baker'")
 
 
+def use_the_address(site, tour):
+    with Visitor(site.url) as bob:
+        assert "Bob Baker" in bob.post("/sign-in", data={"user": BOB.title(), "password": PASSWORD}).text
+    login = ("login", "--server", site.cluster.report["auth_url"], "--password-stdin", "--user")
+    assert site.cv(*login, BOB).strip().endswith("as bob")
+    assert site.cv("whoami", "--user", "bob").startswith("bob at")
+    site.cv("profiles", "use", "ann")
+
+
 def forget_the_password(site, tour):
     tour.page.goto("/security")
     tour.press("Set up an app")
@@ -165,7 +174,14 @@ def test_a_user_is_invited_resets_the_password_receives_a_file_and_leaves_the_fi
     set_up_mail(site)
     tour = Tour(browser, site.url, "desktop", "light")
     with tour.context:
-        for step in (be_invited, forget_the_password, receive_a_file, change_the_address, leave):
+        for step in (
+            be_invited,
+            use_the_address,
+            forget_the_password,
+            receive_a_file,
+            change_the_address,
+            leave,
+        ):
             step(site, tour)
     assert not tour.faults
     site.cv("admin", "mail", "off", "--password-stdin")

@@ -136,8 +136,8 @@ def test_a_shared_file_and_the_folder_of_a_team_come_back_with_undo(ann, bob):
     for path, to in (("docs", "team:Firm"), ("docs/a.txt", bob.name), ("", "team:Firm")):
         ann.share(path, to)
     deleted = ann.do("delete", "docs")
-    assert ann.get("/shared/by-me").text.count("deleted from") == 2
-    assert bob.get("/shared/with-me").text.count("This was deleted.") == 2
+    assert ann.get("/shared/by-me").text.count('id="given-') == 1
+    assert bob.get("/shared/with-me").text.count('id="received-') == 1
     for url in (bob.home, bob.home.replace("files", "trash"), "/recent", "/favourites", "/search?name=a"):
         assert f"docs ({ann.name})" not in bob.get(url).raise_for_status().text, url
     ann.do("undo", what=deleted.url.params["undo"])
@@ -152,7 +152,7 @@ def test_a_folder_that_is_shared_again_takes_the_place_of_the_deleted_one(ann, b
     ann.do("delete", "docs")
     ann.upload("docs/b.txt", b"second")
     ann.share("docs", bob.name)
-    assert "This was deleted." not in bob.get("/shared/with-me").text
+    assert bob.get("/shared/with-me").text.count('id="received-') == 1
     assert bob.enter(f"docs ({ann.name})").listed() == ["b.txt"]
 
 
@@ -223,3 +223,38 @@ def test_a_typed_display_name_adds_no_stranger_to_a_team(cluster, web_url, ann, 
     assert name not in ann.get(team).text
     assert "The member is added" in ann.post(team, data=form | {"user": f"user:{name}"}).text
     assert f'<option value="user:{name}">' in ann.get(f"{ann.home}?share").text
+
+
+@pytest.mark.slow
+def test_sharing_a_whole_space_says_so_and_asks(browser, web_url, ann, bob):
+    tour = Tour(browser, web_url, "desktop", "light")
+    with tour.context:
+        tour.enter(ann)
+        tour.follow("Share")
+        tour.says("Share all your files")
+        tour.check_everywhere("share-whole")
+        tour.fill(to=bob.name)
+        for button in ("Share", "Make a public link"):
+            tour.press(button)
+        assert "You share nothing" in ann.get("/shared/by-me").text
+        tour.page.get_by_label("Yes, make all these files public").check()
+        tour.press("Make a public link")
+        tour.says("Everybody with this link can see and download all your files")
+        expect(tour.page.get_by_label("Yes, make all these files public")).not_to_be_checked()
+    assert tour.faults == []
+
+
+def test_the_dialog_takes_the_name_of_an_own_team_and_the_address_of_a_known_user(cluster, ann, bob):
+    def share(to):
+        return ann.do("share", "docs", to=to, typed="1")
+
+    address = f"{bob.name}@example.org"
+    cluster.sql("insert into auth.emails select id, $2 from auth.users where name = $1", bob.name, address)
+    ann.upload("docs/a.txt", b"1")
+    assert [share(each).status_code for each in (address, f"x{address}")] == [404, 404]
+    team = ann.post("/teams", data={"do": "create", "name": "Family"}).url.path
+    assert "Stop sharing with the team Family" in share("Family").text
+    ann.post("/teams", data={"do": "create", "name": bob.name})
+    assert f"write user:{bob.name} or team:" in share(bob.name).text
+    ann.post(team, data={"do": "add", "user": bob.name, "role": "reader"})
+    assert f"Stop sharing with {bob.name}" in share(address.title()).text

@@ -47,6 +47,12 @@ class MailServerOut(BaseModel):
     trouble: str = ""
 
 
+class SoughtAddress(Body):
+    """What a user has typed. It need not be a valid address."""
+
+    address: HostName
+
+
 class MailedInvite(Body):
     """An invitation for this address. ``space``: one of your own, which the user joins."""
 

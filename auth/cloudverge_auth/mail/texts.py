@@ -60,7 +60,7 @@ def reset(url: str, user: str, secret: str) -> Message:
 
 
 def _user_name(user: str) -> str:
-    return f"Your user name is “{user}”. You need this name to sign in."
+    return f"Your user name is “{user}”."
 
 
 def changed(url: str, user: str, what: str) -> Message:

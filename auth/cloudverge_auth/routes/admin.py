@@ -77,7 +77,7 @@ def _add_usage(router: APIRouter, services: Services) -> None:
 
     @router.post("/ticket", responses=refusals(404))
     async def usage_ticket(request: Request) -> Ticket:
-        """A ticket for the metaserver's ``/v1/usage``. It opens no space of another user."""
+        """A ticket for the metaserver's ``/v1/usage`` and ``/v1/trash-time``. It opens no space of another user."""
         right = await tickets.for_member(services.pool, caller_of_request(request), "")
         identity = msgspec.structs.replace(right.identity, admin=True)
         return signed_ticket(services, msgspec.structs.replace(right, identity=identity))

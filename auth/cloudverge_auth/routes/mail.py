@@ -4,9 +4,10 @@ import msgspec
 from fastapi import APIRouter, Request
 from msgspec.structs import asdict
 
-from cloudverge_auth import invites, loginrate, policy
+from cloudverge_auth import directory, invites, loginrate, policy
 from cloudverge_auth.bodies import mail as bodies
 from cloudverge_auth.bodies.fields import Fine
+from cloudverge_auth.bodies.rights import Person
 from cloudverge_auth.expiry import moment_of
 from cloudverge_auth.mail import addresses, invitations, resets, setup
 from cloudverge_auth.mail.smtp import Settings
@@ -77,6 +78,12 @@ def _add_address(router: APIRouter, services: Services) -> None:
         """Switch to the address that has got this secret."""
         await addresses.confirm(services.mailer, caller_of_request(request), body.secret.get_secret_value())
         return Fine()
+
+    @router.post("/v1/email/users")
+    async def users_at(request: Request, body: bodies.SoughtAddress) -> list[Person]:
+        """Those of ``/v1/people`` who have confirmed exactly this address."""
+        found = await directory.with_address(services.pool, caller_of_request(request), body.address)
+        return [Person(**row) for row in found]
 
     @router.patch("/v1/email")
     async def choose(request: Request, body: bodies.EmailChoice) -> Fine:

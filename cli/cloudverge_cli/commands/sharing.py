@@ -9,7 +9,7 @@ from typing import Annotated, Any
 import typer
 
 from cloudverge_cli.commands import prompts
-from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, wish_of
+from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_cli.commands.grantedpaths import placed
 from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.tables import say, show, show_json
@@ -22,6 +22,7 @@ from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS, holder_of, why_paused
 from cloudverge_client.words.units import parse_when, show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.ids import ROOT_INODE
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
 
@@ -93,6 +94,7 @@ def grant(
     user: User = "",
     as_json: AsJson = False,
     change: Changed = None,
+    yes: Yes = False,
 ) -> None:
     """Share a folder with a user, a team, or a machine that has a token. Or share a file with a user, for reading."""
     wish, end = wish_of(server, cluster, user), _end_of(until)
@@ -112,6 +114,7 @@ def grant(
     async def give(people: People) -> None:
         found = await find(people, located)
         if to:
+            _ask_if_whole(found, to, yes=yes)
             made, who = await _give_to(people, found, to, end, rw=bool(rw))
         else:
             made, who = (
@@ -130,6 +133,12 @@ def grant(
                 say(f"{who} finds it on the web page, under Shared with me")
 
     return run(wish_for(located, wish), give)
+
+
+def _ask_if_whole(found: Found, who: str, *, yes: bool) -> None:
+    """Scripts share a whole space without a question."""
+    if found.thing.ino == ROOT_INODE and prompts.at_terminal():
+        prompts.approve(f"This opens all files of the space, also later ones, to {who}.", yes=yes)
 
 
 def _required(path: str | None) -> str:
@@ -218,6 +227,7 @@ def link(
     to: Restricted = None,
     change: Changed = None,
     no_password: NoPassword = False,
+    yes: Yes = False,
 ) -> None:
     """Make a link to a file or folder. Without --to, it is public: everybody who has the link can download it."""
     wish, end, has_password = wish_of(server, cluster, user), _end_of(until), password or password_stdin
@@ -243,6 +253,7 @@ def link(
 
     async def make(people: People) -> None:
         found = await find(people, located)
+        _ask_if_whole(found, "everybody who has the link" if to is None else to, yes=yes)
         if to is None:  # an empty name, as from an unset variable, must not make it public
             made, what = await _public_link(people, found, end, secret, max_downloads)
         else:

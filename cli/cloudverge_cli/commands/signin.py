@@ -113,11 +113,12 @@ async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
 
 
 async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool) -> None:
-    await sign_in.by_tokens(
-        await proving.by_password(
-            sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin
-        )
+    tokens = await proving.by_password(
+        sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin
     )
+    if "@" in sign_in.user and is_user(tokens.user):
+        sign_in.rename(tokens.user, Profiles().file(sign_in.cluster, tokens.user))
+    await sign_in.by_tokens(tokens)
 
 
 def login(
@@ -233,9 +234,9 @@ def _enter(
                     )
                 user, way = tokens.user, partial(SignIn.by_tokens, tokens=tokens)
             new = Credentials(cluster, user, server=place.server, folder=place.folder, ca=endpoints.ca_pem)
-            await way(SignIn(auth, profiles.file(cluster, user), new, device=name))
-        profiles.make_current(cluster, user)
-        return f"{endpoints.auth_url} as {user}"
+            await way(sign_in := SignIn(auth, profiles.file(cluster, user), new, device=name))
+        profiles.make_current(cluster, sign_in.user)
+        return f"{endpoints.auth_url} as {sign_in.user}"
 
     return trio.run(enter)
 

@@ -4,7 +4,7 @@ from typing import Final, TypeVar
 
 import msgspec
 
-from cloudverge_client.account.answers import Fine
+from cloudverge_client.account.answers import Fine, Person
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.tokens import SignIn
 
@@ -61,6 +61,9 @@ class MailRoutes:
                 method, path, reply, body=body or None, token=access, timeout_s=WITHIN_S
             )
         )
+
+    async def users_at(self, address: str) -> list[Person]:
+        return await self._ask("POST", "/v1/email/users", list[Person], address=address)
 
     async def settings(self) -> MailServer:
         return await self._ask("GET", "/v1/admin/mail", MailServer)

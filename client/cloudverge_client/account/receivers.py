@@ -69,6 +69,33 @@ async def give_to_named(
     return await give(receiver), receiver
 
 
+async def receiver_in_dialog(
+    text: str,
+    spaces: Sequence[Space],
+    known: Sequence[Person],
+    users_at: Callable[[str], Awaitable[Sequence[Person]]],
+) -> Receiver | None:
+    """The known user with this address, or the team with this plain name; raises Refused.
+
+    None: the text is for ``give_to_named``.
+    """
+    name = user_of(text)
+    is_plain = not name.startswith((USER, TEAM))
+    if is_plain and "@" in name and all(each.user != name for each in known):
+        found = await users_at(text.strip())
+        if len(found) > 1:
+            choices = " or ".join(USER + each.user for each in found)
+            raise Refused(Code.INVALID, f"several users have the address {text.strip()}: write {choices}")
+        if found:
+            return Receiver(found[0].user)
+    # Anybody can name a team after somebody's address. If a user has its name, auth refuses the team.
+    if is_plain and "@" not in name and teams_called(text, spaces) and not _users_called(name, known):
+        return receiver_of(text, spaces)
+    refuse_unknown(text, spaces, known)
+    refuse_ambiguous(text, spaces, known)
+    return None
+
+
 def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]) -> None:
     """Raise Refused if the text names a team or a known person, but could also be the user name of a stranger."""
     name = user_of(text)

@@ -99,6 +99,11 @@ class SignIn:
         """The name of this device at a new sign-in."""
         return self._device
 
+    def rename(self, user: str, file: CredentialFile) -> None:
+        """Take the real user name before anything is stored, if an e-mail address was typed."""
+        self._new = replace(self._new, user=user)
+        self._file = self._successor = file
+
     async def with_password(self, password: str) -> None:
         """Sign in with a password that the user typed. Only the refresh token is stored."""
         async with self._file_lock():

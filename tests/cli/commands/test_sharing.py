@@ -8,6 +8,7 @@ from unittest.mock import AsyncMock
 
 import pytest
 
+from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.paths import Located, locate, wish_for
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.serverapi import People
@@ -35,6 +36,20 @@ def test_a_grant_is_read_only_by_default(cv, enter, people):
     sent = people.body_of("POST", "/v1/grants")
     assert (sent["root"], sent["path"], sent["rw"]) == (1, "/", True)
     assert abs(sent["until"] - time.time() - 7 * 86_400) < 60
+
+
+@pytest.mark.parametrize("command", [("grant", "--to", "bob"), ("link",)])
+def test_sharing_a_whole_space_asks_only_on_a_terminal(cv, enter, people, monkeypatch, command):
+    enter("ann")
+    monkeypatch.setattr(People, "web_url", AsyncMock(return_value=URL))
+    assert cv(*command, "ann:") == 0
+    monkeypatch.setattr(prompts, "at_terminal", lambda: True)
+    assert cv(*command, "ann:", stdin="n\n") == 1
+    assert "all files" in cv.err
+    assert len(people.grants) == 1
+    assert (
+        cv(*command, "ann:", stdin="y\n") == cv(*command, "ann:", "--yes") == cv(*command, "ann:photos") == 0
+    )
 
 
 def test_a_bare_name_means_the_user_although_a_team_has_it(cv, enter, people):

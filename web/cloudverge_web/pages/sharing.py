@@ -8,8 +8,8 @@ from typing import Any, Final
 
 from fastapi import Request
 
-from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.receivers import Receiver, give_to_named, refuse_ambiguous, refuse_unknown
+from cloudverge_client.account.answers import Grant, Space
+from cloudverge_client.account.receivers import Receiver, give_to_named, receiver_in_dialog
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Files, Path
 from cloudverge_client.words.loglines import shared_path
@@ -55,7 +55,10 @@ async def sharing_of(
     names, how = {each.user: each.display_name for each in known}, f"member of {await visit.name_of(place)}"
     names[user] = visit.who.display_name
     teams = [each for each in spaces if each.kind == "team" and each.id != place.space and inodes[-1].is_dir]
+    space = dict(await visit.places()).get(place)
+    is_personal = isinstance(space, Space) and space.kind != "team" and space.owner == user
     return {
+        "all_files": "all your files" if is_personal else f"all files of “{await visit.name_of(place)}”",
         "members": [
             {
                 "who": person(each.user, names.get(each.user, "")),
@@ -154,10 +157,13 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
             await people.grant(body | {"root": inode.ino} | fields)
 
     spaces, known = await people.spaces(), await people.suggested()
-    if form.has("typed"):  # in the released form, a name is a user name
-        refuse_unknown(form.text("to"), spaces, known)
-        refuse_ambiguous(form.text("to"), spaces, known)
-    await give_to_named(form.text("to"), spaces, give, known)
+    # In the released form, a name is a user name.
+    if form.has("typed") and (
+        receiver := await receiver_in_dialog(form.text("to"), spaces, known, people.mail.users_at)
+    ):
+        await give(receiver)
+    else:
+        await give_to_named(form.text("to"), spaces, give, known)
 
 
 def _changes_in(form: Form) -> Body:
