@@ -1,6 +1,8 @@
 """The trash, and earlier versions of files."""
 
+import math
 import os
+import time
 from collections.abc import Collection, Mapping, Sequence
 from typing import Any, Final
 
@@ -11,6 +13,8 @@ from cloudverge_client.api.files import Files, Path, text_of
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.moments import DELETED, moment_of
+from cloudverge_protocol.plurals import count_in_words
+from cloudverge_protocol.retention import DAY_S
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.forms import Form, form_of
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
@@ -49,6 +53,7 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
             "item": each["item"],
             "size": size_in_words(each["size"]),
             "by": " on ".join(part for part in (each["user"], each["device"]) if part),
+            "earlier_path": shown(os.fsencode(str(each.get("earlier_path", "")))),
             "is_current": each["is_current"],
             "is_incomplete": each["is_incomplete"],
         }
@@ -100,6 +105,13 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     return "restored", len(items)
 
 
+def time_left(left_s: float) -> str:
+    """Rounded down to days, except for an hour, so that a file that was just deleted shows the full time."""
+    if left_s < DAY_S:
+        return "less than a day left"
+    return f"{count_in_words(math.floor((left_s + 3600) / DAY_S), 'day')} left"
+
+
 def _row(deleted: Mapping[str, Any]) -> dict[str, str]:
     path = shown(os.fsencode(deleted["path"]))
     return {
@@ -110,6 +122,7 @@ def _row(deleted: Mapping[str, Any]) -> dict[str, str]:
         "size": size_in_words(deleted["size"]) if deleted["kind"] == "file" else "",
         "time": time_of(deleted["at"]),
         "by": deleted["user"],
+        "left": time_left(deleted["until"] - time.time()),
     }
 
 
