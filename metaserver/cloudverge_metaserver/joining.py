@@ -19,6 +19,7 @@ import structlog
 
 from cloudverge_metaserver.access.authserver import Authority
 from cloudverge_metaserver.database.activelock import AGAIN_S, CONNECTION_NAME, ActiveLock
+from cloudverge_metaserver.database.clusterpolicy import default_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.database.roster import Member, Roster
@@ -122,8 +123,11 @@ async def _as_first(start: _Start) -> tuple[ClusterIds, str]:
     ids = await prepare_database(start.dsn, start.settings.cluster_id)
     async with AsyncExitStack() as stack:
         stack.enter_context(database_errors())
-        await (await _connect(stack, start.dsn)).execute(_SHARE, start.settings.shared)
-    return ids, start.settings.shared
+        connection, settings = await _connect(stack, start.dsn), start.settings
+        if "retention" not in settings.model_fields_set:
+            settings = settings.model_copy(update={"retention": await default_policy(connection)})
+        await connection.execute(_SHARE, settings.shared)
+    return ids, settings.shared
 
 
 async def _as_further(start: _Start) -> tuple[ClusterIds, str]:

@@ -1,7 +1,8 @@
-"""Counts what a new retention policy of the cluster would delete. ``cv up --retention`` runs it before the change.
+"""What ``cv up --retention`` needs from the database before it changes the policy of the cluster.
 
-``python -m cloudverge_metaserver.policycheck DSN_FILE OLD NEW`` prints the number of states, and that of files and
-folders in the trash. It changes nothing.
+``python -m cloudverge_metaserver.policycheck DSN_FILE OLD`` prints the policy that holds with the setting ``OLD``, and
+the default one. With ``OLD NEW``, it prints the number of states that the change would delete, and that of files and
+folders in the trash. Only ``--overrule NEW`` changes something: the time that an administrator has set for the trash.
 """
 
 import argparse
@@ -11,29 +12,38 @@ from pathlib import Path
 
 import asyncpg
 
-from cloudverge_metaserver.database.keptstates import Losses, cluster_losses, cluster_time_s
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy, default_policy, overrule_choice
+from cloudverge_metaserver.database.keptstates import cluster_losses, cluster_time_s
 from cloudverge_wire.dsn import for_asyncpg
 
 
-async def _count(dsn: str, old: str, new: str) -> Losses:
+async def _answer(dsn: str, old: str, new: str, overrule: str) -> str:
     connection = await asyncpg.connect(for_asyncpg(dsn), server_settings={"search_path": "meta, pg_catalog"})
     try:
-        return await cluster_losses(connection, old, new, await cluster_time_s(connection))
+        if new:
+            lost = await cluster_losses(connection, old, new, await cluster_time_s(connection))
+            return f"{lost.states} {lost.trash}"
+        if overrule:
+            await overrule_choice(connection, overrule)
+        default = await default_policy(connection)
+        return f"{await cluster_policy(connection, old or default)} {default}"
     finally:
         await connection.close()
 
 
 def main() -> None:
-    """Print the two numbers."""
+    """Print the answer."""
     parser = argparse.ArgumentParser(description=__doc__)
-    for name in ("dsn_file", "old", "new"):
-        parser.add_argument(name)
+    parser.add_argument("dsn_file")
+    for name in ("old", "new", "--overrule"):
+        parser.add_argument(name, nargs="?", default="")
     given = parser.parse_args()
     try:
-        lost = asyncio.run(_count(Path(given.dsn_file).read_text().strip(), given.old, given.new))
+        dsn = Path(given.dsn_file).read_text().strip()
+        answer = asyncio.run(_answer(dsn, given.old, given.new, given.overrule))
     except (OSError, ValueError, asyncpg.PostgresError) as error:
         sys.exit(str(error))
-    sys.stdout.write(f"{lost.states} {lost.trash}\n")
+    sys.stdout.write(f"{answer}\n")
 
 
 if __name__ == "__main__":

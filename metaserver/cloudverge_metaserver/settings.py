@@ -62,7 +62,8 @@ class MetaSettings(DatabaseSettings):
     )
     retention: str = Field(
         POLICY,
-        description="which earlier states to keep, for spaces without a rule of their own (none: nothing)",
+        description="which earlier states to keep, for spaces without a rule of their own (none: nothing); "
+        "a time for the trash that was set on the page wins; a cluster that began with trash=7d keeps that default",
     )
     links_port: int = Field(
         0,

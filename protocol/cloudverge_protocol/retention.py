@@ -14,7 +14,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import duration_of
 
 DAY_S: Final = 86_400
-POLICY: Final = "all=1d,hourly=7d,daily=31d,weekly=365d,trash=7d"
+POLICY: Final = "all=1d,hourly=7d,daily=31d,weekly=365d,trash=30d"
 NOTHING: Final = "none"
 DEFAULT: Final = "default"  # for users: the policy of the cluster
 _EVERY_S: Final = {"all": 0, "hourly": 3600, "daily": DAY_S, "weekly": 7 * DAY_S, "monthly": 30 * DAY_S}

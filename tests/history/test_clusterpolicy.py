@@ -29,4 +29,6 @@ def test_new_rules_of_a_cluster_keep_the_others_and_ask_before_they_delete():
             return done.returncode == 0, Settings.load(Folder(cluster.home)).retention
 
         assert change(b"n\n") == (False, "")
+        cluster.down()
+        assert change(b"n\n") == (False, "")
         assert change(b"y\n") == (True, "all=1d,hourly=7d,daily=31d,weekly=365d,trash=0d")

@@ -84,9 +84,9 @@ def test_a_wrong_date_and_a_late_restore_delete_nothing_and_retention_goes_on(cl
         listed = json.loads(home.cv("trash", path, "--json"))
     hours = {each["path"]: (each["at"] - began_s) // HOUR_S for each in listed}
     assert hours == {"/right": 1, "/ahead": 2, "/behind": 3}, "their true dates"
-    assert {(each["until"] - began_s) // DAY_S for each in listed} == {37}
+    assert {(each["until"] - began_s) // DAY_S for each in listed} == {60}
 
-    clock.advance(7 * DAY_S - 5 * HOUR_S // 2)
+    clock.advance(30 * DAY_S - 5 * HOUR_S // 2)
     wait_until(
         lambda: home.trash() == {"ahead", "behind"}, 120, "the file that was deleted first expires", 0.5
     )

@@ -49,8 +49,8 @@ def test_the_last_state_of_a_month_stays_although_it_ends_no_week():
 @pytest.mark.parametrize(
     ("policy", "change", "expected"),
     [
-        (POLICY, "trash=30d", "all=1d,hourly=7d,daily=31d,weekly=365d,trash=30d"),
-        (POLICY, "monthly=5y, daily=0d", "all=1d,hourly=7d,daily=0d,weekly=365d,monthly=5y,trash=7d"),
+        (POLICY, "trash=60d", "all=1d,hourly=7d,daily=31d,weekly=365d,trash=60d"),
+        (POLICY, "monthly=5y, daily=0d", "all=1d,hourly=7d,daily=0d,weekly=365d,monthly=5y,trash=30d"),
         (POLICY, " none\n", "none"),
         ("none", "trash=1d", "trash=1d"),
     ],

@@ -266,7 +266,12 @@ def use_administration(tour, ann, cluster):
         "insert into auth.totp (user_id, secret) select id, 'AAAA' from auth.users where name = $1", name
     )
     tour.follow("Settings")
-    for setting in ("who may sign up", "the rule for second factors", "who is suggested"):
+    for setting in (
+        "who may sign up",
+        "the rule for second factors",
+        "who is suggested",
+        "the days of the trash",
+    ):
         tour.press(f"Save {setting}")
     tour.follow("Accounts")
     tour.open("Change", row)

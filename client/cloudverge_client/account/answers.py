@@ -381,6 +381,13 @@ class Usage(msgspec.Struct, frozen=True):
     disks: list[Disk]
 
 
+class TrashTime(msgspec.Struct, frozen=True):
+    """For how long the cluster keeps deleted files. ``lost``: how many a change removes from the trash."""
+
+    kept_s: int
+    lost: int = 0
+
+
 class Transfer(msgspec.Struct, frozen=True):
     """What ``to`` receives of a deleted user: the personal space as a team ``name``, other teams, and grants."""
 

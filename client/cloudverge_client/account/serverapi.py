@@ -292,6 +292,15 @@ class People(MetaRoutes):
         ticket = await self._ask("POST", "/v1/admin/ticket", Ticket)
         return await self._ask_meta(ticket, "/v1/usage", a.Usage, {})
 
+    async def trash_time(self) -> a.TrashTime:
+        ticket = await self._ask("POST", "/v1/admin/ticket", Ticket)
+        return await self._ask_meta(ticket, "/v1/trash-time", a.TrashTime, {})
+
+    async def set_trash_time(self, days: int, *, dry_run: bool = False) -> a.TrashTime:
+        ticket = await self._ask("POST", "/v1/admin/ticket", Ticket)
+        asked = {"days": str(days), "dry_run": str(dry_run).lower()}
+        return await self._ask_meta(ticket, "/v1/trash-time", a.TrashTime, asked, method="PUT")
+
     async def delete_user(self, user: str) -> a.UserAccount:
         return await self._ask("DELETE", f"/v1/admin/users/{_in_path(user)}", a.UserAccount)
 

@@ -3,5 +3,5 @@
 result for many requests), ``continuity`` (whether the database has lost changes),
 ``witnesses`` and ``devicemarks`` (whether the whole cluster has), ``randomids`` (which it must not give out again),
 ``authors`` (devices and their labels), ``restoring`` (thinning waits for restores),
-``activelock`` (standbys), ``roster`` (the metaservers that work together).
+``activelock`` (standbys), ``roster`` (the metaservers that work together), ``clusterpolicy`` (retention).
 """

@@ -16,6 +16,7 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
 from cloudverge_metaserver.database.keptstates import (
@@ -127,16 +128,15 @@ class Thinning:
     async def run(self) -> bool:
         """Remove what is due; returns whether there may be more soon."""
         async with self._database.connection() as connection:
-            switched = await connection.fetch(_SWITCHED, self._policy)
+            policy = await cluster_policy(connection, self._policy)
+            switched = await connection.fetch(_SWITCHED, policy)
         for (space,) in switched:
             async with self._database.on_space(space) as connection:
-                await follow_policy(connection, space, self._policy)
+                await follow_policy(connection, space, policy)
         last = 0
         while rows := await self._spaces(last):
             for row in rows:
-                await self._thin(
-                    row["space"], retention_of(row["retention"] or self._policy), row["changed_s"]
-                )
+                await self._thin(row["space"], retention_of(row["retention"] or policy), row["changed_s"])
             last = rows[-1]["space"]
         return await self._room.run()
 

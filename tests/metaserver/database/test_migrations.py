@@ -3,6 +3,7 @@
 import asyncpg
 import pytest
 
+from cloudverge_metaserver.database.clusterpolicy import default_policy
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_protocol.inodes import Extent
@@ -46,7 +47,7 @@ async def test_holes_of_files_that_exist_are_counted(postgres, monkeypatch):
         await connection.close()
 
 
-async def test_a_cluster_in_use_keeps_its_whole_log(postgres, monkeypatch):
+async def test_a_cluster_in_use_keeps_its_whole_log_and_the_time_of_its_trash(postgres, monkeypatch):
     migrations = migrate.load_migrations(PACKAGE)
     with postgres.database() as dsn:
         connection = await asyncpg.connect(dsn)
@@ -56,5 +57,7 @@ async def test_a_cluster_in_use_keeps_its_whole_log(postgres, monkeypatch):
         await connection.execute("insert into meta.spaces (space, replicas) values (1, 2)")
         await migrate.migrate(connection, PACKAGE, "meta")
         is_whole = await connection.fetchval("select one from meta.whole_log")
+        policy = await default_policy(connection)
         await connection.close()
     assert is_whole
+    assert policy == "all=1d,hourly=7d,daily=31d,weekly=365d,trash=7d"

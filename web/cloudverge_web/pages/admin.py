@@ -2,9 +2,11 @@
 
 import re
 import time
+from contextlib import suppress
 from typing import Any, Final
 from urllib.parse import urlencode
 
+import trio
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
@@ -33,10 +35,11 @@ CHANGES: Final[dict[str, dict[str, object]]] = {
     "demote": {"admin": False},
 }
 LOG_LINES: Final = 100
+TRASH_WITHIN_S: Final = 5.0
 _COMMAND: Final = re.compile(r"\b(cv (?:offsite |admin mail )?[a-z-]+(?: DIR| --[a-z-]+)*)")
 _TAB_AFTER: Final = {  # all other forms are about accounts
     **dict.fromkeys(("invite", "revoke"), "invitations"),
-    **dict.fromkeys(("sign-up", "factors", "directory"), "settings"),
+    **dict.fromkeys(("sign-up", "factors", "directory", "trash"), "settings"),
 }
 
 
@@ -76,6 +79,10 @@ def make_admin_routes(pages: Pages) -> APIRouter:
                     link = f"{own_address(request)}/sign-up?invite={made.invite}"
                     return await page(visit, tab, invitation=link)
                 return await page(visit, tab, note="user-mailed")
+            if do == "trash" and not form.has("confirmed"):
+                days = form.number("days")
+                if lost := (await people.set_trash_time(days, dry_run=True)).lost:
+                    return await pages.page(visit, "shortertrash.html", days=days, lost=lost)
             await _change(people, form)
         except CloudVergeError as error:
             if step_after(error) is SignInStep.PROOF:
@@ -118,10 +125,18 @@ async def _values_of(people: People, tab: str, before: int) -> dict[str, Any]:
                 "lacks_alerts": lacks_alerts(await people.users()),
                 "factors": await people.factor_policy(),
                 "is_directory_open": await people.is_directory_open(),
+                "trash_days": await _trash_days(people),
             }
         case "log":
             return {"log": await people.accounts_log(LOG_LINES, before), "sentence_of": sentence_of}
     raise Refused(Code.NOT_FOUND, "there is no such page")
+
+
+async def _trash_days(people: People) -> str:
+    """Empty if the metaserver does not answer, because the other settings work without it."""
+    with trio.move_on_after(TRASH_WITHIN_S), suppress(CloudVergeError):
+        return f"{(await people.trash_time()).kept_s / DAY_S:g}"
+    return ""
 
 
 async def _ask_to_delete(pages: Pages, visit: Visit, form: Form) -> Response:
@@ -184,6 +199,8 @@ async def _change(people: People, form: Form) -> None:
         await people.set_policy(form.text("policy"))
     elif do == "directory":
         await people.open_directory(form.has("open"))
+    elif do == "trash":
+        await people.set_trash_time(form.number("days"))
     elif do == "revoke":
         await people.revoke_invite(form.number("invite"))
     else:

@@ -1,0 +1,51 @@
+"""The retention policy of spaces that have none of their own.
+
+It is the ``--retention`` of the first metaserver, or the default with which the cluster began. A time for the trash
+that an administrator has chosen replaces that one rule. It is read at each use, so all metaservers agree at once.
+"""
+
+from typing import Final
+
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_protocol.retention import POLICY, merged, retention_of
+
+HOUR_S: Final = 3600
+_GIVEN: Final = "select settings::json ->> 'retention' from meta.shared_settings"
+_CHOOSE: Final = "update meta.cluster_trash set chosen_hours = $1"
+
+
+async def default_policy(connection: Connection) -> str:
+    """For a first metaserver without ``--retention``."""
+    return with_trash(POLICY, 24 * await connection.fetchval("select default_days from meta.cluster_trash"))
+
+
+async def cluster_policy(connection: Connection, given: str = "") -> str:
+    """The policy in force. ``given``: the setting of the metaservers, if the caller has it."""
+    given = given or await connection.fetchval(_GIVEN)
+    hours = await connection.fetchval("select chosen_hours from meta.cluster_trash")
+    return given if hours is None else with_trash(given, hours)
+
+
+def with_trash(policy: str, hours: int) -> str:
+    """The policy with this time for the trash. Pure."""
+    if retention_of(policy).trash_s == hours * HOUR_S:  # "none" must stay as it is
+        return policy
+    # A number in a rule has at most five digits.
+    units = (("d", 24), ("w", 7 * 24), ("y", 365 * 24))
+    ages = (f"{hours // size}{unit}" for unit, size in units if not hours % size and hours // size < 10**5)
+    return merged(policy, f"trash={next(ages, f'{hours}h')}")
+
+
+async def choose_trash(connection: Connection, hours: int) -> None:
+    """Store the choice of an administrator."""
+    await connection.execute(_CHOOSE, hours)
+
+
+async def overrule_choice(connection: Connection, policy: str) -> None:
+    """Give a stored choice the time of a newer policy.
+
+    It is not removed, because the old setting of the metaservers would then delete files until they restart.
+    """
+    await connection.execute(
+        f"{_CHOOSE} where chosen_hours is not null", retention_of(policy).trash_s // HOUR_S
+    )
