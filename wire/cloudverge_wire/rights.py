@@ -88,7 +88,7 @@ AUTH: Final = _routes(
         GET,PATCH /v1/email  POST /v1/email/confirm  GET /v1/notices  GET /v1/notices/unread  POST /v1/notices/read
         GET /v1/devices  DELETE /v1/devices/{device}  GET,DELETE /v1/devices/{device}/additions
         GET,POST /v1/spaces  GET /v1/spaces/deleted  POST /v1/tickets
-        GET /v1/grants  PATCH,DELETE /v1/grants/{grant}  GET /v1/people
+        GET /v1/grants  PATCH,DELETE /v1/grants/{grant}  GET /v1/people  POST /v1/email/users
     """),
     (Rule(Role.USER, recent=True), "POST /v1/sso/link  PUT,DELETE /v1/email"),
     (Rule(Role.USER, recent_if="the account has a password; others have no second factors here"), """
@@ -146,7 +146,7 @@ METASERVER: Final = _routes(
     (Rule(Role.OPERATOR | Role.OWN_STORAGE), "POST /v1/servers/{server}/keep"),
     (Rule(Role.OPERATOR | Role.NODE), "POST /v1/servers/metaservers/secrets"),  # with a code of cv add-node
     (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses"),
-    (Rule(Role.ADMIN), "GET /v1/usage"),
+    (Rule(Role.ADMIN), "GET /v1/usage  GET,PUT /v1/trash-time"),
     (Rule(Role.OPERATOR), """
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain

@@ -140,11 +140,17 @@ class MetaRoutes:
         return await self._ask_meta(ticket, "/v1/log", a.Log, given | ({"brief": "true"} if brief else {}))
 
     async def _ask_meta(
-        self, ticket: Ticket, path: str, reply: type[T], params: dict[str, str], timeout_s: float = TIMEOUT_S
+        self,
+        ticket: Ticket,
+        path: str,
+        reply: type[T],
+        params: dict[str, str],
+        timeout_s: float = TIMEOUT_S,
+        method: str = "GET",
     ) -> T:
         # the folder of a cluster on this machine has the newest address, because the ports change
         url = self._endpoints.metaserver_url or ticket.metaserver_url
         if not url:
             raise Unavailable(Code.UNAVAILABLE, f"{self.where} does not know where the metaserver is")
         server = self._metaservers.at(await self._metaservers.choose(url, ticket.further))
-        return await server.ask("GET", path, reply, params=params, token=ticket.ticket, timeout_s=timeout_s)
+        return await server.ask(method, path, reply, params=params, token=ticket.ticket, timeout_s=timeout_s)

@@ -24,6 +24,7 @@ from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_peo
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
 from cloudverge_metaserver.api.serverroutes import JOINED, StorageNode, make_server_routes
 from cloudverge_metaserver.api.toleader import ToLeader
+from cloudverge_metaserver.api.trashroutes import make_trash_routes
 from cloudverge_metaserver.api.usageroutes import make_usage_routes
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.namespace.finding import Finding
@@ -154,6 +155,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     api.include_router(make_public_routes(cluster, people.gateway))
     api.include_router(make_server_routes(cluster))
     api.include_router(make_usage_routes(cluster))
+    api.include_router(make_trash_routes(cluster))
     api.include_router(make_metaserver_routes(cluster.database, cluster.join_token, peers))
     api.include_router(make_operator_routes(cluster))
     api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))

@@ -5,6 +5,7 @@ from typing import Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.access.subtree import inside
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import (
     Losses,
@@ -70,15 +71,16 @@ class Snapshots:
         space, lost = message.space, Losses()
         async with self._database.on_space(space) as connection:
             own = await connection.fetchval(_POLICY, space)
+            default = await cluster_policy(connection, self._policy)
             if message.policy:
-                old = own or self._policy
+                old = own or default
                 own = None if message.policy == DEFAULT else merged(old, message.policy)
                 now_s = await cluster_time_s(connection)
-                lost = await losses(connection, space, old, own or self._policy, now_s)
+                lost = await losses(connection, space, old, own or default, now_s)
                 if not message.dry_run:
                     await connection.execute(_SET_POLICY, space, own)
-                    await follow_policy(connection, space, self._policy)
-        return RetentionReply(own or self._policy, own is None, *lost, await self._warning(space))
+                    await follow_policy(connection, space, default)
+        return RetentionReply(own or default, own is None, *lost, await self._warning(space))
 
     async def _warning(self, space: SpaceId) -> str:
         """What the user should know about the size of the history. It can take a while, so it takes no lock."""

@@ -18,6 +18,7 @@ from cloudverge_metaserver.access.guestpast import deleted_inside, visible_past
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.places import last_paths, names_above
@@ -233,7 +234,8 @@ class PastFiles:
                 rows = _newest(rows, await connection.fetch(_LEFT_BEHIND, message.space))
             is_complete = len(rows) < TRASH_MAX
             authors = await authors_of(connection, message.space, identity.name)
-            kept_s = retention_of(await connection.fetchval(_POLICY, message.space) or self._policy).trash_s
+            own = await connection.fetchval(_POLICY, message.space)
+            kept_s = retention_of(own or await cluster_policy(connection, self._policy)).trash_s
             if identity.is_confined:
                 rows = await _trash_inside(connection, identity, rows)
             folders = await names_above(
