@@ -241,6 +241,9 @@ def use_teams(tour, ann, bob):
     tour.enter(ann)
 
 
+SETTINGS = ("who may sign up", "the rule for second factors", "who is suggested", "the days of the trash")
+
+
 def use_administration(tour, ann, cluster):
     page, name = tour.page, f"new-{secrets.token_hex(3)}@example.org"
     cluster.sql(PROVED, ann.name)  # the tour may have taken more than five minutes
@@ -266,12 +269,7 @@ def use_administration(tour, ann, cluster):
         "insert into auth.totp (user_id, secret) select id, 'AAAA' from auth.users where name = $1", name
     )
     tour.follow("Settings")
-    for setting in (
-        "who may sign up",
-        "the rule for second factors",
-        "who is suggested",
-        "the days of the trash",
-    ):
+    for setting in SETTINGS:
         tour.press(f"Save {setting}")
     tour.follow("Accounts")
     tour.open("Change", row)

@@ -72,7 +72,7 @@ def test_an_administrator_sets_the_days_and_is_asked_before_that_deletes_files(b
     cluster.down()  # a start thins each space at once
     up(cluster)
     wait_until(
-        lambda: not cluster.sql("select from meta.past_inodes where deleted"), 60, "the file expires", 0.5
+        lambda: not cluster.sql("select 1 from meta.past_inodes where deleted"), 60, "the file expires", 0.5
     )
 
 

@@ -117,10 +117,8 @@ def grant(
             _ask_if_whole(found, to, yes=yes)
             made, who = await _give_to(people, found, to, end, rw=bool(rw))
         else:
-            made, who = (
-                await _make_token(people, found, {**end, "rw": bool(rw), "label": token}, token_file),
-                token,
-            )
+            body: Body = {**end, "rw": bool(rw), "label": token}
+            made, who = await _make_token(people, found, body, token_file), token
         what = f"grant {made.id}: {who} may {'change' if rw else 'read'} {found.path}{_until(end)}"
         if as_json:
             show_json({"id": made.id} | ({"token": made.token} if token and token_file is None else {}))
@@ -235,11 +233,8 @@ def link(
         _refuse_beside("a password", {"--to": to is not None, "--no-password": no_password})
 
     def ask_password() -> str:
-        return (
-            prompts.password("password of the link", from_stdin=password_stdin, twice=True)
-            if has_password
-            else ""
-        )
+        what = "password of the link"
+        return prompts.password(what, from_stdin=password_stdin, twice=True) if has_password else ""
 
     if change:
         _refuse_beside("--change", {"PATH": path, "--to": to, "--max-downloads": max_downloads})

@@ -79,10 +79,8 @@ def make_admin_routes(pages: Pages) -> APIRouter:
                     link = f"{own_address(request)}/sign-up?invite={made.invite}"
                     return await page(visit, tab, invitation=link)
                 return await page(visit, tab, note="user-mailed")
-            if do == "trash" and not form.has("confirmed"):
-                days = form.number("days")
-                if lost := (await people.set_trash_time(days, dry_run=True)).lost:
-                    return await pages.page(visit, "shortertrash.html", days=days, lost=lost)
+            if do == "trash" and (question := await _ask_to_shorten(pages, visit, form)):
+                return question
             await _change(people, form)
         except CloudVergeError as error:
             if step_after(error) is SignInStep.PROOF:
@@ -137,6 +135,13 @@ async def _trash_days(people: People) -> str:
     with trio.move_on_after(TRASH_WITHIN_S), suppress(CloudVergeError):
         return f"{(await people.trash_time()).kept_s / DAY_S:g}"
     return ""
+
+
+async def _ask_to_shorten(pages: Pages, visit: Visit, form: Form) -> Response | None:
+    """None: the new time of the trash is confirmed, or deletes nothing."""
+    days = form.number("days")
+    lost = 0 if form.has("confirmed") else (await visit.device.people.set_trash_time(days, dry_run=True)).lost
+    return await pages.page(visit, "shortertrash.html", days=days, lost=lost) if lost else None
 
 
 async def _ask_to_delete(pages: Pages, visit: Visit, form: Form) -> Response:
