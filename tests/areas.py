@@ -9,11 +9,12 @@ LEASES = (
     "simulation/test_leases simulation/test_world_claims simulation/test_world_backlog simulation/test_world_order "
     "devices/test_locks"
 )
-HISTORY = "history/ simulation/test_world_databases metaserver/namespace/ life/"
+HISTORY = "metaserver/identity/ history/ simulation/test_world_databases metaserver/namespace/ life/"
 FORMATS = "operating/test_upgrade releases/"
 
 AREAS = {
     "auth/": "auth/ faults/test_revocation faults/test_rights_table faults/test_access_http web/test_signin",
+    "auth/fileitems": "releases/test_saving_programs",
     "auth/mail/": "auth/test_mail web/test_mail",
     "auth/schema/": FORMATS,
     "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts",

@@ -20,6 +20,7 @@ DEBIAN = {
     "operating/test_monitoring": "prometheus",
     "packaging/": "mmdebstrap lintian podman runc slirp4netns caddy",
     "posix/test_oldkernel": "user-mode-linux kmod",
+    "releases/test_saving_programs": "vim emacs-nox libreoffice-writer-nogui cadaver",
     "web/test_converters": "bubblewrap ffmpeg libreoffice-writer-nogui",
     "web/test_rows": "bubblewrap ffmpeg",
     "web/test_sandbox": "bubblewrap",

@@ -89,7 +89,11 @@ ROWS: dict[FrameType, tuple[Row, ...]] = {
         lambda a: m.Snapshot(a.other.space),
         lambda a: m.Snapshot(a.other.space, 1, b"name"),
     ),
-    FrameType.RETENTION: (lambda a: m.Retention(a.other.space), lambda a: m.Retention(a.other.space, "none")),
+    FrameType.RETENTION: (
+        lambda a: m.Retention(a.other.space, dry_run=True),
+        lambda a: m.Retention(a.other.space),
+        lambda a: m.Retention(a.other.space, "none"),
+    ),
     FrameType.PURGE: (
         lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
         lambda a: m.Purge(a.own.space, a.other.session, (1,)),

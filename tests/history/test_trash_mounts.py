@@ -147,8 +147,9 @@ def test_offline_only_what_the_servers_have_goes_to_the_trash(cluster, starts_of
     assert (mount / TRASH / "files/changed/1.txt").read_text() == "the only copy"
 
 
-def test_a_space_that_keeps_no_trash_refuses_the_move(owner):
+def test_a_space_that_keeps_no_trash_refuses_the_move(ann, owner):
     ask(owner, "retention", path="", policy="none")
+    assert not is_trashed(guest_of(ann, owner) / "0.txt")
     assert not is_trashed(owner / "given/0.txt")
     ask(owner, "retention", path="", policy="default")
     assert is_trashed(owner / "given/0.txt")

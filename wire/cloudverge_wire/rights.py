@@ -213,7 +213,8 @@ METASERVER_FRAMES: Final[dict[Frame, Role]] = {
     **dict.fromkeys((Frame.CHUNK_ALLOCATE, Frame.CHUNK_SEAL), WRITERS),
     **dict.fromkeys((Frame.EVENTS, Frame.ACQUIRE, Frame.RELEASE, Frame.LOCK, Frame.LOCKS), WRITERS),
     **dict.fromkeys((Frame.VERSIONS, Frame.TRASH), MANAGERS | Role.GUEST),
-    **dict.fromkeys((Frame.MOMENTS, Frame.CHANGED_BY, Frame.SNAPSHOT, Frame.RETENTION), MANAGERS),
+    **dict.fromkeys((Frame.MOMENTS, Frame.CHANGED_BY, Frame.SNAPSHOT), MANAGERS),
+    Frame.RETENTION: WRITERS,  # guests and machines may only ask whether there is a trash
     **dict.fromkeys((Frame.PURGE, Frame.PURGE_PREVIEW), Role.OWNER),
 }
 

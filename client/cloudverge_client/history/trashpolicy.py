@@ -70,9 +70,9 @@ class TrashPolicy:
         if self._rights.contact.is_away or self._rights.read_only:
             return
         try:
-            reply = await self._meta.retention(Retention(self._rights.space))
+            reply = await self._meta.retention(Retention(self._rights.space, dry_run=True))
         except CloudVergeError as error:
-            if error.code == Code.NOT_FOUND or self._rights.contact.is_away:  # only members are told
+            if error.code == Code.NOT_FOUND or self._rights.contact.is_away:  # released servers tell no guest
                 return
             raise
         self._has_trash = retention_of(reply.policy).trash_s > 0

@@ -3,7 +3,7 @@
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.access.admission import check_past
+from cloudverge_metaserver.access.admission import check_past, check_space
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
@@ -63,6 +63,13 @@ class Snapshots:
 
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
         """Return the policy of a space, or set it for an owner."""
+        if (
+            message.dry_run and not message.policy
+        ):  # each mount asks this, so it takes no lock and measures nothing
+            check_space(identity, message.space)
+            async with self._database.connection() as connection:
+                own = await connection.fetchval(_POLICY, message.space)
+                return RetentionReply(own or await cluster_policy(connection, self._policy), own is None)
         check_past(identity, message.space, "space")
         if message.policy and identity.role != "owner":
             raise Denied(

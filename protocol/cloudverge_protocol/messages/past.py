@@ -209,6 +209,7 @@ class Retention(Message, frozen=True):
     """Set for how long the space keeps its past, such as ``all=1d,daily=31d,trash=7d``; empty: change nothing.
 
     Rules that are not named stay. ``default`` sets the policy of the cluster. ``dry_run``: only answer.
+    With ``dry_run`` and no policy, each writer may ask, and gets no warning.
     """
 
     space: SpaceId
