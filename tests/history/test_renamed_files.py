@@ -8,6 +8,7 @@ import pytest
 from tests.fixtures.cluster import program, try_program
 from tests.history.conftest import ask, time_between
 from tests.history.test_restored_folders import delete_for_good, do, in_trash
+from tests.history.test_trash import TRASH
 
 
 @pytest.fixture
@@ -102,3 +103,29 @@ def test_a_purge_of_a_folder_spares_what_was_moved_out_and_deleted_elsewhere(mou
     ask(mount, "restore", path="Photos")
     for top in (mount / "Photos", mount / "Photos/.snapshots/kept"):
         assert [(top / name).read_text() for name in ("album/new", "thesis")] == ["wedding\n", "finished\n"]
+
+
+SAVE_AS_VIM = "mv {0} {0}~ && printf {1} > {0}; rm {0}~"
+
+
+@pytest.mark.parametrize(("then", "erased"), [("true", "e/f~"), ("rmdir e", "e")])
+def test_deleting_the_backup_of_an_editor_for_good_leaves_the_versions_of_its_file(mount, then, erased):
+    do(mount, f"mkdir e; printf 1 > e/f; {SAVE_AS_VIM.format('e/f', 22)}; mv e/f g; {then}")
+    delete_for_good(mount, erased)
+    assert in_trash(mount) == []
+    ask(mount, "restore", path="g", item=history(mount, "g")[1]["item"])
+    assert (mount / "g").read_text() == "1"
+
+
+def test_a_purge_of_a_renamed_file_takes_its_unchanged_backup_out_of_the_trash(mount):
+    do(mount, f"printf secret > f; {SAVE_AS_VIM.format('f', 22)}; mv f g")
+    ask(mount, "purge", path="g")
+    assert (in_trash(mount), sizes(mount, "f~")) == ([], [])
+
+
+def test_a_restore_prefers_the_version_of_the_file_to_another_file_that_had_its_name(mount):
+    do(mount, "printf 1 > a; printf 22 >> a; printf other > b")
+    (mount / "b").rename(mount / TRASH / "files/b")
+    do(mount, "mv a b")
+    ask(mount, "restore", path="b")
+    assert (mount / "b").read_text() == "1"

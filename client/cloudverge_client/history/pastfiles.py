@@ -357,7 +357,10 @@ class PastFiles:
         if item := _in_trash(own):
             found = [item]
         else:
-            found = [version for version in await self.versions(path) if moment_of(version.inode.ino)]
+            versions = await self.versions(path)
+            found = [version for version in versions if moment_of(version.inode.ino)]
+            if now is not None:  # the file's own versions come before those of other files that had the name
+                found = [each for each in found if _is_earlier_state(each, versions[0])] or found
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.
@@ -421,6 +424,13 @@ def _in_trash(versions: Sequence[Version]) -> Version | None:
     if deleted and deleted[0].is_restored and (left := [each for each in deleted if not each.is_restored]):
         return left[0]
     return deleted[0] if versions and versions[0].ended_s else None
+
+
+def _is_earlier_state(version: Version, current: Version) -> bool:
+    """Whether it is one of the same item, and not just the current contents under an earlier name."""
+    then, now = version.inode, current.inode
+    is_renamed = bool(version.earlier_path) and (then.size, then.mtime_ns) == (now.size, now.mtime_ns)
+    return version.item == current.item and not is_renamed
 
 
 def _is_half_saved(then: Inode, now: Inode) -> bool:

@@ -11,8 +11,8 @@ fits decides:
 
 Rules 1 and 3 hold only between regular files. Two more rules protect rights:
 
-5. Sharing an item ends the save that may be under way (``namespace/itemholders``).
-6. An item that comes back after a deletion has a new generation, which earlier rights do not reach.
+5. Sharing an item ends the save that may be under way, and a shared file continues none (``namespace/itemholders``).
+6. An item that comes back after a deletion, or changed, has a new generation, which earlier rights do not reach.
 
 All times are those of the operations, so a late batch and an offline journal get the same result as a prompt one.
 """
@@ -44,10 +44,11 @@ class Item(NamedTuple):
     generation: int  # the seq that made the item, or brought it back after a deletion
     born_ns: int | None = None  # None: as old as the inode
     moved_seq: int | None = None  # the rename to this name, while that can be the beginning of a save
+    is_shared: bool | None = None
 
     def detached(self, inode: Inode) -> "Item":
         """The item of ``inode`` in a form that another inode can take."""
-        return Item(self.number or inode.ino, self.generation, self.birth_ns(inode))
+        return Item(self.number or inode.ino, self.generation, self.birth_ns(inode), None, self.is_shared)
 
     def birth_ns(self, inode: Inode) -> int:
         """The birth of the item or of its inode, whichever is earlier."""
@@ -64,6 +65,7 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
     item: Item
     to: Name | None  # None: the item is gone
     is_deleted: bool = False
+    contents: tuple[int, int] = (0, 0)  # the size and mtime of the inode
 
     def is_prompt(self, session: SessionId, now_ns: int) -> bool:
         """Whether an operation can belong to the same save."""
@@ -72,12 +74,12 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
 
 @dataclass(slots=True)
 class Restorable:
-    """What one batch needs to know about the past that it copies."""
+    """What one batch needs to know about the items that may come back."""
 
     # the item of each source, by its inode, and by the last place of that item: the item of a folder, and a name
     sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
     folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
-    named: set[int] = field(default_factory=set)  # those items of the sources that are not gone
+    named: set[int] = field(default_factory=set)  # those of these items that are not gone
 
 
 def place_of(op: Arrival) -> Name:
@@ -91,7 +93,7 @@ class Items:
     def __init__(self) -> None:
         self.names: dict[Name, Item] = {}
         self.departures: dict[Name, tuple[Departure, ...]] = {}
-        self.restorable = Restorable()
+        self.restorable: Restorable | None = None
         self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
         # what the batch must write, beside the items of the names that it has changed
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
@@ -101,8 +103,7 @@ class Items:
         """The batch is committed."""
         self.vacated.clear()
         self.backups.clear()
-        if self.restorable.folders:
-            self.restorable = Restorable()
+        self.restorable = None
 
     def backups_for(self, ops: Iterable[Arrival], session: SessionId) -> set[Name]:
         """The names from which rule 3 may take an item. They must be loaded before ``apply``."""
@@ -111,6 +112,15 @@ class Items:
             for op in ops
             for last in self.departures.get(place_of(op), ())[:1]
             if last.to is not None and last.is_prompt(session, op.now_ns)
+        }
+
+    def returning(self, ops: Iterable[Arrival]) -> set[int]:
+        """The items that rule 2 may give back to their inodes. ``restorable`` must tell whether they are still gone."""
+        return {
+            each.item.number or 0
+            for op in ops
+            for each in self.departures.get(place_of(op), ())
+            if each.ino == op.ino
         }
 
     def apply(self, op: NameChange, seq: Seq, session: SessionId, inode: Inode, target: Inode | None) -> None:
@@ -171,18 +181,18 @@ class Items:
         """Rules 2 to 4, for a free name."""
         place, taken = place_of(op), None
         if (departures := self.departures.get(place)) and inode.is_file:
-            taken = _returned(departures, op, seq, session)
-            if (
-                taken is None
-                and _is_new(own, inode, op.now_ns)
-                and departures[0].is_prompt(session, op.now_ns)
-            ):
-                taken = self._continued(departures[0], seq)
+            taken = _returned(departures, op, seq, session, inode)
+            if taken is None:
+                is_temporary = _is_new(own, inode, op.now_ns) and not own.is_shared
+                if is_temporary and departures[0].is_prompt(session, op.now_ns):
+                    taken = self._continued(departures[0], seq)
+            elif self.restorable and taken.number in self.restorable.named:  # restored under an earlier name
+                taken = Item(-seq, seq, taken.born_ns)
         self._put(place, inode, taken or own)
 
     def _restored(self, op: Create) -> int | None:
         """Rule 2 for a copy of the past. A copy in another place is a new item, and so is a second copy."""
-        known = self.restorable
+        known = self.restorable or Restorable()
         number = known.sources.get((present(op.like), known.folders.get(op.parent, op.parent), op.name))
         if number is None or number in known.named:
             return None
@@ -201,28 +211,35 @@ class Items:
 
     def _put(self, place: Name, inode: Inode, item: Item) -> None:
         self.names[place] = item
-        if self.restorable.sources:
+        if self.restorable:
             self.restorable.named.add(item.number or inode.ino)
 
     def _take(self, place: Name, inode: Inode) -> Item:
         item = self.names.pop(place)
-        self.restorable.named.discard(item.number or inode.ino)
+        if self.restorable:
+            self.restorable.named.discard(item.number or inode.ino)
         return item
 
     def _depart(self, place: Name, inode: Inode, departure: Departure) -> None:
         if inode.is_file:
+            departure = msgspec.structs.replace(departure, contents=(inode.size, inode.mtime_ns))
             self.departures[place] = (departure, *self.departures.get(place, ()))[:DEPARTURES_MAX]
             self.vacated[departure.seq] = place, departure
 
 
-def _returned(departures: tuple[Departure, ...], op: Arrival, seq: Seq, session: SessionId) -> Item | None:
-    """Rule 2 for the same inode. A gone item returns only to the name that it has left, so its last departure tells."""
-    own = next((each.item.number for each in departures if each.ino == op.ino), None)
-    last = next((each for each in departures if each.item.number == own), None)
-    if last is None or last.to is not None or isinstance(op, Create):
+def _returned(
+    departures: tuple[Departure, ...], op: Arrival, seq: Seq, session: SessionId, inode: Inode
+) -> Item | None:
+    """Rule 2 for the same inode. The last departure of its item from this name tells whether that is gone."""
+    own = next((each for each in departures if each.ino == op.ino), None)
+    if own is None or isinstance(op, Create):
+        return None
+    last = next(each for each in departures if each.item.number == own.item.number)
+    if last.to is not None:
         return None
     is_restore = last.is_deleted and not last.is_prompt(session, op.now_ns)
-    return last.item._replace(generation=seq) if is_restore else last.item
+    is_changed = own.contents != (inode.size, inode.mtime_ns)
+    return last.item._replace(generation=seq) if is_restore or is_changed else last.item
 
 
 def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:

@@ -35,7 +35,7 @@ _INODES = f"""
 """  # noqa: S608  # column lists are constants
 _DENTRIES = f"""
     select k.parent, k.name, {DEPARTURES}, d.ino, d.kind, d.dentry, d.version,
-        d.item, d.generation, d.born_ns, d.moved_seq
+        d.item, d.generation, d.born_ns, d.moved_seq, d.is_shared
     from unnest($2::bigint[], $3::bytea[]) k(parent, name) left join lateral (
         select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
     ) d on true
@@ -124,8 +124,12 @@ async def load_batch(
     await _load(connection, space, session, ops, _without(first, made), ws)
     more = _then(ops, named, ws.items.backups_for(arrivals, session), ws)
     await _load(connection, space, session, ops, _without(ws.unknown(more), made), ws)
-    if copies := [op for op in arrivals if type(op) is Create and op.like]:
-        ws.items.restorable = await load_restorable(connection, space, copies)
+    copies, returning = (
+        [op for op in arrivals if type(op) is Create and op.like],
+        ws.items.returning(arrivals),
+    )
+    if copies or returning:
+        ws.items.restorable = await load_restorable(connection, space, copies, returning)
 
 
 def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) -> Presumed | None:
@@ -153,7 +157,11 @@ def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) 
     missing.inodes -= made
     missing.dentries -= names
     missing.orphans -= made
-    if _without(missing, made) or _with_unknown_departures(arrivals, made, ws):
+    if (
+        _without(missing, made)
+        or _with_unknown_departures(arrivals, made, ws)
+        or ws.items.returning(arrivals)
+    ):
         return None
     more = _then(ops, named, ws.items.backups_for(arrivals, session), ws)
     if more and _without(ws.unknown(more), made):

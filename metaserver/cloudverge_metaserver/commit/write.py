@@ -40,12 +40,12 @@ _PUT_INODES: Final = """insert into meta.inodes (space, ino, mode, uid, gid, nli
         version = excluded.version"""
 _DROP_INODES: Final = "delete from meta.inodes where space = $1 and ino = any({0}::bigint[])"
 _PUT_DENTRIES: Final = """insert into meta.dentries (space, parent, name, ino, kind, dentry, version,
-        item, generation, born_ns, moved_seq)
+        item, generation, born_ns, moved_seq, is_shared)
     select $1::bigint, * from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::integer[], {4}::bigint[],
-        {5}::bigint[], {6}::bigint[], {7}::bigint[], {8}::bigint[], {9}::bigint[])
+        {5}::bigint[], {6}::bigint[], {7}::bigint[], {8}::bigint[], {9}::bigint[], {10}::boolean[])
     on conflict (space, parent, name) do update set ino = excluded.ino, kind = excluded.kind,
         dentry = excluded.dentry, version = excluded.version, item = excluded.item, generation = excluded.generation,
-        born_ns = excluded.born_ns, moved_seq = excluded.moved_seq"""
+        born_ns = excluded.born_ns, moved_seq = excluded.moved_seq, is_shared = excluded.is_shared"""
 _DROP_DENTRIES: Final = """delete from meta.dentries where ctid = any(array(
     select t.ctid from unnest({0}::bigint[], {1}::bytea[]) k(parent, name) cross join lateral (
         select ctid from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) t))"""

@@ -36,8 +36,8 @@ _NAMES: Final = f"""
         select * from meta.dentries where space + 0 = k.space and ino + 0 = k.ino limit {HARD_LINKS_MAX}
     ) d order by d.dentry
 """  # noqa: S608  # our own number
-_END_SAVE: Final = """
-    update meta.dentries set moved_seq = null where space + 0 = $1 and ino + 0 = $2 and moved_seq is not null
+_SHARE: Final = """
+    update meta.dentries set moved_seq = null, is_shared = true where space = $1 and parent = $2 and name = $3
 """
 # Releases without items told auth of replaced files with a delay. This finds what they had not told before the
 # upgrade. In the audit log, the line before "replaced" is about the file that took the place.
@@ -77,10 +77,12 @@ class ItemHolders:
     async def bind(self, file: SharedFile) -> SharedFile:
         """The item for a new right. The giver means the present name, so a save under way does not take it along."""
         async with self._database.on_space(SpaceId(file.space)) as connection:
-            await connection.execute(_END_SAVE, file.space, file.ino)
             names = await connection.fetch(_NAMES, [file.space], [file.ino])
             meant = await _at_path(connection, file, names) or names
-        return _bound(file, meant[0]) if len(meant) == 1 else file.model_copy(update={"is_gone": not names})
+            if len(meant) != 1:
+                return file.model_copy(update={"is_gone": not names})
+            await connection.execute(_SHARE, file.space, meant[0]["parent"], meant[0]["name"])
+        return _bound(file, meant[0])
 
     async def find(self, files: Sequence[SharedFile]) -> list[SharedFile]:
         """What each of these rights reaches now, in the same order."""

@@ -1,7 +1,7 @@
 -- Items: see commit/items.py. A null item is the number of the inode. Once an item has passed to another inode, all its
 -- later names state it. Names from before this migration have the generation 0, and hard links among them -1.
 alter table meta.dentries add column item bigint, add column generation bigint not null default 0,
-    add column born_ns bigint, add column moved_seq bigint;
+    add column born_ns bigint, add column moved_seq bigint, add column is_shared boolean;
 alter table meta.past_dentries add column item bigint, add column generation bigint not null default 0;
 
 -- The departure that an operation has caused. vacated: the folder in eight bytes, and the name.

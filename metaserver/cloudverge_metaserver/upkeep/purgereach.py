@@ -1,8 +1,8 @@
 """Finds what a purge removes (I39). It changes nothing, so a preview and the purge itself get the same result.
 
 A folder is purged with what is in it, and with what has ended in it. What was moved out keeps the past that it had
-elsewhere. A file is purged with the earlier inodes of its item. If such an inode has gone on as another item, as the
-backup of an editor does, it loses only its time with this item.
+elsewhere. A file is purged with the earlier inodes of its item. An inode can have belonged to several items, as the
+backup of an editor has. Unless the user has named its path, it then loses only its time with the purged items.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,7 +11,7 @@ from typing import Final
 
 import asyncpg
 
-from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
+from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
@@ -31,8 +31,10 @@ _IN_TRASH: Final = """
 # ``has_ended``: the inode had no name after this one. ``has_moved``: its item has gone on in another folder.
 _CHILDREN: Final = f"""
     select d.ino, d.kind = 16384 as is_folder, d.stated, d.is_now, not d.is_now and not exists (
-        select from meta.names_of_inode($1, d.ino) n where n.is_now or n.until > d.until and not d.deleted offset 0
-    ) as has_ended, not d.is_now and exists (
+        select from meta.inodes where space = $1 and ino = d.ino and nlink > 0 offset 0
+    ) and (d.deleted or not exists (
+        select from meta.names_of_inode($1, d.ino) n where n.until > d.until offset 0
+    )) as has_ended, not d.is_now and exists (
         select from {SUCCESSOR.format("d")} n
         where n.parent <> d.parent and meta.item_of($1, n.parent) <> meta.item_of($1, d.parent) offset 0
     ) as has_moved
@@ -51,17 +53,32 @@ _ITEMS: Final = """
     select distinct item from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
     where kind <> 16384
 """
-# The inodes of these items. ``is_save``: it was replaced since the item was last restored. ``others``: the items
-# that the inode still had when it had lost this one.
+# The inodes of these items. ``is_save``: it was replaced since the item was last restored.
 _INODES: Final = f"""
-    select k.item, last.ino as last_ino, last.parent, last.is_now, own.ino, own.is_save, array(
-        select o.item from meta.names_of_inode($1, own.ino) o where o.until > own.until or {WAS_LAST.format("o")}
-    ) as others from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
+    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save
+    from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
     cross join lateral (
-        select ino, max(until) as until, bool_or(deleted and generation = last.generation) as is_save
+        select ino, bool_or(deleted and generation = last.generation) as is_save
         from meta.names_of_item($1, k.item) where kind <> 16384 group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
+# The items of those inodes that have had several.
+_SEVERAL: Final = """
+    select k.ino, n.items from unnest($2::bigint[]) k(ino) cross join lateral (
+        select array_agg(distinct item) as items from meta.names_of_inode($1, k.ino)
+    ) n where cardinality(n.items) > 1
+"""
+# Those of the inodes $2 that have ended, and had no hard link, and no other contents than with the items $3.
+_WITH_NOTHING_ELSE: Final = """
+    select k.ino from unnest($2::bigint[]) k(ino)
+    where not exists (select from meta.inodes where space = $1 and ino = k.ino and nlink > 0 offset 0) and not exists (
+        select from meta.past_inodes i where space = $1 and ino = k.ino group by size, mtime_ns
+        having max(nlink) > 1 or not bool_or(exists (
+            select from meta.names_of_inode($1, k.ino) n
+            where n.version <= i.version and i.version < n.until and n.item = any($3::bigint[])
+        ))
+    )
+"""
 _BIRTHS: Final = """
     select k.ino, i.btime_ns from unnest($2::bigint[]) k(ino) cross join lateral (
         select btime_ns from meta.inodes where space = $1 and ino = k.ino
@@ -99,7 +116,7 @@ class Reach:
     """``snapshots``: also from moments with a name."""
 
     snapshots: bool
-    roots: set[InodeId]  # the outermost ones of ``whole``
+    roots: set[InodeId]  # the outermost inodes, for the log
     whole: set[InodeId] = field(
         default_factory=set
     )  # these lose their past, and folders the past names in them
@@ -135,7 +152,7 @@ class Reaching:
             if reach.whole != reach.roots:
                 reach.whole -= await self._numbers(_NAMED_ELSEWHERE, reach.whole) - reach.roots
             await self._add_saves(reach, items)
-        reach.whole |= reach.earlier
+            await self._spare_other_files(reach)
         reach.partly -= reach.whole
         reach.spared -= reach.whole
         return reach
@@ -169,9 +186,13 @@ class Reaching:
         named = self._message.items
         rows += await (self._originals(reach.roots) if named is None else self._fetch(_INODES, named))
         reach.items = {row["item"] for row in rows}
-        for row in rows:
-            if row["ino"] not in reach.whole:
-                (reach.earlier if reach.items.issuperset(row["others"]) else reach.partly).add(row["ino"])
+        inos = {row["ino"] for row in rows} - reach.whole
+        mixed = {ino for ino, items in await self._fetch(_SEVERAL, inos) if not reach.items.issuperset(items)}
+        # A deleted backup that was never changed is only the purged version under another name.
+        same = await self._connection.fetch(_WITH_NOTHING_ELSE, self._space, list(mixed), list(reach.items))
+        reach.earlier = inos - mixed | {row["ino"] for row in same}
+        reach.whole |= reach.earlier
+        reach.partly |= mixed
 
     async def _originals(self, roots: set[InodeId]) -> list[asyncpg.Record]:
         """Released clients list no earlier names. They purge only the sources of restores, known by their birth."""
@@ -188,8 +209,31 @@ class Reaching:
         """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other."""
         for row in await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots)):
             is_purged = row["last_ino"] in reach.whole and not row["is_now"]
-            if is_purged and row["is_save"] and set(row["others"]) <= {row["item"]}:
-                reach.earlier.add(row["ino"])
+            if is_purged:
+                reach.items.add(row["item"])
+                if row["is_save"] and row["ino"] not in reach.whole:
+                    reach.earlier.add(row["ino"])
+        for ino, items in await self._fetch(_SEVERAL, reach.earlier):
+            if not reach.items.issuperset(items):
+                reach.earlier.remove(ino)
+                reach.partly.add(ino)
+
+    async def _spare_other_files(self, reach: Reach) -> None:
+        """Emptying the trash takes no version from a file that exists, or that stays in the trash."""
+        several = await self._fetch(_SEVERAL, reach.whole)
+        rows = await self._fetch(_INODES, {item for _, items in several for item in items})
+        kept = {
+            row["item"]
+            for row in rows
+            if row["is_now"] or (row["deleted"] and row["last_ino"] not in reach.whole)
+        }
+        for ino, items in several:
+            if not kept.isdisjoint(items):
+                reach.whole.remove(ino)
+                reach.partly.add(ino)
+                reach.spared.add(ino)
+                reach.items.update(set(items) - kept)
+        reach.whole |= reach.earlier
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
         """The user has named an old path of a folder, and does not mean what has never had that path."""

@@ -113,7 +113,8 @@ def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[obje
     """Each table, with the rows to remove from it."""
     contents = [table for table in TABLES if table != "dentries"]
     # The roots come last, so that the user can still name them if the purge is interrupted.
-    for inos in (reach.whole - reach.roots, reach.roots):
+    roots = reach.roots & reach.whole
+    for inos in (reach.whole - roots, roots):
         for part in _parts(inos - reach.staying):
             yield from ((table, _OF, part) for table in contents)
         for part in _parts(inos):
@@ -121,10 +122,10 @@ def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[obje
     for part in _parts(reach.partly):
         yield "dentries", _NAMES_OF_ITEMS, part, list(reach.items)
         yield from ((table, _NAMELESS, part) for table in contents)
-    for part in _parts((reach.roots | reach.earlier) - reach.staying):
+    for part in _parts((roots | reach.earlier) - reach.staying):
         yield "dentries", _NAMES, part
     if message.period:
-        yield "dentries", _NAMES_IN_PERIOD, list(reach.roots & reach.staying), *message.period
+        yield "dentries", _NAMES_IN_PERIOD, list(roots & reach.staying), *message.period
 
 
 def _parts(inos: set[InodeId]) -> Iterator[list[InodeId]]:

@@ -57,6 +57,8 @@ class Doc:
     saver: str = ""  # who may continue a save there
     left_ns: int = 0
     was_deleted: bool = False
+    is_shared: bool = False
+    is_restored: bool = False  # since it has left a place
 
 
 @dataclass(eq=False)
@@ -135,7 +137,7 @@ class Model:
         if self.existing(place).is_dir:
             raise Impossible
         doc = self.docs[place]
-        doc.saver = ""
+        doc.saver, doc.is_shared = "", True
         self.rights.append(Right(doc, doc.life, {place}))
         self._watch_rights()
         return self.rights[-1]
@@ -147,7 +149,8 @@ class Model:
         inode = self._apply(Create(*place, self._id(), self._id(), source.mode, 0, 0, self.now_ns, like=like))
         if doc.place or self.folders[folder] is not self.folders[place[0]]:
             doc = Doc(0, source.is_dir)
-        doc.life, doc.born_ns, doc.left = doc.life + 1, source.btime_ns, None
+        doc.life, doc.born_ns, doc.saver, doc.is_shared = doc.life + 1, source.btime_ns, "", False
+        doc.is_restored = True
         self._put(place, doc, inode)
 
     def _new(self, place, kind=stat.S_IFREG):
@@ -210,12 +213,20 @@ class Model:
 
     def _arrive(self, place, own, inode):
         leavers = self.leavers.get(place, []) if inode.is_file else []
-        former = next((doc for ino, doc in reversed(leavers) if ino == inode.ino), None)
+        then, former = next((each for each in reversed(leavers) if each[0].ino == inode.ino), (None, None))
         last = leavers[-1][1] if leavers else None
         if former and former.left == place and not former.place:
             own = former
-            own.life += own.was_deleted and not self._is_saving(own)
-        elif last and last.left == place and self._is_saving(last) and self._is_new(own.born_ns):
+            own.life += then.size != inode.size or (own.was_deleted and not self._is_saving(own))
+        elif former and former.left == place and former.is_restored:
+            own = Doc(former.born_ns, False)
+        elif (
+            last
+            and last.left == place
+            and self._is_saving(last)
+            and self._is_new(own.born_ns)
+            and not own.is_shared
+        ):
             if last.place:
                 self.backups.add((last.place, self.at(last.place).ino))
                 self._put(last.place, Doc(last.born_ns, False), self.at(last.place))
@@ -232,9 +243,9 @@ class Model:
     def _leave(self, place, inode, was_deleted=False):
         doc = self.docs.pop(place)
         doc.place, doc.left, doc.was_deleted = None, place, was_deleted
-        doc.saver, doc.left_ns = self.device, self.now_ns
+        doc.saver, doc.left_ns, doc.is_restored = self.device, self.now_ns, False
         if inode.is_file:
-            self.leavers[place] = [*self.leavers.get(place, ()), (inode.ino, doc)][-8:]
+            self.leavers[place] = [*self.leavers.get(place, ()), (inode, doc)][-8:]
         return doc
 
     def _put(self, place, doc, inode):

@@ -35,7 +35,7 @@ class Run:
         if verb in ("share", "undo"):  # the page's Undo binds the rights again
             place = model.place(*paths)
             model.share(place).bound = self._held(place)
-            self.items.names[place] = self.items.names[place]._replace(moved_seq=None)
+            self.items.names[place] = self.items.names[place]._replace(moved_seq=None, is_shared=True)
         for place, (inode, doc) in before.items():
             if model.rows.inode(inode.ino) is None:
                 self.trash.pop(doc, None)
@@ -149,6 +149,9 @@ def test_the_model_finds_a_fault_if_a_rule_is_taken_out(monkeypatch, rule):
         ("mv f g; bob; new f", "g"),
         ("mv f g; share g; new f", "g"),
         ("mv f g; mv s f", "g"),
+        ("new t; share t; mv f g; mv t f", "g"),
+        ("mv f s; sleep; mv s f", "f"),
+        ("mv f s; write s; mv s f", None),
         ("mv s f; sleep; mv f s", None),
         ("mv s f; wait; new s; rm s; mv f s", None),
         ("trash f; new f", None),

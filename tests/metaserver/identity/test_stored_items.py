@@ -30,6 +30,7 @@ LONGER = [
     *(f"mv {path} {backup}; new {path}" for path, backup in (("f", "g"), ("d/x", "d/e/y"), ("d/x", "g"))),
     *(f"new d/t; mv d/t {path}" for path in ("f", "g", "d/x")),
     *(f"trash {path}; restore {path}" for path in ("f", "g", "d/e")),
+    *(f"trash {path}; erase {path}" for path in ("f", "g", "d/e/y", "d/e")),
     "guest; mv d/x d/z; new d/x; ann",
     "rm d; restore d; restore d/x",
 ]
@@ -198,15 +199,31 @@ class Run:
             ]
             assert not states(left), f"{each} has kept versions"
         met = {it for (at, ino), docs in self.had.items() if at in places for it in (ino, *docs)}
+        allowed = {(ino, size) for at, ino, size in before if ino in met or self.had[at, ino] & met}
         met |= {ino for (_, ino), docs in self.had.items() if docs & met}
-        for at, ino, _ in before - await self.kept():
-            assert ino in met, f"{at} was never at or below {path}"
+        for at, ino, size in before - await self.kept():
+            assert (ino, size) in allowed, f"a version of {at} was never one of a file at or below {path}"
             assert at[1] in {each.rpartition(b"/")[2] for each in preview.paths}, f"the preview lacks {at}"
         for (_, ino), docs in self.had.items():
             for doc in docs if ino in met else ():
                 self.deleted.pop(doc, None)
         for doc in [doc for doc in self.last if doc in met and not doc.place and self.last[doc] in places]:
             del self.last[doc]
+
+    async def do_erase(self, path):
+        """Delete an entry of the trash for good."""
+        if (entry := (await self.trash()).get(self.model.place(path))) is None:
+            raise Impossible
+        before, message = (
+            await self.kept(),
+            Purge(self.space, self.mounts["ann"].opened.session, (entry.ino,), False),
+        )
+        await Purging(self.world.database, ignore).purge(self.owner, message)
+        assert entry.ino not in {each.ino for each in (await self.trash()).values()}, "the entry has stayed"
+        for at, ino, _ in before - await self.kept():
+            doc = self.doc_of(at, ino)
+            assert not (doc and doc.place), f"a present file has lost its version at {at}"
+        self.deleted.clear()
 
     def _below(self, folders):
         """All places in these folders, and in the folders that are in them or have ended in them."""
@@ -264,6 +281,11 @@ async def test_long_sequences_agree_with_the_model(world, seeds):
     "lines",
     [
         "mv f g; share g; new f",
+        "new t; share t; mv f g; mv t f",
+        "new t; mv t f; ann; mv f g; mv g s; restore f; ann; mv s g",
+        "write f; ann; mv f g; new f; ann; rm g; erase g",
+        "mv d/x d/z; new d/x; ann; rm d/z; mv d/x g; rm d; erase d",
+        "write s; ann; mv s f; ann; new t; mv t f; mv f g; purge g",
         "mv s f; bob; wait; new s; rm s; mv f s",
         "share d/x; guest; mv d/x d/e/y; ann; mv d/e g; guest; new d/x",
         "mv f d/e/y; bob; write d/e/y; ann; new f; bob; mv d/e/y d/e/z",
