@@ -16,6 +16,7 @@ from tests.areas import AREAS
 ROOT = Path(__file__).parents[1]
 SHARES = 10
 TOUCHED_SHARES = 0.9
+STEM_LETTERS = 5  # that the names of a module and of its tests have in common
 # A fresh clone cannot know which commits are new, so the commits of this time before HEAD count as the change.
 RECENT_S = 4 * 3600
 
@@ -33,8 +34,10 @@ def tests_of(path, seconds):
     changed = PurePosixPath(path)
     if changed.name.startswith("test_"):
         return [path] if path in seconds else []
-    # For example, a change of web/cloudverge_web/thumbnails.py begins with tests/web/test_thumbnails.py.
-    places = [f"{changed.parts[0]}/test_{changed.stem}.py"]
+    # For example, a change of web/cloudverge_web/thumbnailer.py begins with tests/web/test_thumbnails.py.
+    places = [
+        f"{changed.parts[0]}/test_{start}" for start in (f"{changed.stem}.py", changed.stem[:STEM_LETTERS])
+    ]
     if changed.parts[0] == "tests" and len(changed.parts) > 2:
         places.append(f"{changed.parts[1]}/")
     for area in sorted(AREAS, key=len, reverse=True):

@@ -49,6 +49,7 @@ def test_the_shares_take_about_the_same_time():
         ("tests/faults/test_quota.py", "tests/faults/test_quota.py"),
         ("tests/life/oracle.py", "tests/life/test_life.py"),
         ("web/cloudverge_web/thumbnails.py", "tests/web/test_thumbnails.py"),
+        ("web/cloudverge_web/thumbnailer.py", "tests/web/test_thumbnails.py"),
         ("chunkserver/cloudverge_chunkserver/fetching.py", "tests/faults/test_damage.py"),
         ("client/cloudverge_client/sharing/recalls.py", "tests/simulation/test_world_claims.py"),
         ("client/cloudverge_client/journal/sender.py", "tests/simulation/test_world_backlog.py"),
@@ -112,7 +113,7 @@ def test_each_program_that_a_test_needs_is_installed_for_its_file():
     packages = {
         "bwrap": "bubblewrap", "etcd": "etcd-server", "gdbus": "libglib2.0-bin", "gio": "libglib2.0-bin",
         "linux.uml": "user-mode-linux", "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
-        "soffice": "libreoffice-writer-nogui", "Xvfb": "xvfb",
+        "soffice": "libreoffice-writer-nogui", "Xvfb": "xvfb", "emacs": "emacs-nox", "trash-put": "trash-cli",
     }  # fmt: skip
     of_dev = re.findall(
         r"[\w.-]+", " ".join(re.findall(r'^for_\w+="([^"]*)"', (ROOT / "dev").read_text(), re.M))

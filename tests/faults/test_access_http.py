@@ -243,7 +243,7 @@ def _apps() -> dict[str, FastAPI]:
         activity=None, keys=None, join_token="", database=None, servers=None, replicas=0, meter=None
     )
     nothing.ids = SimpleNamespace(cluster="")
-    people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None, finding=None)
+    people: Any = SimpleNamespace(gateway=None, paths=None, log=None, health=None, finding=None, holders=None)
     return {
         "auth": _innermost(auth_app.make_app(nothing)),
         "metaserver-1": _innermost(metaserver_routes.make_app(nothing, people)),
