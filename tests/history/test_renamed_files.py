@@ -118,7 +118,8 @@ def test_deleting_the_backup_of_an_editor_for_good_leaves_the_versions_of_its_fi
 
 
 def test_a_purge_of_a_renamed_file_takes_its_unchanged_backup_out_of_the_trash(mount):
-    do(mount, f"printf secret > f; {SAVE_AS_VIM.format('f', 22)}; mv f g")
+    do(mount, "touch f; printf half > t; printf secret > t; mv t f")
+    do(mount, f"{SAVE_AS_VIM.format('f', 22)}; mv f g")
     ask(mount, "purge", path="g")
     assert (in_trash(mount), sizes(mount, "f~")) == ([], [])
 
@@ -129,3 +130,17 @@ def test_a_restore_prefers_the_version_of_the_file_to_another_file_that_had_its_
     do(mount, "mv a b")
     ask(mount, "restore", path="b")
     assert (mount / "b").read_text() == "1"
+
+
+def test_a_restore_does_not_prefer_the_empty_beginning_of_a_file(mount):
+    do(mount, f"printf old > f; mv f {TRASH}/files; touch f; printf new >> f")
+    ask(mount, "restore", path="f")
+    assert (mount / "f").read_text() == "old"
+
+
+def test_deleting_a_hard_link_for_good_leaves_its_file_in_a_deleted_folder(mount):
+    do(mount, "mkdir d; printf 1 > a; ln a d/b; rm -r d; printf 22 > t; mv t a; rm a")
+    delete_for_good(mount, "a")
+    assert (in_trash(mount), sizes(mount, "t")) == (["/d"], [])
+    ask(mount, "restore", path="d")
+    assert (mount / "d/b").read_text() == "1"

@@ -430,7 +430,7 @@ def _is_earlier_state(version: Version, current: Version) -> bool:
     """Whether it is one of the same item, and not just the current contents under an earlier name."""
     then, now = version.inode, current.inode
     is_renamed = bool(version.earlier_path) and (then.size, then.mtime_ns) == (now.size, now.mtime_ns)
-    return version.item == current.item and not is_renamed
+    return version.item == current.item and not is_renamed and not _is_half_saved(then, now)
 
 
 def _is_half_saved(then: Inode, now: Inode) -> bool:

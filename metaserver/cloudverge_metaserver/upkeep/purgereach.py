@@ -1,8 +1,12 @@
 """Finds what a purge removes (I39). It changes nothing, so a preview and the purge itself get the same result.
 
 A folder is purged with what is in it, and with what has ended in it. What was moved out keeps the past that it had
-elsewhere. A file is purged with the earlier inodes of its item. An inode can have belonged to several items, as the
-backup of an editor has. Unless the user has named its path, it then loses only its time with the purged items.
+elsewhere. A file is purged with the earlier inodes of its item.
+
+An inode can have belonged to several items, as a hard link or the backup of an editor has. Unless the user has named
+its path, one rule holds: it keeps its time with each item that *stands*, and goes as a whole if none does. When the
+trash is emptied, an item stands if it exists or stays in the trash. In other purges, it stands if it has contents
+that the purged items do not have.
 """
 
 from collections.abc import Collection, Iterable
@@ -11,7 +15,7 @@ from typing import Final
 
 import asyncpg
 
-from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR
+from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
@@ -53,12 +57,14 @@ _ITEMS: Final = """
     select distinct item from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
     where kind <> 16384
 """
-# The inodes of these items. ``is_save``: it was replaced since the item was last restored.
+# The inodes of these items. ``is_save``: it had the item since that was last restored.
 _INODES: Final = f"""
-    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save
+    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save,
+        {WAS_LAST.format("last")} as was_last,
+        exists (select from meta.inodes where space = $1 and ino = last.parent and nlink > 0 offset 0) as has_folder
     from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
     cross join lateral (
-        select ino, bool_or(deleted and generation = last.generation) as is_save
+        select ino, bool_or(generation = last.generation) as is_save
         from meta.names_of_item($1, k.item) where kind <> 16384 group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
@@ -68,17 +74,14 @@ _SEVERAL: Final = """
         select array_agg(distinct item) as items from meta.names_of_inode($1, k.ino)
     ) n where cardinality(n.items) > 1
 """
-# Those of the inodes $2 that have ended, and had no hard link, and no other contents than with the items $3.
-_WITH_NOTHING_ELSE: Final = """
-    select k.ino from unnest($2::bigint[]) k(ino)
-    where not exists (select from meta.inodes where space = $1 and ino = k.ino and nlink > 0 offset 0) and not exists (
-        select from meta.past_inodes i where space = $1 and ino = k.ino group by size, mtime_ns
-        having max(nlink) > 1 or not bool_or(exists (
-            select from meta.names_of_inode($1, k.ino) n
-            where n.version <= i.version and i.version < n.until and n.item = any($3::bigint[])
-        ))
-    )
-"""
+# The kept contents of these inodes with each of their items. Hard links share their states, so these tell nothing.
+_CONTENTS: Final = f"""
+    select distinct k.ino, n.item, i.size, i.mtime_ns, n.is_now or i.nlink > 1 as is_own from unnest($2::bigint[]) k(ino)
+    cross join lateral meta.names_of_inode($1, k.ino) n left join lateral (
+        select * from meta.past_inodes
+        where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
+    ) i on true limit {NAMES_MAX + 1}
+"""  # noqa: S608
 _BIRTHS: Final = """
     select k.ino, i.btime_ns from unnest($2::bigint[]) k(ino) cross join lateral (
         select btime_ns from meta.inodes where space = $1 and ino = k.ino
@@ -121,10 +124,17 @@ class Reach:
         default_factory=set
     )  # these lose their past, and folders the past names in them
     earlier: set[InodeId] = field(default_factory=set)  # of ``whole``: those that only an item has led to
-    items: set[int] = field(default_factory=set)
-    partly: set[InodeId] = field(default_factory=set)  # files that lose their time in these folders and items
+    # files that lose only their time in these folders, and with some of their items
+    partly: dict[InodeId, set[int]] = field(default_factory=dict)
     spared: set[InodeId] = field(default_factory=set)  # their names in these folders stay
     staying: set[InodeId] = field(default_factory=set)  # folders of ``whole`` that keep their own rows
+
+    def divide(self, ino: InodeId, items: Iterable[int], standing: Collection[int]) -> None:
+        """Let an inode of ``whole`` keep its time with the ``standing`` items."""
+        if standing:
+            self.whole.discard(ino)
+            self.earlier.discard(ino)
+            self.partly[ino] = set(items).difference(standing)
 
 
 class Reaching:
@@ -152,8 +162,7 @@ class Reaching:
             if reach.whole != reach.roots:
                 reach.whole -= await self._numbers(_NAMED_ELSEWHERE, reach.whole) - reach.roots
             await self._add_saves(reach, items)
-            await self._spare_other_files(reach)
-        reach.partly -= reach.whole
+        reach.partly = {ino: lost for ino, lost in reach.partly.items() if ino not in reach.whole}
         reach.spared -= reach.whole
         return reach
 
@@ -185,14 +194,19 @@ class Reaching:
         rows = [row for row in await self._fetch(_INODES, below) if row["parent"] in reach.whole]
         named = self._message.items
         rows += await (self._originals(reach.roots) if named is None else self._fetch(_INODES, named))
-        reach.items = {row["item"] for row in rows}
-        inos = {row["ino"] for row in rows} - reach.whole
-        mixed = {ino for ino, items in await self._fetch(_SEVERAL, inos) if not reach.items.issuperset(items)}
-        # A deleted backup that was never changed is only the purged version under another name.
-        same = await self._connection.fetch(_WITH_NOTHING_ELSE, self._space, list(mixed), list(reach.items))
-        reach.earlier = inos - mixed | {row["ino"] for row in same}
+        purged = {row["item"] for row in rows}
+        reach.earlier = {row["ino"] for row in rows} - reach.whole
         reach.whole |= reach.earlier
-        reach.partly |= mixed
+        several = {row["ino"]: row["items"] for row in await self._fetch(_SEVERAL, reach.earlier)}
+        contents = await self._fetch(_CONTENTS, several)
+        gone = {(ino, size, mtime_ns) for ino, item, size, mtime_ns, _ in contents if item in purged}
+        standing = {
+            (ino, item)
+            for ino, item, size, mtime_ns, is_own in contents
+            if item not in purged and (is_own or (size and (ino, size, mtime_ns) not in gone))
+        }
+        for ino, items in several.items():
+            reach.divide(ino, items, [item for item in items if (ino, item) in standing])
 
     async def _originals(self, roots: set[InodeId]) -> list[asyncpg.Record]:
         """Released clients list no earlier names. They purge only the sources of restores, known by their birth."""
@@ -207,33 +221,16 @@ class Reaching:
 
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
         """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other."""
-        for row in await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots)):
-            is_purged = row["last_ino"] in reach.whole and not row["is_now"]
-            if is_purged:
-                reach.items.add(row["item"])
-                if row["is_save"] and row["ino"] not in reach.whole:
-                    reach.earlier.add(row["ino"])
-        for ino, items in await self._fetch(_SEVERAL, reach.earlier):
-            if not reach.items.issuperset(items):
-                reach.earlier.remove(ino)
-                reach.partly.add(ino)
-
-    async def _spare_other_files(self, reach: Reach) -> None:
-        """Emptying the trash takes no version from a file that exists, or that stays in the trash."""
-        several = await self._fetch(_SEVERAL, reach.whole)
-        rows = await self._fetch(_INODES, {item for _, items in several for item in items})
-        kept = {
-            row["item"]
-            for row in rows
-            if row["is_now"] or (row["deleted"] and row["last_ino"] not in reach.whole)
-        }
-        for ino, items in several:
-            if not kept.isdisjoint(items):
-                reach.whole.remove(ino)
-                reach.partly.add(ino)
-                reach.spared.add(ino)
-                reach.items.update(set(items) - kept)
+        rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
+        purged = _chosen_in_trash(reach, rows)
+        reach.earlier = {row["ino"] for row in rows if row["item"] in purged and row["is_save"]} - reach.whole
         reach.whole |= reach.earlier
+        several = await self._fetch(_SEVERAL, reach.whole)
+        others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
+        standing = {row["item"] for row in others if row["is_now"] or _stays_in_trash(reach, row)}
+        for ino, items in several:
+            reach.divide(ino, items, standing.intersection(items))
+        reach.spared.update(reach.partly)
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
         """The user has named an old path of a folder, and does not mean what has never had that path."""
@@ -263,11 +260,29 @@ def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[Inode
         elif is_folder:
             if has_ended:  # this name ties a restored folder to its past
                 reach.spared.add(ino)
+        elif reach.snapshots and has_ended:
+            reach.whole.add(ino)
         elif reach.snapshots:
-            (reach.whole if has_ended else reach.partly).add(ino)
+            reach.partly[ino] = set()
         else:  # emptying the trash must not take versions from a file that is elsewhere
             reach.spared.add(ino)
     return folders
+
+
+def _chosen_in_trash(reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
+    """The items that the user means. Of the hard links of a root, those in deleted folders belong to other entries."""
+    gone = [row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole]
+    last = [row for row in gone if row["last_ino"] in reach.roots and row["was_last"]]
+    listed = {row["last_ino"] for row in last if row["has_folder"]}
+    chosen = {row["item"] for row in last if row["has_folder"] or row["last_ino"] not in listed}
+    return chosen.union(row["item"] for row in gone if row["parent"] in reach.whole)
+
+
+def _stays_in_trash(reach: Reach, row: asyncpg.Record) -> bool:
+    """A deleted folder also has the names of files that were deleted later."""
+    return bool(
+        row["deleted"] and row["parent"] not in reach.whole and (row["was_last"] or not row["has_folder"])
+    )
 
 
 def _check_count(count: int, most: int) -> None:

@@ -35,10 +35,13 @@ _NAMES_IN_PERIOD: Final = f"""{_NAMES} and exists (
     select from meta.past_dentries n
     where n.space = $1 and n.parent = p.parent and n.name = p.name and n.ino = p.ino and n.until > $3 and n.version < $4
 )"""  # our own text
-_NAMES_OF_ITEMS: Final = f"{_NAMES} and coalesce(item, ino) = any($3::bigint[])"
+_NAMES_OF_ITEMS: Final = f"""
+    {_NAMES} and ((ino, coalesce(item, ino)) in (select * from unnest($3::bigint[], $4::bigint[]))) is true
+"""  # noqa: S608  # "is true" makes PostgreSQL hash the pairs, instead of joining them
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
 _NAMELESS: Final = f"""{_OF} and not exists (
-    select from meta.names_of_inode($1, p.ino) n where n.version < p.until and n.until > p.version offset 0
+    select from meta.names_of_inode($1, p.ino) n
+    where n.version < p.until and n.until > p.version or n.deleted and p.deleted offset 0
 )"""
 # The names of these inodes, as far as they have a past.
 _WITH_A_PAST: Final = """
@@ -76,11 +79,11 @@ class Purging:
         """The paths whose past ``purge`` would remove, with the same refusals."""
         reach, names = await self._reach(identity, message), set[Name]()
         async with self._database.connection() as connection:
-            for part in _parts((reach.whole | reach.partly) - reach.staying):
+            for part in _parts(reach.whole.union(reach.partly) - reach.staying):
                 names.update(
                     (parent, name)
                     for parent, name, item, ino in await connection.fetch(_WITH_A_PAST, message.space, part)
-                    if ino in reach.whole or parent in reach.whole or item in reach.items
+                    if ino in reach.whole or parent in reach.whole or item in reach.partly[ino]
                 )
             # Users expect what is in a purged folder, so other names must not be the ones that are cut off.
             shown = sorted(names, key=lambda name: (name[0] in reach.whole, name))[:SHOWN_MAX]
@@ -119,8 +122,9 @@ def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[obje
             yield from ((table, _OF, part) for table in contents)
         for part in _parts(inos):
             yield "dentries", _IN_BUT, part, list(reach.spared)
-    for part in _parts(reach.partly):
-        yield "dentries", _NAMES_OF_ITEMS, part, list(reach.items)
+    for part in _parts(set(reach.partly)):
+        pairs = [(ino, item) for ino in part for item in reach.partly[ino]]
+        yield "dentries", _NAMES_OF_ITEMS, part, [ino for ino, _ in pairs], [item for _, item in pairs]
         yield from ((table, _NAMELESS, part) for table in contents)
     for part in _parts((roots | reach.earlier) - reach.staying):
         yield "dentries", _NAMES, part

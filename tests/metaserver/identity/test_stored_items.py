@@ -218,11 +218,19 @@ class Run:
             await self.kept(),
             Purge(self.space, self.mounts["ann"].opened.session, (entry.ino,), False),
         )
+        others = {each.ino: each.entries for each in (await self.trash()).values() if each.ino != entry.ino}
         await Purging(self.world.database, ignore).purge(self.owner, message)
-        assert entry.ino not in {each.ino for each in (await self.trash()).values()}, "the entry has stayed"
+        left = {each.ino: each.entries for each in (await self.trash()).values()}
+        assert all(left.get(ino, -1) >= count for ino, count in others.items()), (
+            "another entry has lost files"
+        )
+        assert (await self.trash()).get(self.model.place(path)) != entry, "the entry has stayed"
         for at, ino, _ in before - await self.kept():
             doc = self.doc_of(at, ino)
             assert not (doc and doc.place), f"a present file has lost its version at {at}"
+        erased = self.had.get((self.model.place(path), present(entry.ino)), set())
+        for doc in {self.doc_of(at, ino) for at, ino, _ in await self.kept()} & erased:
+            assert doc.life or len(erased) > 1, "a file that was deleted for good has kept a version"
         self.deleted.clear()
 
     def _below(self, folders):
@@ -281,6 +289,9 @@ async def test_long_sequences_agree_with_the_model(world, seeds):
     "lines",
     [
         "mv f g; share g; new f",
+        "mv f g; new f; ann; rm g; ann; rm f; erase g; erase f",
+        "ln f d/e/y; ann; rm d/e; rm f; erase f",
+        "ln f d/e/y; ann; rm d/e; new t; mv t f; ann; rm f; erase f",
         "new t; share t; mv f g; mv t f",
         "new t; mv t f; ann; mv f g; mv g s; restore f; ann; mv s g",
         "write f; ann; mv f g; new f; ann; rm g; erase g",
