@@ -76,7 +76,8 @@ _SEVERAL: Final = """
 """
 # The kept contents of these inodes with each of their items. Hard links share their states, so these tell nothing.
 _CONTENTS: Final = f"""
-    select distinct k.ino, n.item, i.size, i.mtime_ns, n.is_now or i.nlink > 1 as is_own from unnest($2::bigint[]) k(ino)
+    select distinct k.ino, n.item, i.size, i.mtime_ns, n.is_now or i.nlink > 1 as is_own
+    from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n left join lateral (
         select * from meta.past_inodes
         where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
