@@ -5,6 +5,7 @@ from contextlib import closing
 
 import pytest
 
+from cloudverge_protocol.errors import Refused
 from tests.fixtures.cluster import program, try_program
 from tests.history.conftest import ask, time_between
 from tests.history.test_restored_folders import delete_for_good, do, in_trash
@@ -144,3 +145,27 @@ def test_deleting_a_hard_link_for_good_leaves_its_file_in_a_deleted_folder(mount
     assert (in_trash(mount), sizes(mount, "t")) == (["/d"], [])
     ask(mount, "restore", path="d")
     assert (mount / "d/b").read_text() == "1"
+
+
+def test_of_hard_links_in_two_deleted_folders_only_a_listed_one_is_deleted_for_good(mount):
+    do(mount, "mkdir d e; printf 1 > d/f; ln d/f e/f; rm -r e d")
+    with pytest.raises(Refused, match="several names"):
+        ask(mount, "purge", items=[history(mount, "d/f")[0]["item"]])
+    do(mount, "mkdir d")
+    delete_for_good(mount, "d/f")
+    assert in_trash(mount) == ["/e"]
+    ask(mount, "restore", path="e")
+    assert (mount / "e/f").read_text() == "1"
+
+
+@pytest.mark.parametrize(
+    ("steps", "erased"),
+    [
+        ("printf x > f; mv s f; mv f k && printf new > f; rm f", "f"),
+        (f"{SAVE_AS_VIM.format('s', 333)}; ln s k; rm s", "s~"),
+    ],
+)
+def test_deleting_for_good_leaves_the_old_versions_of_contents_that_live_on(mount, steps, erased):
+    do(mount, f"printf 1 > s; printf 2 >> s; {steps}")
+    delete_for_good(mount, erased)
+    assert sizes(mount, "s")[-2:] == [2, 1]

@@ -259,6 +259,11 @@ class PastFiles:
         return TrashReply(deleted, is_complete, places)
 
 
+async def left_behind(connection: Connection, space: SpaceId) -> set[tuple[InodeId, InodeId]]:
+    """The entries of the trash that lay in a deleted folder, each as its inode and that folder."""
+    return {(row["ino"], row["deleted_from"]) for row in await connection.fetch(_LEFT_BEHIND, space)}
+
+
 async def _links_below(
     connection: Connection, identity: Identity, space: SpaceId, folder: InodeId
 ) -> TrashReply:

@@ -9,6 +9,7 @@ trash is emptied, an item stands if it exists or stays in the trash. In other pu
 that the purged items do not have.
 """
 
+from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -17,6 +18,7 @@ import asyncpg
 
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.versions import left_behind
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import Purge
@@ -223,15 +225,34 @@ class Reaching:
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
         """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other."""
         rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
-        purged = _chosen_in_trash(reach, rows)
+        purged = await self._chosen_in_trash(reach, rows)
         reach.earlier = {row["ino"] for row in rows if row["item"] in purged and row["is_save"]} - reach.whole
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
         others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
         standing = {row["item"] for row in others if row["is_now"] or _stays_in_trash(reach, row)}
+        purged.update(row["item"] for row in others if row["parent"] in reach.whole and not row["is_now"])
         for ino, items in several:
-            reach.divide(ino, items, standing.intersection(items))
+            reach.divide(ino, purged.intersection(items), standing.intersection(items))
         reach.spared.update(reach.partly)
+
+    async def _chosen_in_trash(self, reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
+        """The items that the user means. A request names only inodes, so of hard links, those that the trash lists."""
+        gone = {row["item"]: row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole}
+        chosen = {item for item, row in gone.items() if row["parent"] in reach.whole}
+        links = [
+            row for row in gone.values() if row["last_ino"] in reach.roots and _stays_in_trash(reach, row)
+        ]
+        counts = Counter(row["last_ino"] for row in links)
+        unclear = [row for row in links if counts[row["last_ino"]] > 1 and not row["has_folder"]]
+        listed = await left_behind(self._connection, self._space) if unclear else set()
+        unlisted = {row["item"] for row in unclear if (row["last_ino"], row["parent"]) not in listed}
+        chosen.update(row["item"] for row in links if row["item"] not in unlisted)
+        if counts.keys() - {gone[item]["last_ino"] for item in chosen}:
+            raise Refused(
+                Code.NOT_SUPPORTED, "this file has several names in deleted folders: delete a whole folder"
+            )
+        return chosen
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
         """The user has named an old path of a folder, and does not mean what has never had that path."""
@@ -270,20 +291,10 @@ def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[Inode
     return folders
 
 
-def _chosen_in_trash(reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
-    """The items that the user means. Of the hard links of a root, those in deleted folders belong to other entries."""
-    gone = [row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole]
-    last = [row for row in gone if row["last_ino"] in reach.roots and row["was_last"]]
-    listed = {row["last_ino"] for row in last if row["has_folder"]}
-    chosen = {row["item"] for row in last if row["has_folder"] or row["last_ino"] not in listed}
-    return chosen.union(row["item"] for row in gone if row["parent"] in reach.whole)
-
-
 def _stays_in_trash(reach: Reach, row: asyncpg.Record) -> bool:
     """A deleted folder also has the names of files that were deleted later."""
-    return bool(
-        row["deleted"] and row["parent"] not in reach.whole and (row["was_last"] or not row["has_folder"])
-    )
+    is_reachable = row["was_last"] or not row["has_folder"] or row["last_ino"] not in reach.whole
+    return bool(row["deleted"] and row["parent"] not in reach.whole and is_reachable)
 
 
 def _check_count(count: int, most: int) -> None:
