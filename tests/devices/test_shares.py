@@ -106,7 +106,7 @@ def test_shares_are_idle_until_used_and_new_ones_appear(family):
     assert states(mount) == {family.photos.name: "open", family.team.name: "idle"}
     _, odd = family.give(ODD)
     wait_until(lambda: odd.name in states(mount), 30, "the new share appears", 0.5)
-    assert odd.name in os.listdir(family.links)
+    wait_until(lambda: odd.name in os.listdir(family.links), 30, "its link follows when it is mounted")
     assert (odd / "cat").read_text() == "meow"
 
     (family.photos / "dog").write_text("woof")
