@@ -42,8 +42,8 @@ def site():
 class Shared:
     """Files of Ann that have a link, a star, and a share with Bob."""
 
-    def __init__(self, url, names):
-        self.ann, self.bob, self.links = Visitor(url).sign_up(), Visitor(url).sign_up(), {}
+    def __init__(self, ann, bob, names):
+        self.ann, self.bob, self.links = ann, bob, {}
         for name in names:
             self.ann.upload(name, b"first\n")
             self.ann.share(name, self.bob.name)
@@ -64,6 +64,12 @@ class Shared:
         assert sorted(listed(self.ann, "/favourites")) == sorted(wanted)
 
 
+@pytest.fixture
+def share(site):
+    with Visitor(site[1]) as ann, Visitor(site[1]) as bob:
+        yield lambda names: Shared(ann.sign_up(), bob.sign_up(), names)
+
+
 def save_all(cloud, local, text):
     for name, command in PROGRAMS.items():
         variables = f"F={name}.txt T={text}-{name}.txt L={local}"
@@ -78,9 +84,9 @@ def device_of(cluster, user, programs):
 
 
 @pytest.mark.parametrize("release", ["this version", LATEST])
-def test_programs_save_in_a_mount_online_and_offline(site, tmp_path_factory, tmp_path, release):
-    cluster, url = site
-    files = Shared(url, [f"{name}.txt" for name in PROGRAMS])
+def test_programs_save_in_a_mount_online_and_offline(site, share, tmp_path_factory, tmp_path, release):
+    cluster, _ = site
+    files = share([f"{name}.txt" for name in PROGRAMS])
     # Mounts treat the deletion of a file in another way after its first minute.
     cluster.sql("update meta.inodes set btime_ns = btime_ns - 3600 * 10::bigint ^ 9")
     programs = install(release, tmp_path_factory.mktemp("release")) if release == LATEST else CURRENT
@@ -109,8 +115,8 @@ def test_programs_save_in_a_mount_online_and_offline(site, tmp_path_factory, tmp
             assert len({each["size"] for each in versions if each["size"]}) == 3, name
 
 
-def test_a_webdav_client_saves_in_place_and_by_renames(site, tmp_path):
-    files = Shared(site[1], ["f"])
+def test_a_webdav_client_saves_in_place_and_by_renames(site, share, tmp_path):
+    files = share(["f"])
     (tmp_path / ".netrc").write_text(f"default login {files.ann.name} password {files.ann.new_password()}\n")
     ways = (
         "put new f",
@@ -131,8 +137,8 @@ def test_a_webdav_client_saves_in_place_and_by_renames(site, tmp_path):
     assert {3, 6} <= {each["size"] for each in versions}
 
 
-def test_a_move_that_is_taken_back_leaves_no_right_and_no_star_at_the_wrong_file(site):
-    files = Shared(site[1], ["offer"])
+def test_a_move_that_is_taken_back_leaves_no_right_and_no_star_at_the_wrong_file(site, share):
+    files = share(["offer"])
     files.ann.upload("salaries", b"secret")
     device = device_of(site[0], files.ann.name, CURRENT)
     with device.mounted() as cloud:

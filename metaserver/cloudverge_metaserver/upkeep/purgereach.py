@@ -20,7 +20,7 @@ from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.versions import left_behind
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ID_MAX, InodeId
 from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import present
@@ -195,7 +195,7 @@ class Reaching:
     async def _add_items(self, reach: Reach, below: set[int]) -> None:
         """Add the versions that the files had under earlier names."""
         rows = [row for row in await self._fetch(_INODES, below) if row["parent"] in reach.whole]
-        named = self._message.items
+        named = self._message.items and [item for item in self._message.items if item <= ID_MAX]
         rows += await (self._originals(reach.roots) if named is None else self._fetch(_INODES, named))
         purged = {row["item"] for row in rows}
         reach.earlier = {row["ino"] for row in rows} - reach.whole

@@ -4,13 +4,11 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages.base import Message
 
 PURGED_AT_ONCE = 10_000
-
-ItemNumber = Annotated[int, Meta(ge=-ID_MAX, le=ID_MAX)]
 
 
 class Moments(Message, frozen=True):
@@ -244,7 +242,7 @@ class Purge(Message, frozen=True):
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
     snapshots: bool | None = None
     period: Period | None = None
-    items: Annotated[tuple[ItemNumber, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
+    items: Annotated[tuple[int, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
 
 
 class PurgePreview(Message, frozen=True):
