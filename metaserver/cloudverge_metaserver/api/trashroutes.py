@@ -21,7 +21,9 @@ class TrashTimeOut(pydantic.BaseModel):
     """For spaces without a policy of their own."""
 
     kept_s: int
-    lost: int = pydantic.Field(default=0, description="the files and folders that the change removes from the trash")
+    lost: int = pydantic.Field(
+        default=0, description="the files and folders that the change removes from the trash"
+    )
 
 
 def make_trash_routes(cluster: Cluster) -> APIRouter:
