@@ -220,8 +220,11 @@ class Run:
         )
         others = {each.ino: each.entries for each in (await self.trash()).values() if each.ino != entry.ino}
         await Purging(self.world.database, ignore).purge(self.owner, message)
-        left = {each.ino: each.entries for each in (await self.trash()).values()}
-        assert all(left.get(ino, -1) >= count for ino, count in others.items()), (
+        # The list has only the newest entry of each name, and the source of a restore may have returned to it.
+        left = dict(
+            await self.world.sql("select ino, entries from meta.inodes_deleted where space = $1", self.space)
+        )
+        assert all(left.get(present(ino), -1) >= count for ino, count in others.items()), (
             "another entry has lost files"
         )
         assert (await self.trash()).get(self.model.place(path)) != entry, "the entry has stayed"
