@@ -169,3 +169,15 @@ def test_deleting_for_good_leaves_the_old_versions_of_contents_that_live_on(moun
     do(mount, f"printf 1 > s; printf 2 >> s; {steps}")
     delete_for_good(mount, erased)
     assert sizes(mount, "s")[-2:] == [2, 1]
+
+
+@pytest.mark.parametrize("by_path", [True, False], ids=["page", "file manager"])
+def test_deleting_one_listed_hard_link_for_good_leaves_the_other(mount, by_path):
+    do(mount, "mkdir d; printf 1 > a; ln a d/f; rm -r d a; mkdir d")
+    listed = ask(mount, "trash")["deleted"]
+    if by_path:
+        ask(mount, "purge", items=[listed[0]["item"]], paths=["/a"])
+    else:
+        (mount / TRASH / "files/a").unlink()
+    ask(mount, "restore", path="d/f")
+    assert ((mount / "d/f").read_text(), in_trash(mount)) == ("1", [])

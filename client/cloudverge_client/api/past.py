@@ -50,7 +50,7 @@ class Past:
         """
         return await self._past.undelete(items, made, without=without)
 
-    async def purge(self, items: Sequence[int]) -> None:
-        """Delete these items of the trash for good. Named snapshots keep them."""
+    async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
+        """Delete these items of the trash for good. Named snapshots keep them. ``paths``: to tell hard links apart."""
         if items:
-            await self._past.purge(PurgeRequest(items=tuple(items)))
+            await self._past.purge(PurgeRequest(items=tuple(items), paths=tuple(paths)))

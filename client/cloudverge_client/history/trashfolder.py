@@ -22,10 +22,9 @@ from cloudverge_client.operations.context import past_is_fixed
 from cloudverge_client.operations.filesystem import Caller, Layer, SetattrRequest
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
-from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
-from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START, present
+from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 from cloudverge_protocol.operations import RENAME_EXCHANGE
 
 FAILED_MAX: Final = 64
@@ -33,7 +32,7 @@ SETTLED_S: Final = 0.02  # then the kernel has got the answer, and can forget it
 
 
 class TrashFolder(Layer):
-    """The moves to and from ``.Trash-UID``. ``purge`` removes an inode from the history."""
+    """The moves to and from ``.Trash-UID``. ``purge`` removes an entry from the history."""
 
     def __init__(
         self,
@@ -41,7 +40,7 @@ class TrashFolder(Layer):
         view: InodeView,
         folders: VirtualFolders,
         trashing: Trashing,
-        purge: Callable[[InodeId], Awaitable[None]],
+        purge: Callable[[Deleted], Awaitable[None]],
         restoring: Callable[[Manner], Restoring],
     ) -> None:
         super().__init__(files)
@@ -89,7 +88,7 @@ class TrashFolder(Layer):
     async def erase(self, name: bytes) -> None:
         """Delete an item for good."""
         item = await self._item(name)
-        await self._purge(present(item.inode.ino))
+        await self._purge(item)
         self._folders.drop(name, item)
         self._view.drop_in_kernel([INFO], [])
         self._files.outlast(name)

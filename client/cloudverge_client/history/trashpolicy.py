@@ -9,8 +9,8 @@ import trio
 from cloudverge_client.metadata.virtualfolders import FRESH_S
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
-from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.messages import Purge, Retention, RetentionReply, Trash, TrashReply
+from cloudverge_protocol.messages import Deleted, Purge, Retention, RetentionReply, Trash, TrashReply
+from cloudverge_protocol.moments import present
 from cloudverge_protocol.retention import retention_of
 
 NOTE: Final = "keeps-no-trash"  # an empty file in the cache folder, for a start without servers
@@ -58,13 +58,16 @@ class TrashPolicy:
                 raise
             return TrashReply((), True)
 
-    async def purge(self, ino: InodeId) -> None:
+    async def purge(self, entry: Deleted) -> None:
         """Delete an item for good."""
         if self._rights.read_only:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
         if self._rights.confined:  # the metaserver would say NOT_FOUND, which programs take for success
             raise Denied(Code.FORBIDDEN, "only an owner of the space can remove files from its past")
-        await self._meta.purge(Purge(self._rights.space, self._rights.session, (ino,), snapshots=False))
+        inodes, items = (present(entry.inode.ino),), (entry.item,)
+        await self._meta.purge(
+            Purge(self._rights.space, self._rights.session, inodes, snapshots=False, items=items)
+        )
 
     async def _learn(self) -> None:
         if self._rights.contact.is_away or self._rights.read_only:

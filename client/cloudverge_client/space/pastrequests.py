@@ -5,6 +5,7 @@ A request has the name of the command in ``do``, and the fields in ``requests``.
 """
 
 import os
+from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import wraps
@@ -563,10 +564,18 @@ class PastRequests:
             plan = await PurgePlan.of(self._files, path)
             if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
                 raise refusal
+        links = await self._hard_links_at(set(request.paths)) if request.items and request.paths else ()
         check_still_wanted()
-        form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=())
+        form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)
         purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
+
+    async def _hard_links_at(self, paths: set[str]) -> tuple[int, ...]:
+        """The items of those entries of the trash at these paths whose inode has several entries."""
+        reply = await self._meta.trash(Trash(self._space))
+        folders, counts = dict(reply.folders), Counter(each.inode.ino for each in reply.deleted)
+        links = (each for each in reply.deleted if counts[each.inode.ino] > 1)
+        return tuple(each.item for each in links if path_of(folders, each.parent, each.name) in paths)
 
 
 def _names(path: str) -> tuple[bytes, ...]:

@@ -66,9 +66,13 @@ class RetentionRequest(PathRequest, frozen=True):
 
 
 class PurgeRequest(PathRequest, frozen=True):
-    """These ``items`` of the trash, or else the whole history of the path."""
+    """These ``items`` of the trash, or else the whole history of the path.
+
+    Hard links have the same number. ``paths`` tells which of them are meant; without it, all listed ones are.
+    """
 
     items: tuple[int, ...] | None = None
+    paths: tuple[str, ...] = ()
 
 
 class PreviousRequest(PathRequest, frozen=True):

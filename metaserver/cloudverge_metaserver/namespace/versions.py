@@ -136,7 +136,7 @@ _NAMESAKE: Final = """cross join lateral (
 ) n"""
 _BELOW: Final = "(select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
 _ITEMS: Final = f"""
-    select {INODE}, d.folder, d.parent as deleted_from, d.name,
+    select {INODE}, d.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
         extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
         d.until, who.user_name, who.device_name
@@ -252,6 +252,7 @@ class PastFiles:
                 ""
                 if identity.is_confined
                 else authors.label(row["user_name"] or "", row["device_name"] or ""),
+                row["item"],
             )
             for row in rows
         )

@@ -237,12 +237,15 @@ class Reaching:
         reach.spared.update(reach.partly)
 
     async def _chosen_in_trash(self, reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
-        """The items that the user means. A request names only inodes, so of hard links, those that the trash lists."""
+        """The items that the user means. Of hard links, those that the request names, or else those in the list."""
         gone = {row["item"]: row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole}
         chosen = {item for item, row in gone.items() if row["parent"] in reach.whole}
         links = [
             row for row in gone.values() if row["last_ino"] in reach.roots and _stays_in_trash(reach, row)
         ]
+        named = set(self._message.items or ())
+        exact = {row["last_ino"] for row in links if row["item"] in named}
+        links = [row for row in links if row["item"] in named or row["last_ino"] not in exact]
         counts = Counter(row["last_ino"] for row in links)
         unclear = [row for row in links if counts[row["last_ino"]] > 1 and not row["has_folder"]]
         listed = await left_behind(self._connection, self._space) if unclear else set()

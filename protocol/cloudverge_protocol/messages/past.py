@@ -100,7 +100,7 @@ class Trash(Message, frozen=True):
 
 
 class Deleted(Message, frozen=True):
-    """A file or folder in the trash: its last name, who deleted it, and until when it stays."""
+    """A file or folder in the trash: its last name, who deleted it, until when it stays, and its item."""
 
     parent: InodeId
     name: bytes
@@ -109,6 +109,7 @@ class Deleted(Message, frozen=True):
     until_s: float
     user: str
     device: str
+    item: int = 0
 
 
 class TrashReply(Message, frozen=True):
@@ -235,6 +236,7 @@ class Purge(Message, frozen=True):
     ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
     ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
     it is refused with NOT_EMPTY. ``items``: see ``VersionsReply.followed``; their versions go, too.
+    Without ``snapshots``, they tell which hard links in the trash are meant: see ``Deleted.item``.
     """
 
     space: SpaceId

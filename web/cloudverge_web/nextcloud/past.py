@@ -73,7 +73,7 @@ def _add_trash(router: APIRouter) -> None:
         if request.method == "MOVE":
             await files.past.restore(**found)
             return Response(status_code=201)
-        await files.past.purge([found["item"]])
+        await files.past.purge([found["item"]], [found["path"]])
         return Response(status_code=204)
 
 

@@ -96,7 +96,7 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     if do == "purge":
         before, is_complete = await files.past.trash()
         listed = {each["item"] for each in before}
-        await files.past.purge([each["item"] for each in items])
+        await files.past.purge([each["item"] for each in items], [each["path"] for each in items])
         has_earlier = is_complete and any(
             each["item"] not in listed for each in (await files.past.trash())[0]
         )
