@@ -7,6 +7,7 @@ differences between random halves of one kind, which are only noise.
 
 import functools
 import random
+import re
 import statistics
 import time
 from contextvars import ContextVar, copy_context
@@ -107,7 +108,8 @@ def work_of(auth, accounts, monkeypatch):
     monkeypatch.setattr(passwords, "_run", lambda work: run(functools.partial(copy_context().run, work)))
     record(argon2.PasswordHasher, "verify", argon2.extract_parameters)
     for method in ("execute", "executemany", "fetch", "fetchrow", "fetchval"):
-        record(asyncpg.Connection, method, str)
+        # asyncpg gives each savepoint a new number.
+        record(asyncpg.Connection, method, lambda query: re.sub(r"savepoint_\w+", "savepoint", query))
 
     async def measure(name):
         steps.set([])

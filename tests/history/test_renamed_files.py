@@ -5,7 +5,7 @@ from contextlib import closing
 
 import pytest
 
-from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.errors import CloudVergeError, Refused
 from tests.fixtures.cluster import program, try_program
 from tests.history.conftest import ask, time_between
 from tests.history.test_restored_folders import delete_for_good, do, in_trash
@@ -181,3 +181,22 @@ def test_deleting_one_listed_hard_link_for_good_leaves_the_other(mount, by_path)
         (mount / TRASH / "files/a").unlink()
     ask(mount, "restore", path="d/f")
     assert ((mount / "d/f").read_text(), in_trash(mount)) == ("1", [])
+
+
+@pytest.mark.parametrize("steps", ["rm -r d a; mkdir d", "rm -r d a"], ids=["listed", "in a folder"])
+def test_deleting_a_hard_link_for_good_a_second_time_leaves_the_other(mount, steps):
+    do(mount, f"mkdir d; printf 1 > a; ln a d/f; {steps}")
+    item = next(each["item"] for each in ask(mount, "trash")["deleted"] if each["path"] == "/a")
+    ask(mount, "purge", items=[item], paths=["/a"])
+    with pytest.raises(CloudVergeError, match="no longer in the trash"):
+        ask(mount, "purge", items=[item], paths=["/a"])
+    ask(mount, "restore", path="d/f")
+    assert (mount / "d/f").read_text() == "1"
+
+
+def test_a_hard_link_in_a_deleted_folder_does_not_take_the_listed_one_with_it(mount):
+    do(mount, "mkdir d; printf 1 > a; ln a d/f; rm -r d a")
+    item = next(each["item"] for each in ask(mount, "trash")["deleted"] if each["path"] == "/a")
+    with pytest.raises(CloudVergeError, match="another name"):
+        ask(mount, "purge", items=[item], paths=["/d/f"])
+    assert "/a" in in_trash(mount)

@@ -5,7 +5,6 @@ A request has the name of the command in ``do``, and the fields in ``requests``.
 """
 
 import os
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Sequence
 from contextlib import suppress
 from functools import wraps
@@ -48,7 +47,16 @@ from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, is_partial
-from cloudverge_protocol.messages import ChangedBy, Moment, Purge, PurgePreview, Retention, Snapshot, Trash
+from cloudverge_protocol.messages import (
+    ChangedBy,
+    Moment,
+    Purge,
+    PurgePreview,
+    Retention,
+    Snapshot,
+    Trash,
+    TrashReply,
+)
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
@@ -564,18 +572,35 @@ class PastRequests:
             plan = await PurgePlan.of(self._files, path)
             if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
                 raise refusal
-        links = await self._hard_links_at(set(request.paths)) if request.items and request.paths else ()
+        chosen = list(zip(request.items or (), request.paths or (), strict=False))
+        links = _items_in_trash(await self._meta.trash(Trash(self._space)), chosen) if chosen else ()
         check_still_wanted()
         form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)
         purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
 
-    async def _hard_links_at(self, paths: set[str]) -> tuple[int, ...]:
-        """The items of those entries of the trash at these paths whose inode has several entries."""
-        reply = await self._meta.trash(Trash(self._space))
-        folders, counts = dict(reply.folders), Counter(each.inode.ino for each in reply.deleted)
-        links = (each for each in reply.deleted if counts[each.inode.ino] > 1)
-        return tuple(each.item for each in links if path_of(folders, each.parent, each.name) in paths)
+
+def _items_in_trash(trash: TrashReply, chosen: Sequence[tuple[int, str]]) -> tuple[int, ...]:
+    """The items of the entries that a user chose by inode and path, perhaps from an old list.
+
+    Raises Refused(NOT_FOUND) for an entry that is gone, because its inode would lead to another hard link.
+    """
+    folders = dict(trash.folders)
+    listed = {
+        (present(each.inode.ino), path_of(folders, each.parent, each.name)): each for each in trash.deleted
+    }
+    tops = tuple(f"{path}/" for (_, path), each in listed.items() if each.inode.is_dir)
+    numbers, items = {ino for ino, _ in listed}, []
+    for number, path in chosen:
+        if entry := listed.get((present(number), path)):
+            items.append(entry.item)
+        elif not path.startswith(tops):
+            raise Refused(Code.NOT_FOUND, f"{path} is no longer in the trash: list the trash again")
+        elif present(number) in numbers:
+            raise Refused(
+                Code.NOT_SUPPORTED, f"{path} has another name in the trash: delete its whole folder"
+            )
+    return tuple(items)
 
 
 def _names(path: str) -> tuple[bytes, ...]:

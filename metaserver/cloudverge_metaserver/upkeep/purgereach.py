@@ -245,7 +245,9 @@ class Reaching:
         ]
         named = set(self._message.items or ())
         exact = {row["last_ino"] for row in links if row["item"] in named}
-        links = [row for row in links if row["item"] in named or row["last_ino"] not in exact]
+        if named and any(row["last_ino"] not in exact for row in links):
+            raise Refused(Code.NOT_FOUND, "this name of the file has left the trash: list the trash again")
+        links = [row for row in links if row["item"] in named or not named]
         counts = Counter(row["last_ino"] for row in links)
         unclear = [row for row in links if counts[row["last_ino"]] > 1 and not row["has_folder"]]
         listed = await left_behind(self._connection, self._space) if unclear else set()
