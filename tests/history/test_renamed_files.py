@@ -200,3 +200,14 @@ def test_a_hard_link_in_a_deleted_folder_does_not_take_the_listed_one_with_it(mo
     with pytest.raises(CloudVergeError, match="another name"):
         ask(mount, "purge", items=[item], paths=["/d/f"])
     assert "/a" in in_trash(mount)
+
+
+def test_a_repeated_deletion_for_good_leaves_the_other_link_after_the_folder_was_deleted(mount):
+    do(mount, "mkdir d e; printf 1 > d/f; ln d/f e/g; rm -r e; rm d/f")
+    item = next(each["item"] for each in ask(mount, "trash")["deleted"] if each["path"] == "/d/f")
+    ask(mount, "purge", items=[item], paths=["/d/f"])
+    do(mount, "rmdir d")
+    with pytest.raises(CloudVergeError, match="no longer in the trash"):
+        ask(mount, "purge", items=[item], paths=["/d/f"])
+    ask(mount, "restore", path="e")
+    assert (mount / "e/g").read_text() == "1"

@@ -55,7 +55,6 @@ from cloudverge_protocol.messages import (
     Retention,
     Snapshot,
     Trash,
-    TrashReply,
 )
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
@@ -573,34 +572,41 @@ class PastRequests:
             if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
                 raise refusal
         chosen = list(zip(request.items or (), request.paths or (), strict=False))
-        links = _items_in_trash(await self._meta.trash(Trash(self._space)), chosen) if chosen else ()
+        links = await self._items_in_trash(chosen) if chosen else ()
         check_still_wanted()
         form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)
         purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
 
+    async def _items_in_trash(self, chosen: Sequence[tuple[int, str]]) -> tuple[int, ...]:
+        """The items of the entries that a user chose by inode and path, perhaps from an old list.
 
-def _items_in_trash(trash: TrashReply, chosen: Sequence[tuple[int, str]]) -> tuple[int, ...]:
-    """The items of the entries that a user chose by inode and path, perhaps from an old list.
-
-    Raises Refused(NOT_FOUND) for an entry that is gone, because its inode would lead to another hard link.
-    """
-    folders = dict(trash.folders)
-    listed = {
-        (present(each.inode.ino), path_of(folders, each.parent, each.name)): each for each in trash.deleted
-    }
-    tops = tuple(f"{path}/" for (_, path), each in listed.items() if each.inode.is_dir)
-    numbers, items = {ino for ino, _ in listed}, []
-    for number, path in chosen:
-        if entry := listed.get((present(number), path)):
-            items.append(entry.item)
-        elif not path.startswith(tops):
-            raise Refused(Code.NOT_FOUND, f"{path} is no longer in the trash: list the trash again")
-        elif present(number) in numbers:
-            raise Refused(
-                Code.NOT_SUPPORTED, f"{path} has another name in the trash: delete its whole folder"
-            )
-    return tuple(items)
+        Raises Refused(NOT_FOUND) for an entry that is gone, because its inode would lead to another hard link.
+        """
+        trash = await self._meta.trash(Trash(self._space))
+        folders = dict(trash.folders)
+        listed = {
+            (present(each.inode.ino), path_of(folders, each.parent, each.name)): each
+            for each in trash.deleted
+        }
+        tops = [(f"{path}/", each.inode.ino) for (_, path), each in listed.items() if each.inode.is_dir]
+        items = []
+        for number, path in chosen:
+            if entry := listed.get((present(number), path)):
+                items.append(entry.item)
+                continue
+            await self._vfs.changes.forget_past()
+            above = ((top, ino) for top, ino in tops if path.startswith(top))
+            found = [await self._files.now(_names(path.removeprefix(top)), ino) for top, ino in above]
+            if all(each is None or present(each.ino) != present(number) for each in found):
+                raise Refused(
+                    Code.NOT_FOUND, f"{path} is no longer in the trash at this path: list the trash again"
+                )
+            if any(ino == present(number) for ino, _ in listed):
+                raise Refused(
+                    Code.NOT_SUPPORTED, f"{path} has another name in the trash: delete its whole folder"
+                )
+        return tuple(items)
 
 
 def _names(path: str) -> tuple[bytes, ...]:
