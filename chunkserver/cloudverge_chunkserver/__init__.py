@@ -3,7 +3,7 @@
 Reading order:
 
 1. ``sidecar``, ``recovery``: the file format, and what it proves (pure)
-2. ``disk``, ``posixdisk``, ``memdisk``, ``descriptors``: the interface to a disk
+2. ``disk``, ``posixdisk``, ``memdisk``, ``descriptors``: the interface to a disk; ``redo``: small syncs
 3. ``chunks``, ``appendrules``, ``blockchecks``, ``digesting``, ``capacity``: a chunk in memory, and the rules (pure)
 4. ``store``: the chunks of one server; ``groupcommit``; ``damage``: known damaged blocks; ``fences``
 5. ``rights``, ``service``: tickets and requests; ``connections``, ``forwarding``: the next server of a chain

@@ -11,6 +11,7 @@ from enum import StrEnum
 from typing import NamedTuple
 
 from cloudverge_chunkserver.recovery import Recovered
+from cloudverge_chunkserver.redo import RedoFile, Unsynced
 from cloudverge_chunkserver.sidecar import (
     Crcs,
     Header,
@@ -100,9 +101,9 @@ class Growth(NamedTuple):
 class OpenChunk:
     """A chunk to which its writer may append, unless ``closed`` gives a reason against it.
 
-    ``durable`` bytes of the data and ``log_durable`` bytes of the log are fsynced. The next log record starts at
-    ``log_end`` and continues the CRC ``log_crc``. ``loggable`` is False if recovery found an incomplete log or
-    incomplete data. Then the files are not changed any more.
+    ``durable`` bytes of the data and ``log_durable`` bytes of the log are fsynced, in their files or in the redo
+    file. The next log record starts at ``log_end`` and continues the CRC ``log_crc``. ``loggable`` is False if recovery
+    found an incomplete log or incomplete data. Then the files are not changed any more.
     """
 
     header: Header
@@ -120,6 +121,8 @@ class OpenChunk:
     verified: bool = True  # every byte passed its checksum in this process
     sync_fault: OSError | None = None  # a sync failed: bytes above ``durable`` can never become durable
     is_fault_logged: bool = False
+    unsynced: Unsynced = field(default_factory=Unsynced)
+    redo: RedoFile = field(default_factory=RedoFile)
 
     @classmethod
     def recovered(cls, log: Log, found: Recovered) -> "OpenChunk":

@@ -27,6 +27,7 @@ class Part(enum.StrEnum):
     DATA = "data"
     LOG = "log"  # sidecar of an OPEN chunk
     TABLE = "crc"  # sidecar of a SEALED chunk; if both exist, this one counts
+    REDO = "redo"  # recent small writes to DATA and LOG, which these may lack after a power loss
     FETCHED = "part"  # data of an incomplete copy
 
 

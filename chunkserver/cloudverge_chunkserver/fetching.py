@@ -301,6 +301,7 @@ class Fetcher:
             disk.rename(chunk, Part.FETCHED, Part.DATA)
             disk.publish(chunk, Part.TABLE, encode_table(table))
             disk.remove(chunk, Part.LOG)
+            disk.remove(chunk, Part.REDO)
             return disk.used(chunk, Part.DATA) - before
         except OSError as error:
             raise fault_of(error, chunk) from None

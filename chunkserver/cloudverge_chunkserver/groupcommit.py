@@ -8,12 +8,14 @@ so a second fdatasync could succeed although the data is lost (I2). The log reco
 import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
+from functools import partial
 from typing import ParamSpec, TypeVar
 
 import structlog
 
 from cloudverge_chunkserver.chunks import OpenChunk
 from cloudverge_chunkserver.disk import Disk, Part, fault_of
+from cloudverge_chunkserver.redo import Written
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
@@ -47,7 +49,7 @@ class Commits:
     def durable_at_once(self, chunk: OpenChunk, length: int) -> bool:
         """Whether ``length`` bytes are durable, or can become so without waiting for a device."""
         if self._disk.in_memory and chunk.sync_fault is None and (chunk.durable < length or not chunk.named):
-            self._sync(chunk, chunk.length, chunk.log_end)
+            self._next_sync(chunk)()
         return chunk.durable >= length and chunk.named
 
     async def durable(self, chunk: OpenChunk, length: int, log_end: int = 0) -> None:
@@ -57,7 +59,7 @@ class Commits:
                 self._log_fault(chunk)
                 raise fault_of(chunk.sync_fault, chunk.header.chunk)
             if self._disk.in_memory:
-                self._sync(chunk, chunk.length, chunk.log_end)
+                self._next_sync(chunk)()
                 continue
             running = self._running.get(chunk)
             if running is None:
@@ -78,17 +80,24 @@ class Commits:
 
     async def _commit(self, chunk: OpenChunk) -> None:
         try:
-            await self._workers.run(self._sync, chunk, chunk.length, chunk.log_end)
+            await self._workers.run(self._next_sync(chunk))
         finally:
             # Not in a done callback, which runs one iteration later. A request in between would find a finished
             # sync, wait for it without yielding, and loop forever.
             del self._running[chunk]
 
-    def _sync(self, chunk: OpenChunk, length: int, log_end: int) -> None:
-        """Runs in a thread. Otherwise, only the event loop changes a chunk, except these four fields."""
+    def _next_sync(self, chunk: OpenChunk) -> Callable[[], None]:
+        """A sync of all that the chunk has now. ``unsynced`` lacks the records that close a chunk."""
+        writes = chunk.unsynced.take()
+        return partial(self._sync, chunk, chunk.length, chunk.log_end, [] if chunk.closed else writes)
+
+    def _sync(self, chunk: OpenChunk, length: int, log_end: int, writes: list[Written]) -> None:
+        """Runs in a thread. Otherwise, only the event loop changes a chunk, except the fields set here."""
         number = chunk.header.chunk
         try:
-            self._disk.sync(number, Part.DATA, Part.LOG)
+            if not (chunk.named and chunk.redo.store(self._disk, number, writes)):
+                self._disk.sync(number, Part.DATA, Part.LOG)
+                chunk.redo.reset()
             if not chunk.named:
                 self._disk.sync_names(number)
         except OSError as error:

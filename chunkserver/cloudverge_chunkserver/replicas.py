@@ -21,6 +21,7 @@ from cloudverge_chunkserver.chunks import BrokenChunk, OpenChunk, SealedChunk, S
 from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Commits, Workers
+from cloudverge_chunkserver.redo import replay
 from cloudverge_chunkserver.sidecar import Crcs, Header, Table, blocks_in, encode_table, merged_ranges
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import crc32c
@@ -168,6 +169,8 @@ class Replicas:
         number = chunk.header.chunk
         if length > chunk.durable:
             return
+        if chunk.redo.used_bytes:  # the last sync has failed, so only the redo file may have some bytes
+            await self._workers.run(self._replay, number)
         crcs = await self._crcs_up_to(chunk, length)
         if crcs is None:
             return
@@ -178,6 +181,12 @@ class Replicas:
         self.store.became_sealed(SealedChunk(table))
         await self._workers.run(self._tidy, table, surplus)
         self.store.capacity.freed(surplus)
+
+    def _replay(self, chunk: ChunkId) -> None:
+        try:
+            replay(self.store.disk, chunk)
+        except OSError as error:
+            raise fault_of(error, chunk) from None
 
     async def _crcs_up_to(self, chunk: OpenChunk, length: int) -> Crcs | None:
         """One CRC per block of [0, length); None if the last block is damaged."""
@@ -206,6 +215,7 @@ class Replicas:
         disk, chunk = self.store.disk, table.header.chunk
         try:
             disk.remove(chunk, Part.LOG)
+            disk.remove(chunk, Part.REDO)
             if surplus:
                 disk.truncate(chunk, Part.DATA, table.length)
         except OSError:
@@ -240,12 +250,13 @@ class Replicas:
             self.store.fences.add_deleted(chunk)
             if found is None:
                 self.store.disk.remove(chunk, Part.FETCHED)
+                self.store.disk.remove(chunk, Part.REDO)
                 return
             if isinstance(found, OpenChunk):
                 self.store.fence(found, found.epoch, "it has been deleted")
             try:
                 # without an await, so that no other task finds the chunk again after it is forgotten
-                for part in (Part.TABLE, Part.LOG):
+                for part in (Part.TABLE, Part.LOG, Part.REDO):
                     self.store.disk.remove(chunk, part)
                 self.store.forget(chunk)
                 self.store.capacity.freed(await self._workers.run(self._remove_data, chunk))

@@ -11,6 +11,7 @@ them.
 """
 
 import errno
+from contextlib import suppress
 from functools import partial
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -33,6 +34,7 @@ from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part, Stored, fault_of
 from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.recovery import recover
+from cloudverge_chunkserver.redo import replay
 from cloudverge_chunkserver.sidecar import (
     HEADER_BYTES,
     LOG_BYTES_MAX,
@@ -100,8 +102,11 @@ class ChunkStore:
         if Part.TABLE in files:
             if Part.LOG in files:  # the seal was complete except for this step
                 self.disk.remove(chunk, Part.LOG)
+            if Part.REDO in files:
+                self.disk.remove(chunk, Part.REDO)
         elif Part.LOG in files and files[Part.LOG].size_bytes >= HEADER_BYTES:
-            self._recover(chunk, files)
+            if Part.REDO not in files or self._redo(chunk, files):
+                self._recover(chunk, files)
         else:  # its creation was interrupted: no byte of it was ever durable
             self._set_aside(chunk, files)
             return
@@ -109,12 +114,31 @@ class ChunkStore:
         self.capacity.stored_bytes += files[Part.DATA].used_bytes if Part.DATA in files else 0
 
     def _set_aside(self, chunk: ChunkId, files: dict[Part, Stored]) -> None:
-        for part in (Part.DATA, Part.LOG):
+        for part in (Part.DATA, Part.LOG, Part.REDO):
             if part in files and files[part].size_bytes:
                 log.warning("file without a sidecar is set aside", chunk=chunk, part=str(part))
                 self.disk.set_aside(chunk, part)
             else:
                 self.disk.remove(chunk, part)
+
+    def _redo(self, chunk: ChunkId, files: dict[Part, Stored]) -> bool:
+        """Replay the redo file. If that fails, the chunk counts as damaged until a later start."""
+        try:
+            replay(self.disk, chunk)
+        except OSError as error:
+            log.error(
+                "the last appends of a chunk cannot be written: make room on the disk or check it, and restart",
+                chunk=chunk,
+                reason=str(error),
+            )
+            self._broken[chunk] = BrokenChunk(chunk, str(error))
+            self.damage.add(chunk, [0])
+            return False
+        self.disk.remove(chunk, Part.REDO)
+        with suppress(FileNotFoundError):
+            size_bytes = self.disk.size(chunk, Part.DATA)
+            files[Part.DATA] = Stored(chunk, Part.DATA, size_bytes, size_bytes)
+        return True
 
     def _recover(self, chunk: ChunkId, files: dict[Part, Stored]) -> None:
         data_bytes = files[Part.DATA].size_bytes if Part.DATA in files else 0
@@ -252,6 +276,8 @@ class ChunkStore:
         except OSError as error:
             self._give_back(chunk, error)
             raise fault_of(error, right.chunk) from None
+        chunk.unsynced.add(Part.DATA, chunk.length, new)
+        chunk.unsynced.add(Part.LOG, chunk.log_end, record)
         chunk.logged(record, crc)
         chunk.grow(growth)
         self.capacity.stored_bytes += len(new)
@@ -260,6 +286,7 @@ class ChunkStore:
     def _create(self, right: Header) -> OpenChunk:
         head, crc = begin_log(right)
         try:
+            self.disk.remove(right.chunk, Part.REDO)  # a sync can write one while its chunk is being deleted
             self.disk.write(right.chunk, Part.LOG, 0, head)
         except OSError as error:
             self.disk.remove(right.chunk, Part.LOG)

@@ -1,14 +1,17 @@
 """Reads and writes replicas in the data folders of chunkservers, without these servers."""
 
 import os
+import sys
 from array import array
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from itertools import combinations
 from pathlib import Path
 from typing import Final
 
 import msgspec
 
+from cloudverge_chunkserver import redo
 from cloudverge_chunkserver.blockchecks import (
     Span,
     bad_in_span,
@@ -57,13 +60,16 @@ class Replica:
         self._stem = folder / "chunks" / f"{chunk % FOLDERS:02x}" / f"{chunk:016x}"
         self.exists = self._path(Part.DATA).exists()
         self.held: SealedChunk | OpenChunk | None = None
+        self._redone: list[redo.Written] = []
         try:
             if not self.exists:
                 return
             if (table := read_optional(self._path(Part.TABLE))) is not None:
                 self.held = SealedChunk(parse_table(table))
             elif (sidecar := read_optional(self._path(Part.LOG))) is not None:
-                log = parse_log(sidecar)
+                with suppress(OSError):
+                    self._redone = list(redo.parse(self._path(Part.REDO).read_bytes()))
+                log = parse_log(redo.overlay(self._redone, Part.LOG, 0, sys.maxsize, sidecar))
                 self.held = OpenChunk.recovered(
                     log, recover(log, self._path(Part.DATA).stat().st_size, self._bytes)
                 )
@@ -78,7 +84,9 @@ class Replica:
     def _bytes(self, offset: int, size: int) -> memoryview:
         try:
             with self._path(Part.DATA).open("rb", buffering=0) as file:
-                return memoryview(os.pread(file.fileno(), size, offset))
+                return redo.overlay(
+                    self._redone, Part.DATA, offset, size, os.pread(file.fileno(), size, offset)
+                )
         except OSError:  # the blocks count as damaged
             return memoryview(b"")
 
@@ -113,7 +121,7 @@ class Replica:
         place = folder / "chunks" / self._stem.parent.name
         for needed in (place.with_name("00"), place):  # a data folder is recognized by the first
             needed.mkdir(mode=0o700, parents=True, exist_ok=True)
-        sidecars = [path for part in (Part.TABLE, Part.LOG) if (path := self._path(part)).exists()]
+        sidecars = [path for part in (Part.TABLE, Part.LOG, Part.REDO) if (path := self._path(part)).exists()]
         for path in sidecars:
             write_atomically(place / path.name, path.read_bytes())
         self._path(Part.DATA).rename(place / self._path(Part.DATA).name)

@@ -12,6 +12,7 @@ from cloudverge_chunkserver.chunks import OpenChunk, SealedChunk
 from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
+from cloudverge_chunkserver.redo import FIRST_SYNCS
 from cloudverge_chunkserver.replicas import Replicas
 from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
@@ -60,6 +61,11 @@ class OneChunk(RuleBasedStateMachine):
             assert self.commits.durable_at_once(chunk, chunk.length)
             self.durable = chunk.durable
         return None
+
+    @rule(size=st.integers(1, 3000))
+    def sync_until_there_is_a_redo_file(self, size: int) -> None:
+        for _ in range(FIRST_SYNCS + 3):
+            self.append_what_follows(0, size, True)
 
     @rule(back=st.integers(0, LIMIT), size=sizes, sync=st.booleans())
     def append_what_follows(self, back: int, size: int, sync: bool) -> None:
