@@ -27,6 +27,7 @@ from cloudverge_chunkserver.chunks import OpenChunk, SealedChunk, View
 from cloudverge_chunkserver.cleaning import Cleaner
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.disk import Part, fault_of
+from cloudverge_chunkserver.durablewaits import DurableWaits
 from cloudverge_chunkserver.fetching import Fetcher
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.replicas import Replicas, ReplicaStatus
@@ -131,6 +132,7 @@ class Service:
         self._rights = rights
         self._links = links
         self._receipt_key = receipt_key
+        self._waits = DurableWaits()
         self.replicas = Replicas(store, commits, workers)
         self._fetcher = Fetcher(self.replicas, workers, links)
         self._cleaner = Cleaner(self.replicas, workers)
@@ -193,6 +195,7 @@ class Service:
 
     def _receipted(self, chunk: OpenChunk, length: int) -> AppendReply:
         header = chunk.header
+        self._waits.reached(header.chunk, chunk.durable)
         return AppendReply(length, (self._receipt(header.chunk, header.epoch, chunk.durable),))
 
     def _receipt(self, chunk: ChunkId, epoch: Epoch, length: int) -> Receipt:
@@ -249,6 +252,9 @@ class Service:
         self._rights.control(message.ticket, *message.chunks)
         if len(message.chunks) > STATS_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {STATS_MAX} chunks at once")
+        for chunk in message.chunks[:1] if message.awaited_length else ():
+            if self.replicas.status(chunk).length < message.awaited_length:
+                await self._waits.wait(chunk, message.awaited_length)
         states = []
         for chunk in message.chunks:
             state = self._state(self.replicas.status(chunk))

@@ -97,6 +97,14 @@ class LocalDisk:
             self._synced = {path for folder in files for path in folder[:-1]}
             self._done = self._begun
 
+    async def sync_only(self, files: Sequence[Path]) -> None:
+        """``sync`` for some segments, without a wait for the others. A failure shows in ``trouble``."""
+        todo = [path for path in files if path not in self._synced]
+        try:
+            await self._in_thread(_sync_all, todo, {path.parent for path in todo})
+        except OSError as error:
+            self._fault = disk_fault(error, "the cache folder cannot be synced")
+
 
 def disk_fault(error: OSError, what: str) -> CloudVergeError:
     """The error for a failure of the local disk: it is full, or it is broken."""

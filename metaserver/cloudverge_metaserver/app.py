@@ -43,6 +43,7 @@ from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.commit.proposals import Proposals
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.continuity import MARK_EVERY_S, Continuity
 from cloudverge_metaserver.database.database import KEEP_TIME_EVERY_S, Database
@@ -210,7 +211,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
             activity=activity,
         )  # fmt: skip
         marks = DeviceMarks(database, continuity, join_token)
-        routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake)
+        routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake, links)
         _add_handlers(routes, database, settings, sealer, suspicions)
         contents, holders = Contents(database, links, desk, suspicions.suspect), ItemHolders(database)
         finding = Finding(database, NameIndex(database))
@@ -373,6 +374,7 @@ def _frame_routes(
     barring: Barring,
     marks: DeviceMarks,
     wake: Wakeups,
+    links: Links,
 ) -> FrameRoutes:
     database, settings, roster = cluster.database, joined.settings, joined.roster
     sessions = Sessions(database, settings.lease_s, settings.replicas, marks)
@@ -393,6 +395,7 @@ def _frame_routes(
         disk=cluster.disk,
         committed=cluster.continuity.committed,
         sessions_changed=wake.sessions_changed,
+        resolve_proposal=Proposals(database, links, cluster.desk).resolve,
     )
     purging = Purging(database, leasing.logged)
     routes.add(FrameType.PURGE, purging.purge)

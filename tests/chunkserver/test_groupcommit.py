@@ -5,6 +5,7 @@ from types import SimpleNamespace
 
 import pytest
 
+from cloudverge_chunkserver.chunks import OpenChunk
 from cloudverge_chunkserver.groupcommit import Commits
 
 pytestmark = pytest.mark.anyio
@@ -24,20 +25,7 @@ class SlowWorkers:
 
 
 def open_chunk(length):
-    return SimpleNamespaceByIdentity(
-        length=length,
-        log_end=0,
-        durable=0,
-        log_durable=0,
-        named=True,
-        sync_fault=None,
-        header=SimpleNamespace(chunk=1),
-    )
-
-
-class SimpleNamespaceByIdentity(SimpleNamespace):
-    __hash__ = object.__hash__
-    __eq__ = object.__eq__
+    return OpenChunk(SimpleNamespace(chunk=1), 0, 0, 1, length, named=True)
 
 
 @pytest.mark.timeout(10)

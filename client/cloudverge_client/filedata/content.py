@@ -353,6 +353,11 @@ class Content:
         if file is not None:
             await self._uploader.flush(file, self._seq, may_give_up=may_give_up)
 
+    def extents_in_flight(self, ino: InodeId) -> Extents:
+        """See ``FileData``."""
+        file = self._files.get(ino)
+        return () if file is None else self._uploader.extents_in_flight(file)
+
     def hurry(self, ino: InodeId) -> None:
         """See ``FileData``."""
         if (file := self._files.get(ino)) is not None:

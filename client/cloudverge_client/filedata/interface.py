@@ -89,6 +89,9 @@ class FileData(Protocol):
     def dirty_size(self, ino: InodeId) -> tuple[int, int]: ...
     def dirty_ranges(self, ino: InodeId, start: int, end: int) -> list[tuple[int, int]]: ...
     async def upload(self, ino: InodeId, *, may_give_up: bool = False) -> None: ...
+    def extents_in_flight(self, ino: InodeId) -> Extents:
+        """The extents of the next Write, if one small append has all dirty bytes of the file. Otherwise none."""
+
     def hurry(self, ino: InodeId) -> None:
         """Upload this file before others, without waiting for it."""
 

@@ -2,10 +2,10 @@
 
 Reading order:
 
-- on disk: records, segments, retention;
+- on disk: records, segments, retention, supersessions;
 - accepting an operation: order (the heart of this room), unsavedattributes, quota, entries, filewrites,
   accept, subscribers;
-- sending: outbox, leasecover, fulldisk, uploadmarks, sender, refused, recoveryfolder;
+- sending: outbox, leasecover, fulldisk, uploadmarks, sender, earlycommit, refused, recoveryfolder;
 - after a crash: replay, rebuild, recovery;
 - after changes by others: reconcile, merging, amend, conflictlist.
 """

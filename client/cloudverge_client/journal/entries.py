@@ -1,6 +1,7 @@
 """Writes operations to the journal: as numbered entries for the outbox, or as waiting operations.
 
-Every function first writes one journal record, and then changes memory. If it raises, it has changed nothing.
+Every function first writes one journal record, and then changes memory. If it raises, it has changed nothing,
+except that it may have withdrawn a proposal.
 
 One effect of the order needs a correction. A Write overtakes the operations that wait for its bytes. When the
 metaserver applies these later, they set ctime, or mode and times. If the file was written after such an operation,
@@ -10,9 +11,11 @@ an operation was overtaken.
 
 from collections import deque
 from collections.abc import Callable, Iterable
+from dataclasses import dataclass, field
 
 import msgspec
 import structlog
+import trio
 from msgspec.structs import replace
 
 from cloudverge_client.journal.order import EXCLUSIVE, Held, Holding, Overlap
@@ -30,6 +33,7 @@ from cloudverge_client.journal.records import (
 )
 from cloudverge_client.journal.retention import Needs
 from cloudverge_client.journal.segments import Journal
+from cloudverge_client.journal.supersessions import Supersessions
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError
@@ -39,6 +43,17 @@ from cloudverge_protocol.operations import ChunkDone, Entry, Operation, Setattr,
 from cloudverge_protocol.touched import inodes_met
 
 _log = structlog.get_logger()
+
+
+@dataclass(slots=True)
+class Proposal:
+    """The expected next entry, which is sent before it is in the journal: see ``earlycommit``."""
+
+    entry: Entry
+    before: Inode
+    on_withdrawal: Callable[[], None]
+    decided: trio.Event = field(default_factory=trio.Event)
+    is_entered: bool = False
 
 
 class Entries:
@@ -54,11 +69,13 @@ class Entries:
         self.holding = Holding()
         self.outbox = Outbox(journal.scan)
         self.needs = Needs()
+        self.supersessions = Supersessions()
         self.restate: set[int] = set()  # files whose attributes must be sent again
         self.incarnation = Incarnation(0)  # of new entries
         self.number = 0  # of the last entry
         self.old_hold = 0  # the last waiting operation of earlier incarnations
         self._hold = 0
+        self._proposal: Proposal | None = None
         self.renumber()
 
     def _is_settled(self) -> bool:
@@ -92,6 +109,8 @@ class Entries:
 
     def enter(self, op: Operation, item: Item = PLAIN, kind: int = ENTRY, hold: int = 0) -> None:
         """Make ``op`` the next entry. ``hold``: its number as a waiting operation."""
+        if self._proposal is not None and self._proposal.entry != self._next_entry(op):
+            self.withdraw()
         number = EntryNumber(self.number + 1)
         raw = payload = encode(Entry(self.incarnation, number, op))
         if kind == WRITE:
@@ -110,6 +129,29 @@ class Entries:
             ino=getattr(op, "ino", 0),
         )
         self.queue(item, position)
+        if (proposal := self._proposal) is not None:
+            self._proposal, proposal.is_entered = None, True
+            proposal.decided.set()
+
+    def _next_entry(self, op: Operation) -> Entry:
+        return Entry(self.incarnation, EntryNumber(self.number + 1), op)
+
+    def propose(self, op: Write, before: Inode, on_withdrawal: Callable[[], None]) -> Proposal:
+        """Reserve the next number for ``op``. The caller must call ``withdraw`` before the next batch or rebase."""
+        self._proposal = Proposal(self._next_entry(op), before, on_withdrawal)
+        return self._proposal
+
+    def withdraw(self) -> None:
+        """End a proposal that has not become an entry. The servers may have it, so its number is not used again.
+
+        An entry restores the size, because a truncation that cuts only dirty bytes has no entry of its own.
+        """
+        proposal, self._proposal = self._proposal, None
+        if proposal is not None:
+            self.number += 1
+            proposal.decided.set()
+            proposal.on_withdrawal()
+            self.enter(attributes_of(proposal.before))
 
     def queue(self, item: Item, position: int) -> None:
         """Queue the entry at ``position`` of the journal."""
@@ -163,6 +205,7 @@ class Entries:
                 if held.hold in self.holding.held and (not held.is_lent or self.may_enter(held)):
                     self.enter(held.op, held.item, RELEASED, held.hold)
                     self.drop(held.item)
+                    self.supersessions.add(held.met)
                     todo.extend(self.holding.release(held))
                     self._restate_after(held.met)
                     self._restate_folders(held)

@@ -106,9 +106,7 @@ class Writes:
         self, row: Inode, pending: Pending, extents: Extents, receipts: Receipts, size: int, through: int
     ) -> None:
         ino, holding, entries = row.ino, self._holding, self._entries
-        mtime_ns = row.mtime_ns if pending.mtime_ns is None else pending.mtime_ns
-        ctime_ns = row.ctime_ns if pending.ctime_ns is None else pending.ctime_ns
-        op = Write(ino, extents, size, mtime_ns, ctime_ns, pending.mode)
+        op = pending.write(row, extents, size)
         self._local.begin()
         apply(op, self._local)
         growth = min(pending.growth, sum(extent.length for extent in extents))
@@ -162,6 +160,7 @@ class Writes:
 
     def spill_committed(self, ino: int, through: int) -> None:
         """An entry is committed, after which these spill records are not needed."""
+        self._entries.supersessions.add((ino,))
         for record in self.spills.committed(ino, through):
             self.content.free(record)
 

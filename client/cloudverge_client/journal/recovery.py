@@ -32,6 +32,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailabl
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
+from cloudverge_protocol.operations import Write
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
@@ -186,8 +187,10 @@ class CatchUp:
                 others.has_purge |= entry.op == PURGED
                 if entry.session == self._rights.session:
                     others.add_own(entry)
-                    if known is not None and entry.number > known.get(entry.incarnation, 0):
-                        return None
+                    if known is not None and (ahead := entry.number - known.get(entry.incarnation, 0)) > 0:
+                        if ahead > 1 or type(entry.op) is not Write:
+                            return None
+                        others.touched.add(entry.op)  # a kill has come after a proposal (``earlycommit``)
                     if self._is_lost(entry.incarnation, entry.number):
                         return None
                 elif entry.seq > seen:

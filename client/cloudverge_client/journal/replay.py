@@ -206,7 +206,9 @@ class Replay:
         if found.kind == RELEASED:
             self._unhold(decode(ReleasedRecord, found.payload).hold)
         else:
-            self._shown(op)
+            # An entry that only repeats the attributes of the row leaves the future ones as they are.
+            if found.kind == WRITE or not isinstance(op, Write) or op.extents:
+                self._shown(op)
             if isinstance(op, Write):
                 self._entered(op, found.kind, item.settles[1] if item.settles else 0)
         if self._verdicts.is_aside(item.incarnation, item.number):

@@ -23,6 +23,7 @@ import structlog
 import trio
 
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.entries import Proposal
 from cloudverge_client.journal.fulldisk import FullDisk
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.records import ACKED, AckedRecord, encode
@@ -32,7 +33,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailabl
 from cloudverge_protocol.fulldisk import is_batch_refusal
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
 from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationClose, Message, Receipt
-from cloudverge_protocol.operations import ChunkDone, Reap, Write
+from cloudverge_protocol.operations import ChunkDone, Entry, Reap, Write
 
 GATHER_S: Final = 0.1
 GATHERS_MAX: Final = 5  # for a barrier that is coming
@@ -41,6 +42,8 @@ REST: Final = 10  # times as long as they took
 REST_MAX_S: Final = 10.0
 BATCH_ENTRIES: Final = 2000
 BATCH_BYTES: Final = 1024 * 1024
+BEFORE_PROPOSAL_MAX: Final = 100  # entries
+RECEIPTS_WITHIN_S: Final = 0.5  # after the metaserver has got its own
 RETRY: Final = RetryPolicy(0.1, 2.0)
 PATIENCE_S: Final = 25.0  # a barrier fails after this time without progress
 HICCUPS_MAX: Final = 20  # tries of one entry in about half a minute, before it counts as refused
@@ -58,11 +61,13 @@ class RawBatch(Message, frozen=True):
     entries: tuple[msgspec.Raw, ...]
     deletes_later: bool = False
     uploads: tuple[Mark, ...] = ()
+    proposal: Entry | None = None
 
 
 class BatchTarget(Protocol):
     """The part of the metaserver's client that is used here."""
 
+    def round_trip_s(self) -> float: ...
     async def batch(self, request: Batch) -> BatchReply: ...
     async def close_incarnation(self, request: IncarnationClose) -> Empty: ...
 
@@ -171,6 +176,39 @@ class Shipper:
         finally:
             self._busy.release()
 
+    async def ship_early(self, ino: int, propose: Callable[[], Proposal | None]) -> bool | None:
+        """Send the outbox with a proposal for this file, if nothing unusual is going on: see ``earlycommit``.
+
+        Returns whether the proposal is a committed entry now, or None if none was made. ``run`` handles all failures.
+        """
+        if self._busy.locked() or self.trouble or self.barriers_coming > 1 or self._ledger.cover.is_doubtful:
+            return None
+        self._announce_uploads()
+        items = self._outbox.first(BEFORE_PROPOSAL_MAX, BATCH_BYTES)
+        uploads = () if self._marks is None else self._marks.of_batch([*items, Item(ino=ino)])
+        if uploads or len(items) < len(self._outbox) or (proposal := propose()) is None:
+            return None
+        self._busy.acquire_nowait()
+        try:
+            return await self._ship_with(items, proposal)
+        except CloudVergeError as error:
+            _log.info("a commit was not sent together with its bytes", reason=error.message)
+            return False
+        finally:
+            self._busy.release()
+
+    async def _ship_with(self, items: list[Item], proposal: Proposal) -> bool:
+        try:
+            reply = await self._meta.batch(cast("Batch", self._batch_of(items, (), proposal.entry)))
+            if len(reply.seqs) > len(items) and not proposal.decided.is_set():
+                with trio.move_on_after(RECEIPTS_WITHIN_S):
+                    await proposal.decided.wait()
+        finally:
+            self._ledger.entries.withdraw()
+        seqs = reply.seqs[: len(items) + proposal.is_entered]
+        await self._note(items, msgspec.structs.replace(reply, seqs=seqs, refused_number=0))
+        return len(seqs) > len(items)
+
     def closed(self, ino: int, *, is_log: bool) -> None:
         """The last writer has closed a file with dirty bytes."""
         if self._marks is not None:
@@ -221,10 +259,11 @@ class Shipper:
         """There is something to do: a new entry, or an incarnation to close."""
         self._work.set()
 
-    async def _send(self, items: Sequence[Item]) -> BatchReply:
+    def _batch_of(
+        self, items: Sequence[Item], uploads: tuple[Mark, ...], proposal: Entry | None = None
+    ) -> RawBatch:
         rights = self._ledger.rights
-        uploads = () if self._marks is None else self._marks.of_batch(items)
-        batch = RawBatch(
+        return RawBatch(
             rights.session,
             rights.incarnation,
             rights.lease_epoch,
@@ -232,7 +271,13 @@ class Shipper:
             tuple(msgspec.Raw(item.raw) for item in items),
             self._disk.deletes_after(len(items)),
             uploads,
+            proposal,
         )
+
+    async def _send(self, items: Sequence[Item]) -> BatchReply:
+        rights = self._ledger.rights
+        uploads = () if self._marks is None else self._marks.of_batch(items)
+        batch = self._batch_of(items, uploads)
         try:
             reply = await self._meta.batch(cast("Batch", batch))
             if uploads and self._marks is not None:

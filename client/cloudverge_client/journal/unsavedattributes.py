@@ -9,7 +9,7 @@ the inode sets a later ctime, which replaces the one here.
 
 from typing import Final
 
-from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Truncate, Write
 
 
@@ -61,6 +61,12 @@ class Pending:
                 self.mode = None
             if isinstance(op, CloneRange):
                 self.size = max(self.size, op.dst_offset + op.length)
+
+    def write(self, row: Inode, extents: Extents, size: int) -> Write:
+        """A Write with these times and this mode."""
+        mtime_ns = row.mtime_ns if self.mtime_ns is None else self.mtime_ns
+        ctime_ns = row.ctime_ns if self.ctime_ns is None else self.ctime_ns
+        return Write(row.ino, extents, size, mtime_ns, ctime_ns, self.mode)
 
     def entered(self) -> None:
         """Times and mode are in the row now, through a Write or Truncate."""

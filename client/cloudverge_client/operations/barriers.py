@@ -11,6 +11,7 @@ from typing import Final, TypeVar
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.earlycommit import EarlyCommits
 from cloudverge_client.journal.order import Held, with_earlier
 from cloudverge_client.journal.rebuild import Gate
 from cloudverge_client.journal.refused import Aside
@@ -41,7 +42,9 @@ class Barriers:
         gate: Gate,
         disk: LocalDisk,
         behaviour: Behaviour,
+        early: EarlyCommits,
     ) -> None:
+        self._early = early
         self._ledger, self._content, self._shipper, self._aside = ledger, content, shipper, aside
         self._gate, self._disk, self._behaviour = gate, disk, behaviour
 
@@ -82,17 +85,27 @@ class Barriers:
         It does not wait for the bytes of the files in ``but``, nor for the operations behind them.
         """
         with self._ledger.rights.contact.limited(SYNC_GRACE_S):
-            return await self.store_all(but)
+            await self.store_all(but)
+            return await self._prevent_replay(None)
         raise self._ledger.rights.contact.error()
 
     async def _store(self, ino: int) -> None:
         self._shipper.barriers_coming += 1
         try:
-            await self._content.upload(InodeId(ino))
+            await self._early.upload(InodeId(ino))
             await self.entered(self._ledger.holding.before(ino))
         finally:
             self._shipper.barriers_coming -= 1
         await self._shipper.barrier()
+        await self._prevent_replay(ino)
+
+    async def _prevent_replay(self, ino: int | None) -> None:
+        """See ``supersessions``."""
+        supersessions = self._ledger.entries.supersessions
+        if supersessions.needs_sync(ino) or (ino is not None and ino in self._ledger.writes.spills):
+            count = supersessions.count
+            await self._disk.sync_only(self._ledger.journal.files())
+            supersessions.synced(count)
 
     async def store_all(self, but: Collection[int] = ()) -> None:
         """Make all changes so far durable, and commit them. Raises CloudVergeError."""

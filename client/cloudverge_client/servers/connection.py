@@ -82,6 +82,7 @@ class Connection:
         self._received_at = 0.0
         self._frame_began = math.inf  # when the first bytes of an incomplete frame arrived
         self._answered_start = 0.0  # of the newest call that has its reply
+        self.fastest_s = math.inf  # of all answered calls
         self.closed = False
         self.server: HelloReply | None = None
 
@@ -254,6 +255,7 @@ class Connection:
         waiter = self._waiting.pop(frame.request_id, None)
         if waiter is not None:  # None: the caller has given up
             self._answered_start = max(self._answered_start, waiter.started)
+            self.fastest_s = min(self.fastest_s, self._received_at - waiter.started)
             waiter.frame = frame
             waiter.event.set()
 

@@ -20,6 +20,10 @@ class MetaClient:
     def __init__(self, link: Link) -> None:
         self.link = link
 
+    def round_trip_s(self) -> float:
+        """See ``Link``."""
+        return self.link.round_trip_s
+
     async def _ask(
         self,
         kind: FrameType,

@@ -66,6 +66,11 @@ class Link:
         return self._connection is not None and not self._connection.closed
 
     @property
+    def round_trip_s(self) -> float:
+        """The time of the fastest call on the last connection; 0 before the first."""
+        return self._connection.fastest_s if self._connection is not None else 0.0
+
+    @property
     def server(self) -> HelloReply | None:
         """The HELLO reply of the last connection."""
         return self._connection.server if self._connection is not None else None

@@ -20,6 +20,7 @@ from cloudverge_client.history.trashpolicy import TrashPolicy, TrashSource
 from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.conflictlist import ConflictList
+from cloudverge_client.journal.earlycommit import EarlyCommits
 from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.recovery import CatchUp, FeedSource
 from cloudverge_client.journal.refused import Aside
@@ -160,8 +161,9 @@ class Vfs:
         self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
         self._meta, self._root = setup.meta, sharing.root if sharing else ROOT_INODE
         self.guard = LeaseGuard(self.ledger, self.view, self.leases, self._root)
+        early = EarlyCommits(ledger, self.content, self.shipper, self.gate, setup.meta.round_trip_s)
         self.barriers = Barriers(
-            self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour
+            self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour, early
         )
 
     def _build_names(self, catch_up: CatchUp) -> None:

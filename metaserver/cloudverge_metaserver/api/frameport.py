@@ -95,7 +95,9 @@ class FrameRoutes:
         disk: DatabaseDisk,
         committed: Callable[[SpaceId, int], None],
         sessions_changed: Callable[[], None],
+        resolve_proposal: Callable[[Identity, Batch], Awaitable[Batch]],
     ) -> None:
+        self._resolve_proposal, self._proposing = resolve_proposal, Turns(AT_ONCE)
         self._disk, self._meter, self._idle = disk, meter, idle
         self._committed, self._sessions_changed = committed, sessions_changed
         self._database, self._sessions, self._leasing, self._check = database, sessions, leasing, check
@@ -142,6 +144,8 @@ class FrameRoutes:
             raise ProtocolFault(Code.BAD_REQUEST, f"a metaserver does not answer {kind.name}")
         self._check(identity)
         check_frame(identity, kind, message)
+        if type(message) is Batch and message.proposal is not None:
+            return self._with_proposal(identity, message)
         identity = self._quotas.applied_to(identity)
         message = within_disk(self._disk, message)
         if handler is None:
@@ -152,6 +156,12 @@ class FrameRoutes:
         if kind in _CHANGE_NOTHING:
             return self._meter.measured(kind.name, answer)
         return self._change(identity, kind, answer)
+
+    async def _with_proposal(self, identity: Identity, batch: Batch) -> Answer:
+        """All checks follow the wait for the receipts, so the wait is like a delay in the network."""
+        async with self._proposing.of(caller_of(identity)):
+            batch = await self._resolve_proposal(identity, batch)
+        return await self.answer(identity, FrameType.BATCH, batch)
 
     async def _change(self, identity: Identity, kind: FrameType, answer: Awaitable[Answer]) -> Answer:
         self._idle.begin_change(identity)

@@ -5,5 +5,6 @@ memory, with undo) with ``knownkeys``; ``load`` and ``write`` (rows from and to 
 stay when they are replaced), ``snapshots`` (moments with a name); ``manyextents`` (writes to very fragmented files);
 ``removedregions`` (deletes and truncates them);
 ``recentrows`` (keeps rows in memory between two batches, which saves round trips); ``preserving`` (young
-states that must stay); ``items`` (the identity of files, pure) with ``itemrows`` and ``restored``.
+states that must stay); ``items`` (the identity of files, pure) with ``itemrows`` and ``restored``;
+``proposals`` (a write that arrives together with its bytes).
 """

@@ -38,6 +38,9 @@ class Batch(Message, frozen=True):
 
     ``uploads``: files of these entries that are closed, but incomplete after them, each with ``size`` and ``is_usable``
     for its ``Upload`` mark. The size 0 removes the mark, as each Write and Truncate does.
+
+    ``proposal``: a Write whose bytes are on their way to one chunk. It counts as the last entry if all replicas give
+    the metaserver their receipts soon. Otherwise it is ignored, as older servers do.
     """
 
     session: SessionId
@@ -47,6 +50,7 @@ class Batch(Message, frozen=True):
     entries: Annotated[tuple[Entry, ...], Meta(max_length=BATCH_ENTRIES_MAX)]
     deletes_later: bool = False  # a deletion waits behind these entries, see ``fulldisk``
     uploads: Annotated[tuple[tuple[InodeId, int, bool], ...], Meta(max_length=BATCH_ENTRIES_MAX)] = ()
+    proposal: Entry | None = None
 
 
 class BatchReply(Message, frozen=True):

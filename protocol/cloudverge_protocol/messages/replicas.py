@@ -107,10 +107,14 @@ class ReplicaState(Message, frozen=True, omit_defaults=True):
 
 
 class ReplicaStat(Message, frozen=True):
-    """Metaserver: the state of these replicas."""
+    """Metaserver: the state of these replicas.
+
+    ``awaited_length``: the answer waits for up to a second until so many bytes of the first chunk are durable.
+    """
 
     ticket: str
     chunks: tuple[ChunkId, ...]
+    awaited_length: int = 0
 
 
 class ReplicaStates(Message, frozen=True):

@@ -15,7 +15,7 @@ import trio
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.filedata.limits import Budgets
-from cloudverge_client.operations.filesystem import Caller, Lock
+from cloudverge_client.operations.filesystem import Caller, Lock, SetattrRequest
 from cloudverge_client.servers import connection, dialing
 from cloudverge_client.space import openspace
 from cloudverge_client.space.cachefolder import CacheFolder
@@ -242,6 +242,9 @@ class File:
     async def write(self, data, offset=0):
         for start in range(0, len(data), MIB):
             await self._call("write", self._fh, offset + start, data[start : start + MIB])
+
+    async def truncate(self, size):
+        await self._call("setattr", self._ino, SetattrRequest(size=size), CALLER)
 
     async def fsync(self):
         await self._call("fsync", self._fh, False)

@@ -33,6 +33,7 @@ from tests.simulation.world import (
     database,
     databasecases,
     device,
+    fsynccases,
     idlecases,
     leasecheck,
     pincases,
@@ -46,6 +47,7 @@ CASES = (
     cases.CASES
     | backlogcases.CASES
     | chunkcases.CASES
+    | fsynccases.CASES
     | claimcases.CASES
     | databasecases.CASES
     | pincases.CASES

@@ -12,15 +12,18 @@ from collections import deque
 from collections.abc import Sequence
 
 from cloudverge_client.filedata.buffers import body_crcs
+from cloudverge_client.filedata.interface import MAX_EXTENTS
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.packer import Parcel
 from cloudverge_client.filedata.upload.pieces import Landing
 from cloudverge_client.servers.connection import Connection
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, class_of, make_error
+from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Append, AppendReply, ChunkGrant, FrameType, Receipt
 
 RETIRE_BYTES = 256 * 1024  # a chunk with less room is full (a small one: with less than a quarter)
+PROPOSED_BYTES_MAX = 128 * 1024  # other commits wait behind a proposal until its bytes have arrived (I29)
 APPEND_TIMEOUT_S = 6.0  # without progress
 
 
@@ -110,6 +113,21 @@ class Chain:
         if len(proofs) == len(held):
             self.receipts = proofs
             self.durable = min(receipt.length for receipt in proofs)
+
+    def extents_in_flight(self, file: DirtyFile) -> Extents:
+        """What ``file`` will report, if the only unanswered append is small and has all its dirty bytes."""
+        if len(self.parcels) != 1 or self.unasked or self.end - self.durable > PROPOSED_BYTES_MAX:
+            return ()
+        parcel, extents = self.parcels[0], list[Extent]()
+        places = [place for each, own in landings(parcel) if each is file for place in own]
+        if [(piece.start, piece.end, piece.flight) for piece in file] != [
+            (start, end, parcel.flight) for start, end, _ in places
+        ]:
+            return ()
+        for start, end, at in places:
+            joined = extents.pop().length if extents and extents[-1].end == start else 0
+            extents.append(Extent(start - joined, joined + end - start, self.grant.chunk, at - joined))
+        return tuple(extents) if len(extents) <= MAX_EXTENTS else ()
 
     def arrived(self) -> list[Parcel]:
         """The parcels that have become durable since the last call, in order."""

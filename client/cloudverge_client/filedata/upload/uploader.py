@@ -32,6 +32,7 @@ from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId, InodeId
+from cloudverge_protocol.inodes import Extents
 from cloudverge_protocol.messages import Place, Receipt
 
 log = structlog.get_logger(__name__)
@@ -342,6 +343,11 @@ class Uploader:
     def _landed_in(self, chunk: ChunkId) -> list[DirtyFile]:
         """The files with durable bytes in this chunk that are not in the journal."""
         return [file for file in self._held if file.lands_in(chunk)]
+
+    def extents_in_flight(self, file: DirtyFile) -> Extents:
+        """See ``FileData``."""
+        chain = self._lanes[LaneName.SMALL].chain
+        return () if chain is None else chain.extents_in_flight(file)
 
     def places_of(self, chunk: ChunkId) -> tuple[Place, ...]:
         """The replicas of a chunk that this mount writes, else empty."""

@@ -1,0 +1,94 @@
+"""Sends the commit of a small fsync together with its bytes, which saves a round trip to distant servers.
+
+The mount *proposes* the Write that it will journal when the receipts arrive. The metaserver gets receipts from the
+chunkservers itself, and commits the proposal only with them (I3). If the next entry of the journal is exactly the
+proposal, all is as after an ordinary batch.
+
+Otherwise the proposal is *withdrawn*, and the fsync takes the ordinary way. The servers may have committed the proposal
+nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the attributes,
+and the bytes are still dirty. They go to the spill, so that this also holds after a kill.
+"""
+
+from collections.abc import Callable
+from functools import partial
+from typing import Final
+
+import structlog
+import trio
+
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.entries import Proposal
+from cloudverge_client.journal.rebuild import Gate
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.waiting import RetryPolicy
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import InodeId
+
+DISTANT_S: Final = 0.008  # with a shorter round trip, the further work of the servers takes most of the gain
+PAUSES: Final = RetryPolicy(
+    0.5, 60.0
+)  # after failed proposals, as beside other writers or with older servers
+
+_log = structlog.get_logger()
+
+
+class EarlyCommits:
+    """``round_trip_s`` tells the distance to the metaserver."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        content: FileData,
+        shipper: Shipper,
+        gate: Gate,
+        round_trip_s: Callable[[], float],
+    ) -> None:
+        self._ledger, self._content, self._shipper, self._gate = ledger, content, shipper, gate
+        self._round_trip_s = round_trip_s
+        self._failures = 0
+        self._paused_until = 0.0
+
+    async def upload(self, ino: InodeId) -> None:
+        """``FileData.upload``, which may commit the bytes, too."""
+        if self._round_trip_s() < DISTANT_S or trio.current_time() < self._paused_until:
+            return await self._content.upload(ino)
+        failure = None
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(self._commit, ino, nursery)  # begins when the upload has sent its append
+            try:
+                await self._content.upload(ino)
+            except CloudVergeError as error:  # the nursery would put it into a group
+                failure = error
+        if failure is not None:
+            raise failure
+        return None
+
+    async def _commit(self, ino: InodeId, nursery: trio.Nursery) -> None:
+        is_committed = await self._shipper.ship_early(ino, partial(self._propose, ino, nursery))
+        if is_committed is not None:
+            self._failures = 0 if is_committed else self._failures + 1
+            self._paused_until = 0.0 if is_committed else trio.current_time() + PAUSES.pause_s(self._failures)
+
+    def _propose(self, ino: InodeId, nursery: trio.Nursery) -> Proposal | None:
+        ledger = self._ledger
+        if self._gate.closed is not None or ledger.unbuilt is not None:
+            return None
+        if ledger.holding.meets(ino) or ledger.holding.waits_for(ino):
+            return None
+        if ino in ledger.writes.spills and not self._content.is_spilled(ino):
+            return None  # after a kill, the older bytes in the spill would be laid over the proposed ones
+        extents, row = self._content.extents_in_flight(ino), ledger.entries.row(ino)
+        pending = ledger.pendings.get(ino)
+        if not extents or row is None or pending is None or pending.writers:
+            return None
+        pending.is_stored_whole = False
+        op = pending.write(row, extents, max(row.size, pending.size))
+        # In a task, because a withdrawal can come in the middle of another change of the journal.
+        return ledger.entries.propose(op, row, lambda: nursery.start_soon(self._spill, ino))
+
+    async def _spill(self, ino: InodeId) -> None:
+        try:
+            self._content.keep(ino)
+        except CloudVergeError as error:
+            _log.warning("the bytes of an fsync could not be spilled", ino=ino, reason=error.message)
