@@ -17,7 +17,7 @@ AREAS = {
     "auth/fileitems": "releases/test_saving_programs",
     "auth/mail/": "auth/test_mail web/test_mail",
     "auth/schema/": FORMATS,
-    "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts",
+    "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts budgets/test_flush",
     "chunkserver/gateway/": "buckets/",
     "cli/": "cli/ posix/test_commands setup/ operating/test_protection",
     "client/": "simulation/test_world_chunks devices/test_visibility posix/ simulation/",
@@ -26,7 +26,8 @@ AREAS = {
     "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
     "client/filedata/download/": "faults/test_cached_files faults/test_damage",
     "client/history/": HISTORY,
-    "client/journal/": "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",
+    "client/journal/": "simulation/test_world_fsyncs "
+    "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",
     "client/journal/merging/": "simulation/test_results devices/test_returning",
     "client/metadata/": "client/metadata/ simulation/test_offlinestarts",
     "client/operations/": "client/operations/ posix/test_tools",

@@ -9,6 +9,7 @@ After a sync of both files, a new generation of records begins at the start. Its
 of an older generation can pass for a record. Written bytes never change (I4), so repeating a write does no harm.
 """
 
+import errno
 import os
 import struct
 from collections.abc import Iterable, Iterator, Sequence
@@ -16,7 +17,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part
+from cloudverge_chunkserver.disk import Disk, Part
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import ChunkId
 
@@ -74,17 +75,14 @@ def overlay(writes: Iterable[Written], part: Part, offset: int, size: int, store
     return memoryview(result)
 
 
-def replay(disk: Disk, chunk: ChunkId) -> None:
+def replay(disk: Disk, chunk: ChunkId, file: Buffer) -> None:
     """Repeat the writes in the redo file, and sync them. Then the file is not needed. Raises OSError."""
-    try:
-        file = disk.read(chunk, Part.REDO, 0, FILE_BYTES)
-    except OSError as error:
-        if error.errno not in UNREADABLE:
-            raise
-        log.error("a redo file cannot be read", chunk=chunk, reason=str(error))
-        return  # the checksums of the log tell which bytes are there
     for part, offset, data in parse(file):
-        disk.write(chunk, part, offset, data)
+        try:
+            disk.write(chunk, part, offset, data)
+        except OSError as error:  # a full copy-on-write file system refuses to overwrite, too
+            if error.errno != errno.ENOSPC or disk.read(chunk, part, offset, len(data)) != data:
+                raise
     disk.sync(chunk, *_PARTS)
 
 

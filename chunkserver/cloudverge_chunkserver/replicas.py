@@ -21,7 +21,7 @@ from cloudverge_chunkserver.chunks import BrokenChunk, OpenChunk, SealedChunk, S
 from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Commits, Workers
-from cloudverge_chunkserver.redo import replay
+from cloudverge_chunkserver.redo import FILE_BYTES, replay
 from cloudverge_chunkserver.sidecar import Crcs, Header, Table, blocks_in, encode_table, merged_ranges
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import crc32c
@@ -184,7 +184,7 @@ class Replicas:
 
     def _replay(self, chunk: ChunkId) -> None:
         try:
-            replay(self.store.disk, chunk)
+            replay(self.store.disk, chunk, self.store.disk.read(chunk, Part.REDO, 0, FILE_BYTES))
         except OSError as error:
             raise fault_of(error, chunk) from None
 

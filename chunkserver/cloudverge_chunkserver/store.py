@@ -124,7 +124,9 @@ class ChunkStore:
     def _redo(self, chunk: ChunkId, files: dict[Part, Stored]) -> bool:
         """Replay the redo file. If that fails, the chunk counts as damaged until a later start."""
         try:
-            replay(self.disk, chunk)
+            replay(self.disk, chunk, self._sidecar(chunk, Part.REDO))
+        except SidecarDamaged as error:  # the checksums of the log tell which bytes are there
+            log.error("a redo file is damaged", chunk=chunk, reason=str(error))
         except OSError as error:
             log.error(
                 "the last appends of a chunk cannot be written: make room on the disk or check it, and restart",

@@ -91,7 +91,7 @@ class LocalDisk:
             except OSError as error:
                 self._fault = disk_fault(error, "the cache folder cannot be synced")
                 raise self._fault from error
-            self._fault = self._other_fault()
+            self._fault = self._fault or self._other_fault()
             if self._fault is not None:
                 raise self._fault
             self._synced = {path for folder in files for path in folder[:-1]}

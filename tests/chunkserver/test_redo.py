@@ -155,3 +155,9 @@ def test_an_export_from_the_disk_of_a_dead_server_has_the_last_appends(server, t
     Replica(tmp_path, CHUNK).move_to(tmp_path / "replaced")
     parts = Replica(tmp_path / "replaced", CHUNK).read([(0, len(server.sent))])
     assert b"".join(data for _, data in parts) == server.sent
+
+
+def test_a_start_needs_no_room_for_writes_that_the_files_have_already(server):
+    server.fail("write", Part.DATA, 100, errno.ENOSPC)
+    server.start()
+    assert server.seal() is State.SEALED

@@ -5,8 +5,9 @@ chunkservers itself, and commits the proposal only with them (I3). If the next e
 proposal, all is as after an ordinary batch.
 
 Otherwise the proposal is *withdrawn*, and the fsync takes the ordinary way. The servers may have committed the proposal
-nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the attributes,
+nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the times,
 and the bytes are still dirty. They go to the spill, so that this also holds after a kill.
+A kill before that decision leaves a committed entry that the journal lacks, as a power cut can (see ``recovery``).
 """
 
 from collections.abc import Callable
@@ -80,7 +81,7 @@ class EarlyCommits:
             return None  # after a kill, the older bytes in the spill would be laid over the proposed ones
         extents, row = self._content.extents_in_flight(ino), ledger.entries.row(ino)
         pending = ledger.pendings.get(ino)
-        if not extents or row is None or pending is None or pending.writers:
+        if not extents or row is None or pending is None or pending.writers or pending.mode is not None:
             return None
         pending.is_stored_whole = False
         op = pending.write(row, extents, max(row.size, pending.size))

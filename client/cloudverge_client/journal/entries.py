@@ -151,7 +151,7 @@ class Entries:
             self.number += 1
             proposal.decided.set()
             proposal.on_withdrawal()
-            self.enter(attributes_of(proposal.before))
+            self.enter(replace(attributes_of(proposal.before), mode=None))
 
     def queue(self, item: Item, position: int) -> None:
         """Queue the entry at ``position`` of the journal."""

@@ -75,6 +75,7 @@ class Writes:
 
         This record is sufficient: other records of a truncation follow later, or never after a kill.
         """
+        self._entries.withdraw()  # a proposal may have the bytes that the caller will cut off
         if ino in self.spills:
             self._journal.append(COMING, encode(ComingRecord(ino, size, now_ns, now_ns, mode)))
             self.spills.resized(ino, size)

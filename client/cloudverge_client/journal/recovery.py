@@ -187,12 +187,12 @@ class CatchUp:
                 others.has_purge |= entry.op == PURGED
                 if entry.session == self._rights.session:
                     others.add_own(entry)
-                    if known is not None and (ahead := entry.number - known.get(entry.incarnation, 0)) > 0:
-                        if ahead > 1 or type(entry.op) is not Write:
-                            return None
-                        others.touched.add(entry.op)  # a kill has come after a proposal (``earlycommit``)
+                    if known is not None and entry.number > known.get(entry.incarnation, 0):
+                        return None
                     if self._is_lost(entry.incarnation, entry.number):
                         return None
+                    if self._resumed is not None and type(entry.op) is Write:
+                        others.touched.add(entry.op)  # it may be a withdrawn proposal, whose spill was lost
                 elif entry.seq > seen:
                     others.add(entry)
                     count += 1

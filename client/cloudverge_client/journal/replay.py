@@ -244,6 +244,7 @@ class Replay:
         if held is not None:
             self._ledger.holding.release(held)
             self._ledger.entries.drop(held.item)
+            self._ledger.entries.supersessions.add(held.met)
 
     def _entered(self, op: Write, kind: int, through: int) -> None:
         """Restore a Write that did not wait. Separate records release the operations that waited for it."""

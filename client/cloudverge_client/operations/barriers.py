@@ -105,7 +105,8 @@ class Barriers:
         if supersessions.needs_sync(ino) or (ino is not None and ino in self._ledger.writes.spills):
             count = supersessions.count
             await self._disk.sync_only(self._ledger.journal.files())
-            supersessions.synced(count)
+            if not self._disk.trouble:
+                supersessions.synced(count)
 
     async def store_all(self, but: Collection[int] = ()) -> None:
         """Make all changes so far durable, and commit them. Raises CloudVergeError."""

@@ -591,11 +591,11 @@ class PastRequests:
         }
         tops = [(f"{path}/", each.inode.ino) for (_, path), each in listed.items() if each.inode.is_dir]
         items = []
+        await self._vfs.changes.forget_past()
         for number, path in chosen:
             if entry := listed.get((present(number), path)):
                 items.append(entry.item)
                 continue
-            await self._vfs.changes.forget_past()
             above = ((top, ino) for top, ino in tops if path.startswith(top))
             found = [await self._files.now(_names(path.removeprefix(top)), ino) for top, ino in above]
             if all(each is None or present(each.ino) != present(number) for each in found):

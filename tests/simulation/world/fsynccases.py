@@ -9,11 +9,13 @@ import trio
 
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_client import localdisk
+from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_metaserver.commit.proposals import Proposals
 from cloudverge_protocol.errors import Code, Unavailable
 from tests.fixtures.wiring import without_proposal
 from tests.simulation.world import network
 from tests.simulation.world.cases import _takes
+from tests.simulation.world.device import CALLER
 
 CASES = {}
 ROUND_TRIP_S, PATH = 0.1, "videos/notes"
@@ -172,3 +174,42 @@ async def a_power_cut_does_not_lay_an_older_save_over_an_fsync(world):
     on_disk.rename(laptop._folder)
     await world.mount(laptop)
     await _both_read(laptop, desktop, b"SYNCED LATER")
+
+
+@case
+async def a_withdrawal_keeps_the_mode_that_another_device_has_set(world):
+    laptop, desktop = await _distant(world)
+    async with _during_an_fsync(world, laptop):
+        laptop.link.is_cut = True
+        laptop.link.drop_connections()
+    await trio.sleep(20)
+    await desktop.call("setattr", (await desktop.stat(PATH)).ino, SetattrRequest(mode=0o600), CALLER)
+    await desktop.sync()
+    laptop.link.is_cut = False
+    await _both_read(laptop, desktop, b"oNEW TEXT")
+    assert (await desktop.stat(PATH)).mode & 0o777 == 0o600
+
+
+@case
+async def a_shorter_save_during_an_fsync_stays_short_after_a_kill(world):
+    laptop, desktop = await _distant(world)
+    async with _during_an_fsync(world, laptop):
+        async with laptop.open(PATH, os.O_RDWR) as file:
+            await file.write(b"saved")
+            await file.truncate(5)
+        await laptop.kill()
+    await world.mount(laptop)
+    await _both_read(laptop, desktop, b"saved")
+
+
+@case
+async def devices_agree_after_a_kill_has_taken_the_bytes_of_a_withdrawn_proposal(world):
+    laptop, desktop = await _distant(world)
+    async with _during_an_fsync(world, laptop):
+        laptop.space.vfs.content._spill.limit_bytes, laptop.link.is_cut = 0, True
+        laptop.link.drop_connections()
+        await trio.sleep(40)
+        await laptop.kill()
+    await world.mount(laptop)
+    laptop.link.is_cut = False
+    await _both_read(laptop, desktop, b"oNE")  # the fsync has failed, so any part of its write may remain
