@@ -11,6 +11,14 @@ PANELS = {
     "find_stat_cold": ("List a source tree, cold", "files/s", True),
     "fsync_4k_p50": ("Write 4 KiB and fsync, median", "ms", False),
 }
+NETWORK_PANELS = {
+    "project_untar_durable": ("Unpack a tree, until stored", "s", False),
+    "project_status_warm": ("git status, warm", "s", False),
+    "sqlite_commit_p50": ("Commit in sqlite", "ms", False),
+    "fsync_4k_p50": ("Write 4 KiB and fsync", "ms", False),
+    "stream_up": ("Write a large file", "MB/s", True),
+    "stream_down": ("Read a large file, cold", "MB/s", True),
+}
 # system: (name, colour, what it guarantees when fsync returns). The colours stay apart for the colour-blind.
 SYSTEMS = {
     "cloudverge": ("CloudVerge", "#0072b2", "two copies flushed to disk, and metadata committed"),
@@ -20,6 +28,7 @@ SYSTEMS = {
     "juicefs-redis": ("JuiceFS Redis", "#56b4e9", "one copy in a local folder"),
     "juicefs-s3": ("JuiceFS S3", "#000000", "two copies in SeaweedFS, not flushed"),
     "seaweedfs": ("SeaweedFS", "#cc79a7", "two copies, not flushed"),
+    "sshfs": ("sshfs", "#999933", "one copy flushed to disk"),
 }
 FOOTNOTE = "All on one machine, with all stores in memory (tmpfs): a flush does not wait for a disk."
 MARGIN, PANEL_WIDTH, GAP, COLUMNS = 20, 400, 30, 2
@@ -40,9 +49,9 @@ def bar(x, y, width, colour):
     return f'<rect x="{x}" y="{y}" width="{width:.1f}" height="14" fill="{colour}"/>'
 
 
-def panel(x, y, metric, medians):
+def panel(x, y, metric, heading, medians):
     """Bars start at zero, and the longest fills the panel."""
-    title, unit, bigger = PANELS[metric]
+    title, unit, bigger = heading
     direction = f"{unit}, {'more' if bigger else 'less'} is better"
     yield text(x, y + 14, title, more=' font-weight="bold"')
     yield text(x + PANEL_WIDTH, y + 14, direction, FAINT, ' text-anchor="end" font-size="12"')
@@ -70,14 +79,31 @@ def legend(y, systems):
 
 def chart(medians):
     """The SVG text for {system: {metric: median}}. A metric that no system has is left out."""
-    order = [s for s in SYSTEMS if s in medians] + sorted(medians.keys() - SYSTEMS.keys())
-    medians = {system: medians[system] for system in order}
-    metrics = [m for m in PANELS if any(m in values for values in medians.values())]
-    step, parts = HEAD + len(medians) * ROW + 18, []
-    for i, metric in enumerate(metrics):
+    return draw([(metric, heading, medians) for metric, heading in PANELS.items()])
+
+
+def network_chart(by_round_trip_ms: dict[float, dict[str, dict[str, float]]]) -> str:
+    """The same for a network, with the round trips side by side."""
+    return draw(
+        [
+            (metric, (f"{title}: {round_trip_ms:g} ms away", unit, bigger), medians)
+            for metric, (title, unit, bigger) in NETWORK_PANELS.items()
+            for round_trip_ms, medians in sorted(by_round_trip_ms.items())
+        ]
+    )
+
+
+def draw(panels):
+    systems = {system for _, _, medians in panels for system in medians}
+    order = [s for s in SYSTEMS if s in systems] + sorted(systems - SYSTEMS.keys())
+    measured = {metric for _, _, medians in panels for values in medians.values() for metric in values}
+    panels = [each for each in panels if each[0] in measured]
+    step, parts = HEAD + len(order) * ROW + 18, []
+    for i, (metric, heading, medians) in enumerate(panels):
         row, column = divmod(i, COLUMNS)
-        parts += panel(MARGIN + column * (PANEL_WIDTH + GAP), MARGIN + row * step, metric, medians)
-    below = MARGIN + -(-len(metrics) // COLUMNS) * step
+        bars = {system: medians.get(system, {}) for system in order}
+        parts += panel(MARGIN + column * (PANEL_WIDTH + GAP), MARGIN + row * step, metric, heading, bars)
+    below = MARGIN + -(-len(panels) // COLUMNS) * step
     height = below + step + MARGIN
     lines = [
         f'<svg xmlns="http://www.w3.org/2000/svg" width="{WIDTH}" height="{height}" viewBox="0 0 {WIDTH} {height}"'

@@ -3,7 +3,7 @@
 
   fsbench.py MOUNT [--label L] [--json OUT] [--remount-cmd CMD] [--barrier-cmd CMD] [--second MOUNT2]
                    [--cgroup DIR | --pids P,.. | --procs PATTERN,..] [--lock FILE]
-                   [--only GROUP,..] [--scale small|medium|full] [--budget SECONDS] [--user NAME]
+                   [--only GROUP,..] [--scale tiny|small|medium|full] [--budget SECONDS] [--user NAME]
 
 Python standard library only; calls tar, find, rsync, git, rm and fio.  Needs root (drop_caches).
 
@@ -22,6 +22,7 @@ What to know when you read the numbers
    group.  It needs --cgroup.  The kernel's page cache and the client's cache folder are not in it.
  * *_wire and *_packets count all traffic on loopback, with headers: also that between the servers,
    and that of other programs on the machine.  They need --cgroup.
+ * *_flushes count the flushes of the whole device, also those of other programs.  They need --disk.
  * spin_ms in the JSON is a fixed pure-Python loop, timed before each repeat: it shows a disturbed run.
 """
 
@@ -29,6 +30,7 @@ import argparse
 import contextlib
 import fcntl
 import json
+import math
 import mmap
 import os
 import platform
@@ -38,11 +40,23 @@ import subprocess
 import sys
 import tarfile
 import time
-from collections.abc import Iterator
+from collections.abc import Callable, Iterator
 from pathlib import Path
 
 from asuser import become
-from measure import DATA, RAM, TREE, MiB, TooLong, fuse_servers, loopback_traffic, sh, spin
+from measure import (
+    DATA,
+    RAM,
+    TREE,
+    MiB,
+    TooLong,
+    device_flushes,
+    fuse_servers,
+    loopback_traffic,
+    save_json,
+    sh,
+    spin,
+)
 from report import fmt
 from workloads import GROUP_METRICS, GROUPS, SCALES
 
@@ -127,18 +141,31 @@ class Bench:
 
     @contextlib.contextmanager
     def clock(self):
-        m = argparse.Namespace(cpu=None)
+        m = argparse.Namespace(cpu=None, flushes=None)
+        flushes = self.a.disk and device_flushes(self.a.disk)
         c0, t0 = self.cpu(), time.perf_counter()
         yield m
         m.s = time.perf_counter() - t0
         if c0 is not None:
             m.cpu = self.cpu() - c0
+        if flushes:
+            m.flushes = device_flushes(self.a.disk) - flushes
+
+    def latencies_ms(self, step: Callable[[], object]) -> list[float]:
+        """Repeat a step that flushes. If the scale limits the time, a slow system stops early, but not before three."""
+        times: list[float] = []
+        limit_ms = self.p.get("fsyncs_s", math.inf) * 1000
+        while len(times) < self.p["fsyncs"] and (len(times) < 3 or sum(times) < limit_ms):
+            began = time.perf_counter()
+            step()
+            times.append((time.perf_counter() - began) * 1000)
+        return times
 
     @contextlib.contextmanager
     def traffic(self) -> Iterator[argparse.Namespace]:
         """The bytes and packets on the client's loopback meanwhile, or None."""
         m, clients = argparse.Namespace(bytes=None, packets=None), self.clients()
-        before = loopback_traffic(clients[0]) if clients else None
+        before = loopback_traffic(clients[0]) if clients and not self.a.network else None
         yield m
         if before:
             after = loopback_traffic(clients[0])
@@ -155,7 +182,9 @@ class Bench:
             self.as_root(run_hook, self.a.remount_cmd)
         else:
             os.sync()
-        self.as_root(Path.write_text, Path("/proc/sys/vm/drop_caches"), "3")
+        # With stores on tmpfs, this only evicts programs. Loading them again would outweigh the small trees of a network.
+        if self.a.disk or not self.a.network:
+            self.as_root(Path.write_text, Path("/proc/sys/vm/drop_caches"), "3")
         os.stat(self.dir)
 
     @contextlib.contextmanager
@@ -255,7 +284,7 @@ class Bench:
             out, report["groups"][name] = self.group(name, func)
             report["results"].update(out)
             if saved:
-                self.as_root(Path.write_text, saved, json.dumps(report, indent=1) + "\n")
+                self.as_root(save_json, saved, report)
         if not self.a.keep:
             subprocess.run(["rm", "-rf", str(self.dir)])
         return report
@@ -277,6 +306,10 @@ def main():
     ap.add_argument("--crowd-cmd", help="runs the group crowd and prints its metrics as JSON")
     ap.add_argument("--user", help="run the workloads and --barrier-cmd as this user; root still mounts")
     ap.add_argument("--cgroup", help="cgroup folder (v1 cpuacct or v2) that holds all servers and clients")
+    ap.add_argument("--disk", metavar="DIR", help="a folder on the disk of the stores, to count its flushes")
+    ap.add_argument(
+        "--network", action="store_true", help="count no traffic; without --disk, cold is only a remount"
+    )
     ap.add_argument("--pids")
     ap.add_argument("--procs", help="command-line patterns")
     ap.add_argument("--lock", help="hold this flock while measuring")

@@ -35,7 +35,7 @@ class DefaultCluster(CloudVerge):
     """What ``cvmount DIR`` of this version starts for a new user."""
 
     def __init__(self, version: CloudVerge) -> None:
-        super().__init__(f"{version.name}-idle-disk")
+        super().__init__(f"{version.name}-idle-disk", version.conditions)
         self.python, self.programs = version.python, version.programs
 
     def interpreter(self) -> list[str | Path]:

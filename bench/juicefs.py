@@ -13,8 +13,9 @@ import subprocess
 import sys
 from pathlib import Path
 
-from peer import Peer, out, wait
-from seaweedfs import FILER_PORT, HOST, SeaweedFS, listens
+from packetline import LAPTOP, SERVER
+from peer import Conditions, Peer, out, wait
+from seaweedfs import FILER_PORT, HOST, SeaweedFS
 
 PG = Path("/usr/lib/postgresql/15/bin")
 VENV = Path("/tmp/juicefs-venv")
@@ -26,11 +27,11 @@ S3_PORT, BUCKET, KEY_ID = 8333, "bench", "bench"
 class JuiceFS(Peer):
     """``juicefs-pg`` or ``juicefs-redis``."""
 
-    def __init__(self, name):
-        super().__init__(name)
+    def __init__(self, name, conditions):
+        super().__init__(name, conditions)
         self.on_redis = name.endswith("redis")
         self.packages = ("redis-server" if self.on_redis else "postgresql-15", "fuse3")
-        postgres = f"postgres://postgres@127.0.0.1:{PG_PORT}/postgres?sslmode=disable"
+        postgres = f"postgres://postgres@{self.address}:{PG_PORT}/postgres?sslmode=disable"
         self.meta = f"redis://127.0.0.1:{REDIS_PORT}/1" if self.on_redis else postgres
         self.on_path = shutil.which("juicefs")
         self.program = self.on_path or VENV / "bin/juicefs"
@@ -56,7 +57,7 @@ class JuiceFS(Peer):
         return "--storage", "file", "--bucket", f"{self.root}/data/"
 
     def store_note(self) -> str:
-        return "a folder on tmpfs (one copy, no network)"
+        return f"a folder on {self.medium} (one copy, no network)"
 
     def start_redis(self):
         (self.root / "redis").mkdir()
@@ -68,8 +69,10 @@ class JuiceFS(Peer):
         shutil.chown(self.root, "postgres")
         as_user, data = ("runuser", "-u", "postgres", "--"), self.root / "pg"
         self.call(*as_user, PG / "initdb", "-D", data, "-A", "trust", "--no-sync")
+        with (data / "pg_hba.conf").open("a") as rules:
+            rules.writelines(f"host all all {end}/32 trust\n" for end in (SERVER, LAPTOP))
         options = {
-            "listen_addresses": "127.0.0.1",
+            "listen_addresses": self.address,
             "unix_socket_directories": self.root,
             "max_connections": 200,
         }
@@ -79,10 +82,13 @@ class JuiceFS(Peer):
 
     def mount(self, m):
         cache = ("--cache-dir", self.root / f"cache-{m.name}", "--cache-size", 4096)
-        self.popen([self.program, "mount", "--no-usage-report", "--backup-meta", 0, *cache, self.meta, m])
+        self.popen(
+            [self.program, "mount", "--no-usage-report", "--backup-meta", 0, *cache, self.meta, m],
+            is_client=True,
+        )
 
     def umount(self, m):
-        self.call(self.program, "umount", m)
+        self.call(self.program, "umount", m, is_client=True)
 
     def forget(self):
         shutil.rmtree(self.root / f"cache-{self.mounts[0].name}", ignore_errors=True)
@@ -101,11 +107,11 @@ class JuiceFS(Peer):
 class JuiceFSOnS3(JuiceFS):
     """``juicefs-s3``: metadata in PostgreSQL, and objects behind SeaweedFS's S3 gateway."""
 
-    netns = True
+    netns = runs_on_network = True
 
-    def __init__(self, name: str) -> None:
-        super().__init__(name)
-        self.store = SeaweedFS(name)  # the same name gives it the same folder and cgroup
+    def __init__(self, name: str, conditions: Conditions) -> None:
+        super().__init__(name, conditions)
+        self.store = SeaweedFS(name, conditions)  # the same name gives it the same folder and cgroup
 
     def install(self) -> None:
         super().install()
@@ -118,21 +124,21 @@ class JuiceFSOnS3(JuiceFS):
         user = dict(name=KEY_ID, credentials=[dict(accessKey=KEY_ID, secretKey=secret)], actions=["Admin"])
         config.write_text(json.dumps(dict(identities=[user])))
         where = (
-            f"-ip.bind={HOST}",
+            f"-ip.bind={self.address}",
             f"-port={S3_PORT}",
             "-port.iceberg=0",
             f"-localSocket={self.root}/s3.sock",
         )
         self.store.weed("s3", f"-filer={HOST}:{FILER_PORT}", f"-config={config}", *where)
-        wait("SeaweedFS's S3", lambda: listens(S3_PORT))
+        wait("SeaweedFS's S3", lambda: self.listens(S3_PORT))
         keys = ("--access-key", KEY_ID, "--secret-key", secret)
-        return "--storage", "minio", "--bucket", f"http://{HOST}:{S3_PORT}/{BUCKET}", *keys
+        return "--storage", "minio", "--bucket", f"http://{self.address}:{S3_PORT}/{BUCKET}", *keys
 
     def ready(self) -> None:
         self.store.ready()
 
     def store_note(self) -> str:
         return (
-            f"the S3 of {self.store.version()} on loopback (--storage minio; master, 3 volume servers, filer and "
-            "gateway; replication 001: two copies on tmpfs, not flushed)"
+            f"the S3 of {self.store.version()} (--storage minio; master, 3 volume servers, filer and "
+            f"gateway; replication 001: two copies on {self.medium}, not flushed)"
         )

@@ -1,6 +1,7 @@
 """What every workload needs: constants, running commands, writing and reading files, the disturbance probe."""
 
 import contextlib
+import json
 import os
 import subprocess
 import time
@@ -80,6 +81,23 @@ def loopback_traffic(process: Path) -> tuple[int, int]:
     """Bytes and packets so far, in the network namespace of the process with this /proc folder."""
     size, packets, *_ = (process / "net/dev").read_text().partition(" lo:")[2].split()
     return int(size), int(packets)
+
+
+def device_flushes(folder: str) -> int | None:
+    """The flushes so far of the disk with this folder, by all programs. None if the kernel counts none."""
+    number = os.stat(folder).st_dev
+    device = Path(f"/sys/dev/block/{os.major(number)}:{os.minor(number)}").resolve()
+    if not device.exists():
+        return None
+    disk = device.parent if (device / "partition").exists() else device
+    return int((disk / "stat").read_text().split()[15]) or None
+
+
+def save_json(path: Path, value: object) -> None:
+    """An interruption leaves the earlier file."""
+    partial = path.with_suffix(".partial")
+    partial.write_text(json.dumps(value, indent=1) + "\n")
+    partial.replace(path)
 
 
 def spin():

@@ -11,10 +11,10 @@ import sysconfig
 from pathlib import Path
 
 from measure import DATA, sh
-from peer import HERE, Peer, is_mounted, out, wait
+from peer import HERE, Conditions, Peer, is_mounted, out, wait
 
 BIN = Path(sys.executable).parent
-RELEASE = "df46313"
+RELEASES = ("df46313", "3aa67781")
 REMOTE_CACHE = "cache=2G"  # the default of a mount whose servers are on another machine
 SYSTEM_PYTHON = (
     f"/usr/bin/python3.{sys.version_info.minor}"  # must fit the compiled packages of this environment
@@ -30,15 +30,16 @@ class CloudVerge(Peer):
     """
 
     python, programs, options = sys.executable, BIN, ("preserve_owner",)
-    bytecode = DATA / "bytecode"
+    bytecode, source = DATA / "bytecode", HERE.parent
+    runs_on_network = True
 
-    def __init__(self, name):
-        super().__init__(name)
-        self.is_secured = name.endswith("-tls")
+    def __init__(self, name, conditions):
+        if name.endswith("-disk") and not conditions.disk:
+            conditions = conditions._replace(disk="/var/tmp")
+        super().__init__(name, conditions)
+        self.is_secured = name.endswith("-tls") or bool(conditions.at_server)
         self.binding = "pyfuse3" if name.endswith("-pyfuse3") else "direct"
-        self.has_crowd = name in ("cloudverge", f"cloudverge-{RELEASE}")
-        if name.endswith("-disk"):
-            self.root = Path(f"/var/tmp/peer-{name}")
+        self.has_crowd = name.removeprefix("cloudverge-") in ("cloudverge", *RELEASES)
         self.cluster = self.root / "cluster"
         self.barrier = shlex.join(map(str, [*self.program("cv"), "sync", self.mounts[0]]))
 
@@ -51,23 +52,31 @@ class CloudVerge(Peer):
 
     def servers(self):
         shape = ("--chunkservers", "3", "--replicas", "2", *(("--tls",) if self.is_secured else ()))
-        self.call(*self.program("cv"), "up", "--dir", self.cluster, *shape, "--json")
+        listen = ("--listen", self.address) if self.conditions.at_server else ()
+        self.call(*self.program("cv"), "up", "--dir", self.cluster, *shape, *listen, "--json")
 
     def metaserver_pids(self):
         # On a running cluster, "up" changes nothing and reports the servers.
-        report = json.loads(sh([*self.program("cv"), "up", "--dir", self.cluster, "--json"]))
+        report = json.loads(sh([*self.at_server, *self.program("cv"), "up", "--dir", self.cluster, "--json"]))
         return [server["pid"] for server in report["servers"] if "meta" in server["name"]]
 
     def cache(self, m):
         return self.root / f"cache-{m.name}"
 
+    def mount_options(self) -> list[str]:
+        """They make the mount behave as on another machine, although it could read the cluster's folder."""
+        known = (self.source / "mount/cloudverge_mount/kernel/mountoptions.py").read_text()
+        remote = ["nolocal_reads"] if "nolocal_reads" in known else []
+        return [*self.options, REMOTE_CACHE, *remote, f"fuse={self.binding}"]
+
     def mount(self, m, *more):
         where = ("--cluster", self.cluster, "--cache-dir", self.cache(m))
-        options = ",".join([*self.options, REMOTE_CACHE, f"fuse={self.binding}"])
-        self.call(*self.program("cvmount"), *where, "-o", options, *more, m)
+        options = ",".join(self.mount_options())
+        self.call(*self.program("cvmount"), *where, "-o", options, *more, m, is_client=True)
 
     def ready(self):
-        self.call(*shlex.split(self.barrier))  # its first run compiles modules, which must not be measured
+        # Its first run compiles modules, which must not be measured.
+        self.call(*shlex.split(self.barrier), is_client=True)
 
     def remount(self):
         self.umount(self.mounts[0])
@@ -75,7 +84,8 @@ class CloudVerge(Peer):
         self.mount(self.mounts[0])
 
     def umount(self, m):
-        self.call(*self.program("cvumount"), m)  # returns when all is uploaded and the process has ended
+        # It returns when all is uploaded and the process has ended.
+        self.call(*self.program("cvumount"), m, is_client=True)
         wait(f"end of the mount at {m}", lambda: not is_mounted(m), 110)
 
     def forget(self):
@@ -88,35 +98,49 @@ class CloudVerge(Peer):
         super().stop()
 
     def note(self):
-        where = "the real disk" if self.name.endswith("-disk") else "tmpfs"
         python = out([self.python, "--version"]).removeprefix("Python ")
         return (
             f"CloudVerge: PostgreSQL, auth, metaserver, 3 chunkservers, 2 replicas, every acknowledged fsync "
-            f"fsynced by both and committed; all stores and the client's cache on {where}; "
-            f"{'TLS 1.3 on every wire but the database' if self.is_secured else 'plain text on loopback'}; FUSE: {self.binding}; CPython {python}"
+            f"fsynced by both and committed; all stores and the client's cache on {self.medium}; "
+            f"{'TLS 1.3 on every wire but the database' if self.is_secured else 'plain text on loopback'}; -o {','.join(self.mount_options())}; CPython {python}"
         )
+
+
+class OneMachine(CloudVerge):
+    """The default mount beside its cluster, which reads the files of chunks directly."""
+
+    runs_on_network = False
+
+    def mount_options(self) -> list[str]:
+        return ["defaults"]
 
 
 class Released(CloudVerge):
     """A released commit. The speed of a machine drifts, so only one run can compare two versions."""
 
-    folder = DATA / f"cloudverge-{RELEASE}"
-    programs = folder / "venv/bin"
-    python = programs / "python"
+    def __init__(self, name: str, conditions: Conditions) -> None:
+        self.release, self.source = name.removeprefix("cloudverge-"), DATA / name
+        self.programs = self.source / "venv/bin"
+        self.python = self.programs / "python"
+        super().__init__(name, conditions)
 
     def install(self):
         super().install()
-        made_for = self.folder / "made-for"  # the release borrows the libraries of this environment
+        made_for = self.source / "environment"  # the release borrows the libraries of this environment
         if made_for.exists() and made_for.read_text() == sys.prefix:
             return
-        shutil.rmtree(self.folder, ignore_errors=True)
-        self.folder.mkdir(parents=True)
-        code = "import pathlib, sys, tests.releases.installed as i; i.install(sys.argv[1], pathlib.Path(sys.argv[2]))"
-        subprocess.run([sys.executable, "-c", code, RELEASE, self.folder], cwd=HERE.parent, check=True)
+        shutil.rmtree(self.source, ignore_errors=True)
+        self.source.mkdir(parents=True)
+        code = (
+            "import pathlib, sys, tests.releases.installed as i;"
+            "i.RARE_COLLECTIONS = '';"  # the tests tune the collector, which would favour the release
+            "i.install(sys.argv[1], pathlib.Path(sys.argv[2]))"
+        )
+        subprocess.run([sys.executable, "-c", code, self.release, self.source], cwd=HERE.parent, check=True)
         made_for.write_text(sys.prefix)
 
     def note(self):
-        return f"the released commit {RELEASE} of {super().note()}"
+        return f"the released commit {self.release} of {super().note()}"
 
 
 class Unprivileged(CloudVerge):
@@ -125,7 +149,7 @@ class Unprivileged(CloudVerge):
     The Python of this environment may lie in root's home. So the system's Python runs this environment's packages.
     """
 
-    user, options = "nobody", ()
+    user, options, runs_on_network = "nobody", (), False
     venv = DATA / "cloudverge-user"
     python, bytecode = venv / "bin/python", venv / "bytecode"
 
@@ -133,11 +157,11 @@ class Unprivileged(CloudVerge):
         environment = (f"HOME={self.root}/home", "PATH=/usr/bin:/bin", "LANG=C.UTF-8")
         return ["env", "-i", *environment, *super().interpreter()]
 
-    def popen(self, cmd, **kw):
+    def popen(self, cmd, is_client=False, **kw):
         # Not Popen's user=: the child joins the cgroup after that, and needs root for it.
         user = pwd.getpwnam(self.user)
         become = ("setpriv", f"--reuid={user.pw_uid}", f"--regid={user.pw_gid}", "--clear-groups")
-        return super().popen([*become, *cmd], cwd="/", **kw)
+        return super().popen([*become, *cmd], is_client, cwd="/", **kw)
 
     def install(self):
         super().install()

@@ -7,7 +7,11 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Sequence
 from pathlib import Path
+from typing import NamedTuple
+
+from packetline import SERVER
 
 HERE = Path(__file__).resolve().parent
 NET, ADDR = "peerbench", "10.77.0.1"
@@ -62,22 +66,35 @@ def warm_memory():
         file.unlink()
 
 
+class Conditions(NamedTuple):
+    """What is the same for all systems of a run. The default is loopback and tmpfs."""
+
+    disk: str | None = None  # the folder for all stores and caches
+    at_server: Sequence[str] = ()  # on a network: the prefixes of commands at its ends
+    at_client: Sequence[str] = ()
+
+
 class Peer:
     packages: tuple[str, ...] = ()
     netns, second, barrier = False, True, None
     user = None  # who mounts and runs the workloads, if not root
     has_crowd = False
+    loopback_address, runs_on_network = "127.0.0.1", False
 
-    def __init__(self, name):
-        self.name, self.root = name, Path(f"/dev/shm/peer-{name}")
+    def __init__(self, name, conditions):
+        self.name, self.conditions = name, conditions
+        self.root = Path(conditions.disk or "/dev/shm", f"peer-{name}")
+        self.medium = "the real disk" if conditions.disk else "tmpfs"
+        self.address = SERVER if conditions.at_server else self.loopback_address
+        own = ("nsenter", f"--net=/run/netns/{NET}") if self.netns else ()
+        self.at_server, self.at_client = conditions.at_server or own, conditions.at_client or own
         self.mounts = [Path(f"/tmp/mnt-{name}"), Path(f"/tmp/mnt-{name}-2")][: 2 if self.second else 1]
         v1, v2 = Path("/sys/fs/cgroup/cpuacct"), Path("/sys/fs/cgroup/unified")
         self.cgroup = (v1 if v1.is_dir() else v2 if v2.is_dir() else Path("/sys/fs/cgroup")) / f"peer-{name}"
 
     # --- processes ----------------------------------------------------------------------------
-    def popen(self, cmd, **kw):
-        if self.netns:
-            cmd = ["nsenter", f"--net=/run/netns/{NET}", *cmd]
+    def popen(self, cmd, is_client=False, **kw):
+        cmd = [*(self.at_client if is_client else self.at_server), *cmd]
         log = open(self.root / "log", "ab")
         join = lambda: (self.cgroup / "cgroup.procs").write_text(str(os.getpid()))
         return subprocess.Popen(
@@ -90,12 +107,15 @@ class Peer:
             **kw,
         )
 
-    def call(self, *cmd, check=True):
-        rc = self.popen(cmd).wait(timeout=180)
+    def call(self, *cmd, check=True, is_client=False):
+        rc = self.popen(cmd, is_client).wait(timeout=180)
         if check and rc:
             sys.exit(
                 f"{self.name}: {cmd[0]} exit {rc}; see {self.root}/log:\n{out(['tail', '-5', self.root / 'log'])}"
             )
+
+    def listens(self, port):
+        return bool(out([*self.at_server, "ss", "-Hltn", f"sport = :{port}"]))
 
     def pids(self):
         f = self.cgroup / "cgroup.procs"
@@ -120,7 +140,7 @@ class Peer:
         self.root.mkdir(parents=True)
         self.cgroup.mkdir(exist_ok=True)
         (self.root / "data").mkdir()
-        if self.netns and not Path(f"/run/netns/{NET}").exists():
+        if self.netns and not self.conditions.at_server and not Path(f"/run/netns/{NET}").exists():
             for c in (
                 f"ip netns add {NET}",
                 f"ip -n {NET} link set lo up",
@@ -172,7 +192,7 @@ class Peer:
                     os.kill(p, sig)
                 except ProcessLookupError:
                     pass
-            end = time.monotonic() + 8
+            end = time.monotonic() + (2 if sig == signal.SIGTERM else 8)  # the stores are deleted anyway
             while self.pids() and time.monotonic() < end:
                 time.sleep(0.1)
         if self.cgroup.is_dir() and not self.pids():

@@ -2,8 +2,9 @@
 """Start, remount and stop the peers on this machine, and run fsbench.py on them.
 
   peers.py list
-  peers.py bench [NAME ..] [--rounds N] [--scale small|medium|full] [--only GROUPS] [--out DIR]
-                 [--settle SECONDS] [--measure SECONDS]
+  peers.py bench [NAME ..] [--rounds N] [--scale tiny|small|medium|full] [--only GROUPS] [--out DIR]
+                 [--first-round N] [--disk DIR] [--settle SECONDS] [--measure SECONDS]
+  peers.py network [NAME ..] [--round-trip-ms 1,20] [--mbit N] [--socket-limit BYTES] [the options of bench]
   peers.py start|remount|mount_second|umount_second|stop NAME
   peers.py crowd NAME [--scale ..]
   peers.py report DIR
@@ -12,9 +13,12 @@
 ``bench`` takes the systems in turn, one after another, in each of N rounds, and every second round backwards (so a
 machine that slows down slows all). It prints medians and ranges over the rounds, and writes DIR/chart.svg.
 The groups idle and idle_device wait for minutes, so they run only if --only names them, and only for CloudVerge and
-its release. They add to the results that DIR has.
+its releases. They add to the results that DIR has. Each group is saved at once: --first-round continues a run.
 
-All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME; the clients mount at
+``network`` does the same with servers and clients at the two ends of a ``packetline``. CloudVerge then uses TLS.
+Each round trip has a folder in DIR, and a table in which limit-tcp is one plain TCP connection.
+
+All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME, or below --disk; the clients mount at
 /tmp/mnt-NAME. Everything started is put in one cgroup per peer: it gives the CPU time of all servers and clients,
 and "stop" ends exactly the processes in it. MooseFS refuses 127.0.0.1 as the address of a storage server, so it
 runs in a network namespace whose only interface is loopback (with 10.77.0.1); so do SeaweedFS and juicefs-s3.
@@ -26,25 +30,27 @@ import json
 import os
 import platform
 import shlex
+import signal
 import subprocess
 import sys
 import time
 from itertools import product
 from pathlib import Path
 
-from chart import chart
+from chart import chart, network_chart
 from crowd import crowd
 from idle import IDLE_GROUPS, Plan
-from ours import RELEASE
-from peer import HERE, warm_memory
+from measure import save_json
+from network import Network, open_network
+from peer import HERE, Conditions, warm_memory
 from report import competing_medians, fmt, notes, table
-from systems import PEERS, Local
+from systems import PEERS, RELEASED, Local, system
 from workloads import GROUP_METRICS, SCALES
 
-RELEASED = f"cloudverge-{RELEASE}"
 DEFAULT = [
     "cloudverge",
-    RELEASED,
+    *RELEASED,
+    "cloudverge-local",
     "cloudverge-tls",
     "cloudverge-user",
     "moosefs-g2",
@@ -53,11 +59,14 @@ DEFAULT = [
     "seaweedfs",
     "floor-noop",
 ]
+NETWORK_DEFAULT = ["cloudverge", "moosefs-g2", "juicefs-s3", "sshfs"]
+NETWORK_GROUPS = "project,stream,fsync,sqlite"
 PEER_COMMANDS = ["start", "remount", "mount_second", "umount_second", "stop"]
 
 
-def own_command(*words):
-    return shlex.join([sys.executable, str(HERE / "peers.py"), *words])
+def own_command(command, peer, *words):
+    conditions = ("--conditions", json.dumps(peer.conditions))
+    return shlex.join([sys.executable, str(HERE / "peers.py"), command, peer.name, *conditions, *words])
 
 
 def fsbench_command(peer, a, result):
@@ -75,30 +84,43 @@ def fsbench_command(peer, a, result):
     ]
     cmd += ["--lock", a.lock, "--keep", "--repeats", "1", "--json", result]
     if not isinstance(peer, Local):
-        cmd += ["--remount-cmd", own_command("remount", peer.name), "--cgroup", peer.cgroup]
-        cmd += ["--second-mount-cmd", own_command("mount_second", peer.name)]
-        cmd += ["--second-umount-cmd", own_command("umount_second", peer.name)]
+        cmd += ["--remount-cmd", own_command("remount", peer), "--cgroup", peer.cgroup]
+        cmd += ["--second-mount-cmd", own_command("mount_second", peer)]
+        cmd += ["--second-umount-cmd", own_command("umount_second", peer)]
     if peer.has_crowd:
-        cmd += ["--crowd-cmd", own_command("crowd", peer.name, "--scale", a.scale)]
+        cmd += ["--crowd-cmd", own_command("crowd", peer, "--scale", a.scale)]
     if peer.user:
         cmd += ["--user", peer.user]
     if len(m) > 1:
         cmd += ["--second", m[1]]
     if peer.barrier:
         cmd += ["--barrier-cmd", peer.barrier]
+    if peer.conditions.disk:
+        cmd += ["--disk", peer.conditions.disk]
+    if peer.conditions.at_client:
+        cmd = [*peer.at_client, *cmd, "--network"]
     if a.only:
         cmd += ["--only", a.only]
     return [str(c) for c in cmd]
 
 
-def run_round(names, a, number):
+def run_round(names, a, number, network):
     warm_memory()
+    conditions = Conditions(a.disk)
+    if network:
+        conditions = Conditions(a.disk, network.ends.server, network.ends.laptop)
+        for folder in network.each_round_trip(a.out):
+            metrics = network.plain_tcp(SCALES[a.scale]["seq"])
+            save_group(folder / f"limit-tcp.r{number}.json", "stream", metrics, network.note(), a.scale)
     for name in names if number % 2 else reversed(names):
-        peer, began = PEERS[name], time.monotonic()
+        peer, began = system(name, conditions), time.monotonic()
         print(f"--- round {number}: {name}", flush=True)
         try:
             peer.start()
-            subprocess.run(fsbench_command(peer, a, a.out / f"{name}.r{number}.json"))
+            for folder in network.each_round_trip(a.out) if network else [a.out]:
+                if network:
+                    peer.remount()  # connections remember the earlier round trip
+                subprocess.run(fsbench_command(peer, a, folder / f"{name}.r{number}.json"))
         except (SystemExit, OSError, subprocess.SubprocessError) as error:
             print(f"== {name}: SKIPPED: {error}", flush=True)
         finally:
@@ -111,57 +133,87 @@ def run_idle(name: str, group: str, a: argparse.Namespace, number: int) -> None:
     plan = Plan(a.settle, a.measure, SCALES[a.scale]["stored"], SCALES[a.scale]["spaces"])
     metrics, failure = {}, None
     try:
-        PEERS[name].install()
-        metrics = IDLE_GROUPS[group](PEERS[name], plan)
+        peer = system(name, Conditions(a.disk))
+        peer.install()
+        metrics = IDLE_GROUPS[group](peer, plan)
     except (SystemExit, OSError, RuntimeError, subprocess.SubprocessError) as error:
         failure = f"{type(error).__name__}: {error}"
         print(f"  FAILED: {failure}", flush=True)
+    note = f"on the real disk, with --settle {a.settle:g} --measure {a.measure:g}"
+    save_group(a.out / f"{name}.r{number}.{group}.json", group, metrics, note, a.scale, failure)
+
+
+def save_group(
+    path: Path, group: str, metrics: dict[str, float], note: str, scale: str, failure: str | None = None
+) -> None:
+    """Print and save results that are not from fsbench.py, in its format."""
     for metric, value in metrics.items():
         print(f"  {metric:22s} {fmt(value):>9s} {GROUP_METRICS[group][metric][0]}", flush=True)
     result = dict(
-        note=f"on the real disk, with --settle {a.settle:g} --measure {a.measure:g}",
-        scale=a.scale,
+        note=note,
+        scale=scale,
         when=time.strftime("%Y-%m-%d %H:%M"),
         kernel=platform.release(),
         cpus=os.cpu_count(),
         results={metric: dict(all=[value]) for metric, value in metrics.items()},
         groups={group: dict(error=failure)},
     )
-    (a.out / f"{name}.r{number}.{group}.json").write_text(json.dumps(result, indent=1) + "\n")
+    save_json(path, result)
 
 
-def bench(names, a):
+def bench(names, a, network: Network | None = None):
     groups = (a.only or "").split(",")
     a.out.mkdir(parents=True, exist_ok=True)
-    for number in range(1, a.rounds + 1):
+    for number in range(a.first_round, a.rounds + 1):
         if any(group not in IDLE_GROUPS for group in groups):
-            run_round(names, a, number)
+            run_round(names, a, number, network)
         for group, name in product(groups, names):
-            if group in IDLE_GROUPS and name in ("cloudverge", RELEASED):
+            if group in IDLE_GROUPS and name in ("cloudverge", *RELEASED):
                 run_idle(name, group, a, number)
     report(a.out)
-    write_chart(a.out, a.out / "chart.svg")
+    if not a.disk:  # the chart says that the stores are in memory
+        write_chart(a.out, a.out / "chart.svg")
+
+
+def round_trips_in(folder: Path) -> dict[float, Path]:
+    return dict(sorted((float(each.name.removesuffix("ms")), each) for each in folder.glob("*[0-9]ms")))
 
 
 def report(folder):
-    print("\n" + table(folder, "cloudverge", (RELEASED, "moosefs-g2", "floor-noop")) + "\n\n" + notes(folder))
+    references = (*RELEASED, "moosefs-g2", "moosefs-flush-g2", "floor-noop", "limit-tcp")
+    for each in round_trips_in(folder).values() or [folder]:
+        print(f"\n## {each.name}", table(each, "cloudverge", references), notes(each), sep="\n\n")
 
 
 def write_chart(folder, target):
-    if medians := competing_medians(folder):
+    if round_trips := round_trips_in(folder):
+        target.write_text(network_chart({ms: competing_medians(each) for ms, each in round_trips.items()}))
+    elif medians := competing_medians(folder):
         target.write_text(chart(medians))
     else:
         print(f"no chart: {folder} has no results of CloudVerge or a competitor", file=sys.stderr)
 
 
-def main():
+def milliseconds(text: str) -> list[float]:
+    return [float(word) for word in text.split(",")]
+
+
+def parser():
     ap = argparse.ArgumentParser(
         prog="./dev bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
-    ap.add_argument("command", choices=["list", "bench", *PEER_COMMANDS, "crowd", "report", "chart"])
+    ap.add_argument(
+        "command", choices=["list", "bench", "network", *PEER_COMMANDS, "crowd", "report", "chart"]
+    )
     ap.add_argument("names", nargs="*")
     ap.add_argument("--rounds", type=int, default=3)
-    ap.add_argument("--scale", choices=SCALES, default="full")
+    ap.add_argument("--scale", choices=SCALES, help="default: full, and tiny on a network")
+    ap.add_argument("--first-round", type=int, default=1)
+    ap.add_argument("--disk", metavar="DIR", type=os.path.abspath, help="keep all stores and caches here")
+    ap.add_argument("--round-trip-ms", type=milliseconds, help="default: 1,20")
+    ap.add_argument("--mbit", type=float, help="the rate in each direction; default: 1000")
+    ap.add_argument("--socket-limit", type=int, help="imitate this rmem_max and wmem_max for CloudVerge")
+    ap.add_argument("--conditions", type=json.loads, help=argparse.SUPPRESS)  # from a run to its own commands
     ap.add_argument("--only")
     ap.add_argument(
         "--settle",
@@ -173,7 +225,12 @@ def main():
     ap.add_argument(
         "--lock", default="/tmp/bench.lock", help="measured runs take turns on this flock; empty: no lock"
     )
-    ap.add_argument("--out", type=Path, default=HERE / "results" / time.strftime("%Y-%m-%d"))
+    ap.add_argument("--out", type=Path)
+    return ap
+
+
+def arguments():
+    ap = parser()
     a = ap.parse_args()
     if a.settle < 0 or a.measure <= 0:
         ap.error("--settle must be 0 or more, and --measure more than 0")
@@ -184,6 +241,21 @@ def main():
         ap.error(f"unknown system {unknown[0]}: ./dev bench list names all")
     if unknown := [g for g in (a.only or "").split(",") if g and g not in GROUP_METRICS]:
         ap.error(f"unknown group {unknown[0]}: choose from {','.join(GROUP_METRICS)}")
+    if a.command == "network":
+        if unable := [n for n in a.names if not PEERS[n].runs_on_network]:
+            ap.error(f"{unable[0]} runs only on loopback")
+        a.scale, a.only = a.scale or "tiny", a.only or NETWORK_GROUPS
+    elif a.round_trip_ms or a.mbit or a.socket_limit:
+        ap.error("--round-trip-ms, --mbit and --socket-limit are options of the command network")
+    kind = "-network" * (a.command == "network") + "-limited" * bool(a.socket_limit) + "-disk" * bool(a.disk)
+    a.scale, a.out = a.scale or "full", a.out or HERE / "results" / (time.strftime("%Y-%m-%d") + kind)
+    return a
+
+
+def main():
+    a = arguments()
+    conditions = Conditions(*a.conditions or [a.disk])
+    signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running system is stopped
     if a.command == "list":
         print(*PEERS, sep="\n")
         print("\nGroups for --only, and their rows:")
@@ -193,12 +265,15 @@ def main():
     elif a.command == "chart":
         write_chart(*map(Path, a.names))
     elif a.command == "crowd":
-        print(json.dumps(crowd(PEERS[a.names[0]], SCALES[a.scale]["crowd"])))
+        print(json.dumps(crowd(system(a.names[0], conditions), SCALES[a.scale]["crowd"])))
     elif a.command == "bench":
         bench(a.names or DEFAULT, a)
+    elif a.command == "network":
+        with open_network(a.round_trip_ms or [1, 20], a.mbit or 1000, a.socket_limit) as network:
+            bench(a.names or NETWORK_DEFAULT, a, network)
     else:
         for n in a.names:
-            getattr(PEERS[n], a.command)()
+            getattr(system(n, conditions), a.command)()
 
 
 if __name__ == "__main__":

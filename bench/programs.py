@@ -13,7 +13,7 @@ import tempfile
 from pathlib import Path
 from typing import TYPE_CHECKING
 
-from measure import RAM, MiB, read_file, sh, write_file
+from measure import RAM, MiB, percentile, read_file, sh, write_file
 
 if TYPE_CHECKING:
     from fsbench import Bench
@@ -92,13 +92,16 @@ def read_samples(samples: list[tuple[Path, bytes]]) -> None:
 
 def w_sqlite(b: Bench, r: int) -> Metrics:
     """One row for each commit, with the defaults of sqlite: a rollback journal, and all its flushes."""
-    count = b.p["fsyncs"]
     with contextlib.closing(sqlite3.connect(b.dir / f"sqlite-{r}", isolation_level=None)) as database:
         database.execute("create table notes (note)")
         with b.traffic() as wire, b.clock() as committing:
-            for _ in range(count):
-                database.execute("insert into notes values (randomblob(100))")
-    return dict(sqlite_commits=count / committing.s, sqlite_packets=wire.packets and wire.packets / count)
+            times = b.latencies_ms(lambda: database.execute("insert into notes values (randomblob(100))"))
+    return dict(
+        sqlite_commits=len(times) / committing.s,
+        sqlite_commit_p50=percentile(times, 50),
+        sqlite_packets=wire.packets and wire.packets / len(times),
+        sqlite_flushes=committing.flushes and committing.flushes / len(times),
+    )
 
 
 def w_holes(b: Bench, r: int) -> Metrics:

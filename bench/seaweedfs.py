@@ -11,7 +11,7 @@ import sys
 from pathlib import Path
 
 from measure import DATA, write_file
-from peer import NET, Peer, out, wait
+from peer import Peer, out, wait
 
 HOST, MASTER_PORT, VOLUME_PORT, FILER_PORT = "127.0.0.1", 9333, 8080, 8888
 GRPC_AFTER = 10_000  # each server also listens this far above its port
@@ -23,10 +23,6 @@ def find_weed():
     named = os.environ.get("CLOUDVERGE_TEST_WEED")
     places = [named] if named else ["weed", "/opt/seaweedfs/bin/weed", PREFIX / "bin/weed"]
     return next(filter(None, map(shutil.which, places)), None)
-
-
-def listens(port):
-    return bool(out(["nsenter", f"--net=/run/netns/{NET}", "ss", "-Hltn", f"sport = :{port}"]))
 
 
 class SeaweedFS(Peer):
@@ -53,7 +49,7 @@ class SeaweedFS(Peer):
 
     def server(self, role, port, *words):
         self.weed(role, f"-ip={HOST}", f"-ip.bind={HOST}", f"-port={port}", *words)
-        wait(f"SeaweedFS's {role}", lambda: listens(port + GRPC_AFTER))
+        wait(f"SeaweedFS's {role}", lambda: self.listens(port + GRPC_AFTER))
 
     def servers(self):
         r, master = self.root, f"-master={HOST}:{MASTER_PORT}"
@@ -101,5 +97,5 @@ class SeaweedFS(Peer):
         return (
             f"{self.version()}: master, 3 volume servers, filer with its embedded "
             "LevelDB, replication 001; fsync returns when two volume servers have the data and the filer has the entry, "
-            "and none of them flushes; all stores and the client's cache on tmpfs; weed mount, defaults"
+            f"and none of them flushes; all stores and the client's cache on {self.medium}; weed mount, defaults"
         )

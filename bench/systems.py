@@ -1,5 +1,6 @@
 """The systems that are compared: peers, floors and limits, each in its usual configuration."""
 
+import contextlib
 import shutil
 import subprocess
 import sys
@@ -8,15 +9,23 @@ import time
 from pathlib import Path
 
 from juicefs import JuiceFS, JuiceFSOnS3
-from measure import DATA
-from ours import RELEASE, CloudVerge, Noop, Released, Unprivileged
-from peer import ADDR, Peer, deb_version, out, wait
+from measure import DATA, write_file
+from ours import RELEASES, CloudVerge, Noop, OneMachine, Released, Unprivileged
+from peer import ADDR, Conditions, Peer, deb_version, out, wait
 from seaweedfs import SeaweedFS
 
 
 class MooseFS(Peer):
-    netns = True
+    """``moosefs-gN`` has N copies. ``moosefs-flush-gN`` also has both settings that its manual offers for flushing."""
+
+    netns = runs_on_network = True
+    loopback_address = ADDR
     packages = ("moosefs-master", "moosefs-chunkserver", "moosefs-client", "moosefs-cli")
+
+    def flushing(self) -> tuple[str, str]:
+        """The setting of the master, and that of the chunkservers."""
+        master, chunkservers = (2, 1) if "-flush-" in self.name else (0, 0)
+        return f"CHANGELOG_SAVE_MODE = {master}", f"HDD_FSYNC_BEFORE_CLOSE = {chunkservers}"
 
     def servers(self):
         r, common = self.root, "WORKING_USER = root\nWORKING_GROUP = root\nLOCK_MEMORY = 0\nNICE_LEVEL = 0\n"
@@ -27,7 +36,8 @@ class MooseFS(Peer):
         (r / "master.cfg").write_text(
             common
             + f"DATA_PATH = {r}/master\nEXPORTS_FILENAME = {r}/exports\nTOPOLOGY_FILENAME = {r}/topology\n"
-            + "".join(f"{p}_LISTEN_HOST = {ADDR}\n" for p in ("MATOML", "MATOCS", "MATOCL"))
+            + "".join(f"{p}_LISTEN_HOST = {self.address}\n" for p in ("MATOML", "MATOCS", "MATOCL"))
+            + f"{self.flushing()[0]}\n"
         )
         self.call("mfsmaster", "-c", r / "master.cfg", "start")
         for i in range(3):
@@ -35,35 +45,38 @@ class MooseFS(Peer):
             (r / f"cs{i}").mkdir()
             (r / f"hdd{i}").write_text(f"{r}/data/{i}\n")
             (r / f"cs{i}.cfg").write_text(
-                common + f"DATA_PATH = {r}/cs{i}\nHDD_CONF_FILENAME = {r}/hdd{i}\nMASTER_HOST = {ADDR}\n"
-                f"CSSERV_LISTEN_HOST = {ADDR}\nCSSERV_LISTEN_PORT = {9422 + 10 * i}\nBIND_HOST = {ADDR}\n"
+                common
+                + f"DATA_PATH = {r}/cs{i}\nHDD_CONF_FILENAME = {r}/hdd{i}\nMASTER_HOST = {self.address}\n"
+                f"CSSERV_LISTEN_HOST = {self.address}\nCSSERV_LISTEN_PORT = {9422 + 10 * i}\nBIND_HOST = {self.address}\n"
+                f"{self.flushing()[1]}\n"
             )
             self.call("mfschunkserver", "-c", r / f"cs{i}.cfg", "start")
 
     def mount(self, m):
-        self.call("mfsmount", m, "-H", ADDR)
+        self.call("mfsmount", m, "-H", self.address, is_client=True)
 
     def ready(self):
         goal = self.name[-1]
-        self.call("mfssetgoal", "-r", goal, self.mounts[0])
-        time.sleep(5)  # chunkservers register
-        for _ in range(60):  # until a write succeeds
-            try:
-                (self.mounts[0] / "probe").write_bytes(b"x" * 100000)
-                return
-            except OSError:
-                time.sleep(1)
+        self.call("mfssetgoal", "-r", goal, self.mounts[0], is_client=True)
+        probe = self.mounts[0] / "probe"
+
+        def has_all_copies():  # not before the chunkservers have registered
+            with contextlib.suppress(OSError):
+                write_file(probe, b"x" * 100000)
+            return out([*self.at_client, "mfsfileinfo", probe]).count("status:VALID") == int(goal)
+
+        wait("a first write to MooseFS", has_all_copies)
 
     def note(self):
         return (
-            f"MooseFS {deb_version('moosefs-master')} (Debian): master + 3 chunkservers, goal {self.name[-1]}, defaults otherwise "
-            "(chunkservers do not fsync: HDD_FSYNC_BEFORE_CLOSE 0); mfsmount, defaults"
+            f"MooseFS {deb_version('moosefs-master')} (Debian): master + 3 chunkservers, goal {self.name[-1]}, on {self.medium}, "
+            f"{', '.join(self.flushing())}, defaults otherwise; mfsmount, defaults"
         )
 
 
 class Sshfs(Peer):
     packages = ("openssh-server", "sshfs")
-    port = 2822
+    port, runs_on_network = 2822, True
 
     def servers(self):
         r = self.root
@@ -72,7 +85,7 @@ class Sshfs(Peer):
             out(["ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", str(r / k)])
         shutil.copy(r / "user.pub", r / "authorized")
         (r / "sshd.cfg").write_text(
-            f"ListenAddress 127.0.0.1\nPort {self.port}\nHostKey {r}/host\nAuthorizedKeysFile {r}/authorized\nStrictModes no\n"
+            f"ListenAddress {self.address}\nPort {self.port}\nHostKey {r}/host\nAuthorizedKeysFile {r}/authorized\nStrictModes no\n"
             f"PermitRootLogin prohibit-password\nPasswordAuthentication no\nUsePAM no\nPidFile {r}/sshd.pid\nSubsystem sftp internal-sftp\n"
         )
         self.call("/usr/sbin/sshd", "-f", r / "sshd.cfg")
@@ -81,12 +94,13 @@ class Sshfs(Peer):
         r = self.root
         self.call(
             "sshfs",
-            f"root@127.0.0.1:{r}/data",
+            f"root@{self.address}:{r}/data",
             m,
             "-p",
             str(self.port),
             "-o",
             f"IdentityFile={r}/user,StrictHostKeyChecking=no,UserKnownHostsFile={r}/known",
+            is_client=True,
         )
 
     def note(self):
@@ -151,7 +165,7 @@ class Rclone(Peer):
             " ".join(self.more())
             or "write-back 5 s, dir cache 5 min (defaults): data are NOT on the server at fsync/close"
         )
-        return f"rclone {deb_version('rclone')} (Debian): rclone serve sftp, one copy, encrypted; rclone mount --vfs-cache-mode full, cache on tmpfs; {more}"
+        return f"rclone {deb_version('rclone')} (Debian): rclone serve sftp, one copy, encrypted; rclone mount --vfs-cache-mode full, cache on {self.medium}; {more}"
 
 
 class Pyfuse3(Peer):
@@ -211,12 +225,12 @@ p.main()
             if self.name.endswith("-cached")
             else "as it comes (timeouts 0, no write-back cache)"
         )
-        return f"pyfuse3 3.5.0's example passthroughfs.py over tmpfs, no network, {how}; CPython {sys.version.split()[0]}"
+        return f"pyfuse3 3.5.0's example passthroughfs.py over {self.medium}, no network, {how}; CPython {sys.version.split()[0]}"
 
 
 class Local(Peer):
-    def __init__(self, name):
-        super().__init__(name)
+    def __init__(self, name, conditions):
+        super().__init__(name, conditions._replace(disk=None))
         d = self.root / "data" if name == "limit-tmpfs" else Path("/tmp/peer-limit-ext4")
         self.mounts = [d, d]
 
@@ -239,28 +253,24 @@ class Local(Peer):
         )
 
 
-PEERS = {
-    p.name: p
-    for p in (
-        CloudVerge("cloudverge"),
-        Released(f"cloudverge-{RELEASE}"),
-        Unprivileged("cloudverge-user"),
-        CloudVerge("cloudverge-disk"),
-        CloudVerge("cloudverge-tls"),
-        CloudVerge("cloudverge-pyfuse3"),
-        MooseFS("moosefs-g2"),
-        MooseFS("moosefs-g3"),
-        JuiceFS("juicefs-pg"),
-        JuiceFS("juicefs-redis"),
-        JuiceFSOnS3("juicefs-s3"),
-        SeaweedFS("seaweedfs"),
-        Sshfs("sshfs"),
-        Rclone("rclone"),
-        Rclone("rclone-sync"),
-        Noop("floor-noop"),
-        Pyfuse3("floor-pyfuse3"),
-        Pyfuse3("floor-pyfuse3-cached"),
-        Local("limit-ext4"),
-        Local("limit-tmpfs"),
-    )
+RELEASED = [f"cloudverge-{release}" for release in RELEASES]
+NAMES = {
+    CloudVerge: ["cloudverge", "cloudverge-disk", "cloudverge-tls", "cloudverge-pyfuse3"],
+    OneMachine: ["cloudverge-local"],
+    Released: RELEASED,
+    Unprivileged: ["cloudverge-user"],
+    MooseFS: ["moosefs-g2", "moosefs-g3", "moosefs-flush-g2"],
+    JuiceFS: ["juicefs-pg", "juicefs-redis"],
+    JuiceFSOnS3: ["juicefs-s3"],
+    SeaweedFS: ["seaweedfs"],
+    Sshfs: ["sshfs"],
+    Rclone: ["rclone", "rclone-sync"],
+    Noop: ["floor-noop"],
+    Pyfuse3: ["floor-pyfuse3", "floor-pyfuse3-cached"],
+    Local: ["limit-ext4", "limit-tmpfs"],
 }
+PEERS = {name: kind for kind, names in NAMES.items() for name in names}
+
+
+def system(name: str, conditions: Conditions) -> Peer:
+    return PEERS[name](name, conditions)

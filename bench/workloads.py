@@ -9,6 +9,7 @@ import statistics
 import time
 from pathlib import Path
 
+from everyday import w_project, w_stream
 from measure import PATIENCE, GiB, MiB, TooLong, percentile, read_file, sh, write_file
 from programs import w_copy, w_holes, w_shuffled, w_sqlite
 
@@ -31,8 +32,19 @@ SCALES = {
         copy=64 * MiB, samples=200, holes=400, stored=50 * MiB, spaces=2,
     ),
 }  # fmt: skip
+# For a network, where other systems need up to a second for each file. fsyncs_s: see Bench.latencies_ms.
+SCALES["tiny"] = SCALES["small"] | dict(sub=("django/template",), fsyncs_s=1.5)
 # group: {metric: (unit, bigger is better)}
 GROUP_METRICS = {
+    "project": {
+        "project_untar": ("s", False),
+        "project_untar_durable": ("s", False),
+        "project_barrier_alone": ("s", False),
+        "project_status_warm": ("s", False),
+        "project_status_cold": ("s", False),
+        "project_read_cold": ("s", False),
+    },
+    "stream": {"stream_up": ("MB/s", True), "stream_down": ("MB/s", True), "round_trip": ("ms", False)},
     "seq": {
         "seq_write": ("MB/s", True),
         "seq_read_cold": ("MB/s", True),
@@ -46,7 +58,11 @@ GROUP_METRICS = {
         "rand_read_4k_j16": ("IOPS", True),
         "rand_write_4k": ("IOPS", True),
     },
-    "fsync": {"fsync_4k_p50": ("ms", False), "fsync_4k_p99": ("ms", False)},
+    "fsync": {
+        "fsync_4k_p50": ("ms", False),
+        "fsync_4k_p99": ("ms", False),
+        "fsync_flushes": ("flushes/fsync", False),
+    },
     "copy": {
         "cp_fsync": ("MB/s", True),
         "cp_read_cold": ("MB/s", True),
@@ -54,7 +70,12 @@ GROUP_METRICS = {
         "read_4k_wire": ("KB/read", False),
     },
     "shuffled": {"shuffled_read_cold": ("files/s", True)},
-    "sqlite": {"sqlite_commits": ("commits/s", True), "sqlite_packets": ("packets/commit", False)},
+    "sqlite": {
+        "sqlite_commits": ("commits/s", True),
+        "sqlite_commit_p50": ("ms", False),
+        "sqlite_packets": ("packets/commit", False),
+        "sqlite_flushes": ("flushes/commit", False),
+    },
     "holes": {"cpu_holes_first": ("CPU s", False), "cpu_holes_next": ("CPU s", False)},
     "tree": {
         "untar": ("files/s", True),
@@ -171,16 +192,17 @@ def w_rand(b, r):
 
 
 def w_fsync(b, r):
-    fd, lat, block = os.open(b.dir / f"fsync-{r}", os.O_CREAT | os.O_WRONLY), [], bytes(b.data(4096, r))
+    fd, block = os.open(b.dir / f"fsync-{r}", os.O_CREAT | os.O_WRONLY), bytes(b.data(4096, r))
     try:
-        for _ in range(b.p["fsyncs"]):
-            t = time.perf_counter()
-            os.write(fd, block)
-            os.fsync(fd)
-            lat.append((time.perf_counter() - t) * 1000)
+        with b.clock() as m:
+            lat = b.latencies_ms(lambda: (os.write(fd, block), os.fsync(fd)))
     finally:
         os.close(fd)
-    return dict(fsync_4k_p50=percentile(lat, 50), fsync_4k_p99=percentile(lat, 99))
+    return dict(
+        fsync_4k_p50=percentile(lat, 50),
+        fsync_4k_p99=percentile(lat, 99),
+        fsync_flushes=m.flushes and m.flushes / len(lat),
+    )
 
 
 def w_tree(b, r):
@@ -387,6 +409,8 @@ def w_crowd(b, r):
 
 
 GROUPS = dict(
+    project=w_project,
+    stream=w_stream,
     seq=w_seq,
     rand=w_rand,
     fsync=w_fsync,

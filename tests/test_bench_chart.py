@@ -4,12 +4,12 @@ from xml.etree import ElementTree
 
 import pytest
 
-from bench.chart import chart
+from bench.chart import chart, network_chart
 
 
-def drawn(medians):
+def drawn(medians, draw=chart):
     """The texts, and the widths of the rectangles after the background."""
-    picture = ElementTree.fromstring(chart(medians))
+    picture = ElementTree.fromstring(draw(medians))
     widths = [float(rect.attrib["width"]) for rect in picture.findall("{*}rect")]
     return [text.text for text in picture.findall("{*}text")], widths[1:]
 
@@ -31,6 +31,14 @@ def test_bars_are_proportional_and_ours_is_first():
 def test_a_missing_result_is_not_drawn_as_the_best_latency():
     texts, _ = drawn({"cloudverge": {"fsync_4k_p50": 5.5}, "seaweedfs": {}})
     assert texts[1:6] == ["ms, less is better", "CloudVerge", "5.5", "SeaweedFS", "no result"]
+
+
+def test_each_round_trip_has_a_panel_with_all_systems():
+    near, far = {"cloudverge": {"stream_up": 90}, "sshfs": {"stream_up": 80}}, {"sshfs": {"stream_up": 40}}
+    texts, _ = drawn({20: far, 1: near}, network_chart)
+    assert (texts[0], texts[6]) == ("Write a large file: 1 ms away", "Write a large file: 20 ms away")
+    assert texts[2:6] == ["CloudVerge", "90", "sshfs", "80"]
+    assert texts[8:12] == ["CloudVerge", "no result", "sshfs", "40"]
 
 
 def test_an_unknown_system_gets_no_guarantee():
