@@ -36,7 +36,7 @@ class DefaultCluster(CloudVerge):
 
     def __init__(self, version: CloudVerge) -> None:
         super().__init__(f"{version.name}-idle-disk", version.conditions)
-        self.python, self.programs = version.python, version.programs
+        self.python, self.programs, self.source = version.python, version.programs, version.source
 
     def interpreter(self) -> list[str | Path]:
         unset = [f"--unset={name}" for name in os.environ if name.startswith("CLOUDVERGE_")]

@@ -94,7 +94,7 @@ def _byte_s(sender: socket.socket, receiver: socket.socket) -> float:
 def _stream_s(sender: socket.socket, receiver: socket.socket, size: int) -> float:
     piece, buffer, left, began = os.urandom(MiB), bytearray(MiB), size, time.perf_counter()
     with ThreadPoolExecutor(1) as thread:
-        thread.submit(lambda: [sender.sendall(piece) for _ in range(size // MiB)])
+        thread.map(sender.sendall, [piece] * (size // MiB))
         while left:
             left -= receiver.recv_into(buffer)
     return time.perf_counter() - began + _byte_s(receiver, sender)

@@ -30,7 +30,7 @@ class CloudVerge(Peer):
     """
 
     python, programs, options = sys.executable, BIN, ("preserve_owner",)
-    bytecode, source = DATA / "bytecode", HERE.parent
+    source = HERE.parent
     runs_on_network = True
 
     def __init__(self, name, conditions):
@@ -45,7 +45,13 @@ class CloudVerge(Peer):
 
     def interpreter(self):
         """The words that start this system's Python. It keeps compiled modules, as an installed package has them."""
-        return ["env", "PYTHONDONTWRITEBYTECODE=", f"PYTHONPYCACHEPREFIX={self.bytecode}", self.python]
+        return ["env", "PYTHONDONTWRITEBYTECODE=", self.python]
+
+    def start(self) -> None:
+        self.install()
+        # The servers run as users who cannot save compiled modules.
+        sh([sys.executable, "-m", "compileall", "-q", *self.source.glob("*/cloudverge_*/")])
+        super().start()
 
     def program(self, name):
         return [*self.interpreter(), self.programs / name]
@@ -151,7 +157,7 @@ class Unprivileged(CloudVerge):
 
     user, options, runs_on_network = "nobody", (), False
     venv = DATA / "cloudverge-user"
-    python, bytecode = venv / "bin/python", venv / "bytecode"
+    python = venv / "bin/python"
 
     def interpreter(self):
         environment = (f"HOME={self.root}/home", "PATH=/usr/bin:/bin", "LANG=C.UTF-8")
@@ -168,8 +174,6 @@ class Unprivileged(CloudVerge):
         if not os.access(SYSTEM_PYTHON, os.X_OK):
             sys.exit(f"{self.name} needs {SYSTEM_PYTHON}")
         subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", self.venv], check=True)
-        self.bytecode.mkdir(exist_ok=True)
-        shutil.chown(self.bytecode, self.user)
         (site,) = self.venv.glob(f"lib/{Path(SYSTEM_PYTHON).name}/site-packages")
         (site / "borrowed.pth").write_text(
             f"import site; site.addsitedir({sysconfig.get_path('purelib')!r})\n"

@@ -3,7 +3,7 @@
 
   peers.py list
   peers.py bench [NAME ..] [--rounds N] [--scale tiny|small|medium|full] [--only GROUPS] [--out DIR]
-                 [--first-round N] [--disk DIR] [--settle SECONDS] [--measure SECONDS]
+                 [--first-round N] [--repeats N] [--disk DIR] [--settle SECONDS] [--measure SECONDS]
   peers.py network [NAME ..] [--round-trip-ms 1,20] [--mbit N] [--socket-limit BYTES] [the options of bench]
   peers.py start|remount|mount_second|umount_second|stop NAME
   peers.py crowd NAME [--scale ..]
@@ -82,7 +82,7 @@ def fsbench_command(peer, a, result):
         "--note",
         peer.note(),
     ]
-    cmd += ["--lock", a.lock, "--keep", "--repeats", "1", "--json", result]
+    cmd += ["--lock", a.lock, "--keep", "--repeats", a.repeats, "--json", result]
     if not isinstance(peer, Local):
         cmd += ["--remount-cmd", own_command("remount", peer), "--cgroup", peer.cgroup]
         cmd += ["--second-mount-cmd", own_command("mount_second", peer)]
@@ -209,6 +209,7 @@ def parser():
     ap.add_argument("--rounds", type=int, default=3)
     ap.add_argument("--scale", choices=SCALES, help="default: full, and tiny on a network")
     ap.add_argument("--first-round", type=int, default=1)
+    ap.add_argument("--repeats", type=int, default=1, help="of each group in a round, if it takes under 12 s")
     ap.add_argument("--disk", metavar="DIR", type=os.path.abspath, help="keep all stores and caches here")
     ap.add_argument("--round-trip-ms", type=milliseconds, help="default: 1,20")
     ap.add_argument("--mbit", type=float, help="the rate in each direction; default: 1000")

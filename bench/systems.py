@@ -16,7 +16,10 @@ from seaweedfs import SeaweedFS
 
 
 class MooseFS(Peer):
-    """``moosefs-gN`` has N copies. ``moosefs-flush-gN`` also has both settings that its manual offers for flushing."""
+    """``moosefs-gN`` has N copies. ``moosefs-flush-gN`` also has both settings that its manual offers for flushing.
+
+    Its master then flushes each change. Its chunkservers flush later, so fsync still does not wait for their disks.
+    """
 
     netns = runs_on_network = True
     loopback_address = ADDR
