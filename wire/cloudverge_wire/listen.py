@@ -20,11 +20,11 @@ from typing import Any
 
 import structlog
 
+from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, allows_stream_buffer
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.typed import pem_of
 
 BACKLOG = 512
-SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
 LOOK_AGAIN_S = 60.0
 
 log = structlog.get_logger("cloudverge.wire")
@@ -199,8 +199,10 @@ def _bound(family: int, address: Any) -> socket.socket:  # noqa: ANN401  # it de
 def tune_stream(sock: socket.socket) -> None:
     """Set the options of a frame connection: no Nagle delay, large buffers, and keepalive that detects a dead peer."""
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
-    for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-        sock.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
+    if allows_stream_buffer("wmem_max"):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+    if allows_stream_buffer("rmem_max"):
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, STREAM_BUFFER_BYTES)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, seconds in ((socket.TCP_KEEPIDLE, 15), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3)):
         sock.setsockopt(socket.IPPROTO_TCP, option, seconds)

@@ -20,11 +20,11 @@ import trio
 
 from cloudverge_client.servers.tls import TlsTransport
 from cloudverge_client.servers.tlserrors import Untrusted, tls_expected, tls_fault
+from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, allows_stream_buffer
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 TURNS_BEFORE_YIELD = 32
-SOCKET_BUFFER_BYTES = 4 * 1024 * 1024
 PROBE_S = 2.0
 # The kernel closes a connection whose data was not acknowledged for this time. A busy server still acknowledges.
 UNACKNOWLEDGED_MS = 4000
@@ -63,8 +63,10 @@ class PlainTransport:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPIDLE, KEEPALIVE_IDLE_S)
         sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_KEEPINTVL, KEEPALIVE_EVERY_S)
-        for option in (socket.SO_SNDBUF, socket.SO_RCVBUF):
-            sock.setsockopt(socket.SOL_SOCKET, option, SOCKET_BUFFER_BYTES)
+        if allows_stream_buffer("wmem_max"):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+        if allows_stream_buffer("rmem_max"):
+            sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, STREAM_BUFFER_BYTES)
         self._sock = sock
         self._turns = 0
         self.sent_at = 0.0
