@@ -70,13 +70,14 @@ class CloudVerge(Peer):
         return self.root / f"cache-{m.name}"
 
     def mount_options(self) -> list[str]:
-        """They make the mount behave as on another machine, although it could read the cluster's folder."""
-        known = (self.source / "mount/cloudverge_mount/kernel/mountoptions.py").read_text()
-        remote = ["nolocal_reads"] if "nolocal_reads" in known else []
-        return [*self.options, REMOTE_CACHE, *remote, f"fuse={self.binding}"]
+        """With a limit for its cache, the mount behaves as on another machine, and reads no file of the cluster."""
+        return [*self.options, REMOTE_CACHE, f"fuse={self.binding}"]
+
+    def cache_flags(self, m: Path) -> list[str]:
+        return ["--cache-dir", str(self.cache(m))]
 
     def mount(self, m, *more):
-        where = ("--cluster", self.cluster, "--cache-dir", self.cache(m))
+        where = ("--cluster", self.cluster, *self.cache_flags(m))
         options = ",".join(self.mount_options())
         self.call(*self.program("cvmount"), *where, "-o", options, *more, m, is_client=True)
 
@@ -115,10 +116,23 @@ class CloudVerge(Peer):
 class OneMachine(CloudVerge):
     """The default mount beside its cluster, which reads the files of chunks directly."""
 
-    runs_on_network = False
+    runs_on_network = second = False
+
+    def interpreter(self) -> list[str]:
+        """The default folders of the mount lie beside the cluster."""
+        cache = self.cache(self.mounts[0])
+        return [
+            "env",
+            f"XDG_CACHE_HOME={cache}/cache",
+            f"XDG_STATE_HOME={cache}/state",
+            *super().interpreter(),
+        ]
+
+    def cache_flags(self, m: Path) -> list[str]:
+        return []
 
     def mount_options(self) -> list[str]:
-        return ["defaults"]
+        return [*self.options]
 
 
 class Released(CloudVerge):

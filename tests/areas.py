@@ -24,7 +24,7 @@ AREAS = {
     "client/account/": "faults/test_revocation faults/test_key_rotation oneaddress/",
     "client/api/": "api/ web/test_saving",
     "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
-    "client/filedata/download/": "faults/test_cached_files faults/test_damage",
+    "client/filedata/download/": "faults/test_cached_files faults/test_damage budgets/test_disk",
     "client/history/": HISTORY,
     "client/journal/": "simulation/test_world_fsyncs "
     "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",

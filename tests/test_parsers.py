@@ -18,7 +18,6 @@ from unittest.mock import Mock
 import pytest
 import trio
 
-from cloudverge_chunkserver import sidecar
 from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.fetching import Piece
 from cloudverge_chunkserver.gateway.objectformat import ObjectWriter, StoredChunk, TooShort
@@ -27,7 +26,7 @@ from cloudverge_client.journal.segments import Journal
 from cloudverge_embedded.accesskeys import credentials_in
 from cloudverge_offsite import formats, keeping
 from cloudverge_offsite.vault import RecoveryKey, Vault
-from cloudverge_protocol import codec, jsontext, messages, retention, typed
+from cloudverge_protocol import codec, jsontext, messages, retention, sidecar, typed
 from cloudverge_protocol.bucketfile import parse_bucket_file
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import CloudVergeError

@@ -2,7 +2,7 @@
 
 Reading order:
 
-1. ``sidecar``, ``recovery``: the file format, and what it proves (pure)
+1. ``sidecar`` of the protocol, ``recovery``: the file format, and what it proves (pure)
 2. ``disk``, ``posixdisk``, ``memdisk``, ``descriptors``: the interface to a disk; ``redo``: small syncs
 3. ``chunks``, ``appendrules``, ``blockchecks``, ``digesting``, ``capacity``: a chunk in memory, and the rules (pure)
 4. ``store``: the chunks of one server; ``groupcommit``; ``damage``: known damaged blocks; ``fences``

@@ -9,10 +9,10 @@ from typing import NamedTuple
 
 from cloudverge_chunkserver.chunks import BrokenChunk, Chunk, SealedChunk
 from cloudverge_chunkserver.disk import fault_of
-from cloudverge_chunkserver.sidecar import LOG_BYTES_MAX, Header
 from cloudverge_protocol.checksum import Buffer, piece_crcs
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import MAX_APPEND_BYTES
+from cloudverge_protocol.sidecar import LOG_BYTES_MAX, Header
 
 
 class Plan(NamedTuple):

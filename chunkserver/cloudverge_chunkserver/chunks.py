@@ -12,7 +12,9 @@ from typing import NamedTuple
 
 from cloudverge_chunkserver.recovery import Recovered
 from cloudverge_chunkserver.redo import RedoFile, Unsynced
-from cloudverge_chunkserver.sidecar import (
+from cloudverge_protocol.checksum import Buffer, crc32c, split_at_blocks
+from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, Epoch
+from cloudverge_protocol.sidecar import (
     Crcs,
     Header,
     Log,
@@ -22,8 +24,6 @@ from cloudverge_chunkserver.sidecar import (
     encode_lost,
     encode_record,
 )
-from cloudverge_protocol.checksum import Buffer, crc32c, split_at_blocks
-from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, Epoch
 
 
 class State(StrEnum):

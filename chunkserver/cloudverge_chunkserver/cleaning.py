@@ -19,10 +19,10 @@ from cloudverge_chunkserver.chunks import SealedChunk, View
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Workers
 from cloudverge_chunkserver.replicas import Replicas
-from cloudverge_chunkserver.sidecar import Crcs, Range, Table, merged_ranges
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES, ChunkId
+from cloudverge_protocol.sidecar import Crcs, Range, Table, merged_ranges
 
 
 class Cleaner:

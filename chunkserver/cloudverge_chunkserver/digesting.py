@@ -2,12 +2,12 @@
 
 from cloudverge_chunkserver.blockchecks import Span, bad_in_span, unused_in
 from cloudverge_chunkserver.chunks import View
-from cloudverge_chunkserver.sidecar import LOST_CRC, Range, blocks_in, merged_ranges
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.digests import by_block
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, SpaceId
 from cloudverge_protocol.messages import Digest
+from cloudverge_protocol.sidecar import LOST_CRC, Range, blocks_in, merged_ranges
 
 
 class Digesting:

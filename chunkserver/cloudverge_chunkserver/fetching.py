@@ -32,7 +32,11 @@ from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Workers
 from cloudverge_chunkserver.replicas import Replicas, ReplicaStatus
-from cloudverge_chunkserver.sidecar import (
+from cloudverge_protocol.checksum import crc32c, piece_crcs
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied
+from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES, ChunkId, Epoch
+from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply, ReplicaFetch
+from cloudverge_protocol.sidecar import (
     LOST_CRC,
     PARTIAL_LIMIT,
     Header,
@@ -42,10 +46,6 @@ from cloudverge_chunkserver.sidecar import (
     encode_table,
     merged_ranges,
 )
-from cloudverge_protocol.checksum import crc32c, piece_crcs
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied
-from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES, ChunkId, Epoch
-from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply, ReplicaFetch
 
 log = structlog.get_logger("cloudverge.chunkserver.fetch")
 

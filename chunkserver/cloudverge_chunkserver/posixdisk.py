@@ -20,6 +20,7 @@ from cloudverge_chunkserver.disk import Part, Room, Stored
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import SCRATCH_SUFFIX, sync_path, write_atomically
 from cloudverge_host.mounts import filesystem_of
+from cloudverge_host.serverfolder import chunk_file
 from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import LIST_PARTS, ChunkId
@@ -44,7 +45,7 @@ class PosixDisk:
     """A data folder; see ``disk.Disk`` for what each call promises."""
 
     def __init__(self, folder: Path, descriptors: int = 1024) -> None:
-        self._chunks = folder / "chunks"
+        self._home, self._chunks = folder, folder / "chunks"
         self._lost = folder / "lost"
         self._aged_at_s = int(time.monotonic())
         self._files: Descriptors[tuple[int, Part]] = Descriptors(descriptors)
@@ -64,7 +65,7 @@ class PosixDisk:
         return f"{self._chunks}/{chunk % FOLDERS:02x}"
 
     def _path(self, chunk: ChunkId, part: Part) -> str:
-        return f"{self._chunks}/{chunk % FOLDERS:02x}/{chunk:016x}.{part}"
+        return chunk_file(self._home, chunk, part)
 
     def _acquire(self, chunk: ChunkId, part: Part, flags: int = 0) -> Descriptor:
         return self._files.acquire(

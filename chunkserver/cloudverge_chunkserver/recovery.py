@@ -22,9 +22,9 @@ from array import array
 from collections.abc import Callable
 from dataclasses import dataclass
 
-from cloudverge_chunkserver.sidecar import Crcs, Log, Record
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.sidecar import Crcs, Log, Record
 
 Read = Callable[[int, int], Buffer]  # (offset, size) -> the bytes there, fewer at the end of the file
 

@@ -22,12 +22,12 @@ from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.disk import Part, fault_of
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.redo import FILE_BYTES, replay
-from cloudverge_chunkserver.sidecar import Crcs, Header, Table, blocks_in, encode_table, merged_ranges
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, ProtocolFault
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch
 from cloudverge_protocol.messages import Digest, ReplicaDigest
+from cloudverge_protocol.sidecar import Crcs, Header, Table, blocks_in, encode_table, merged_ranges
 
 VERIFY_BYTES: Final = 1024 * 1024
 

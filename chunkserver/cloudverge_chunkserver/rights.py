@@ -27,10 +27,10 @@ from cloudverge_auth.tokens import (
     verify_server,
 )
 from cloudverge_chunkserver.appendrules import no_chunk
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import CHUNK_BYTES, ChunkId, Epoch, ServerId, SpaceId, UserId
 from cloudverge_protocol.messages import Append, Read
+from cloudverge_protocol.sidecar import Header
 from cloudverge_wire.limits import group_of
 
 _TICKETS: Final = 8192

@@ -35,7 +35,10 @@ from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part, Stored, fault_of
 from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.recovery import recover
 from cloudverge_chunkserver.redo import replay
-from cloudverge_chunkserver.sidecar import (
+from cloudverge_protocol.checksum import Buffer, piece_crcs
+from cloudverge_protocol.errors import ChunkFault, Code, Denied
+from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch, SpaceId
+from cloudverge_protocol.sidecar import (
     HEADER_BYTES,
     LOG_BYTES_MAX,
     Header,
@@ -44,9 +47,6 @@ from cloudverge_chunkserver.sidecar import (
     parse_log,
     parse_table,
 )
-from cloudverge_protocol.checksum import Buffer, piece_crcs
-from cloudverge_protocol.errors import ChunkFault, Code, Denied
-from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch, SpaceId
 
 log = structlog.get_logger("cloudverge.chunkserver.store")
 

@@ -1,12 +1,17 @@
-"""The files of a server that the operator's commands use, too: some names in its data folder, and a bucket's file."""
+"""The files of a server that other programs use, too: some names in its data folder, and a bucket's file."""
 
+import errno
 import os
+import stat
+from collections.abc import Iterator
+from contextlib import contextmanager
 from pathlib import Path
 from typing import Final
 
 from cloudverge_host.locks import is_locked, take_lock
 from cloudverge_protocol.bucketfile import BucketFile, parse_bucket_file
 from cloudverge_protocol.errors import Code, Refused, Unavailable, file_error
+from cloudverge_protocol.ids import LIST_PARTS
 
 LOCK: Final = "lock"  # held while the server runs, with the pid that stops it
 MEMBERSHIP: Final = "membership.json"  # a chunkserver's id and cluster
@@ -15,6 +20,34 @@ REJOIN: Final = (
 )
 
 _BUCKET_FILE_BYTES_MAX: Final = 64 * 1024
+_MEMBERSHIP_BYTES_MAX: Final = 64 * 1024
+
+
+def chunk_file(folder: Path, chunk: int, suffix: str) -> str:
+    """The path of a file of a chunk, in the data folder of a chunkserver."""
+    return f"{folder}/chunks/{chunk % LIST_PARTS:02x}/{chunk:016x}.{suffix}"
+
+
+@contextmanager
+def opened_in(folder: Path, path: str) -> Iterator[tuple[int, int]]:
+    """A descriptor for reading a file of the server with this data folder, and the size of the file. Raises OSError.
+
+    A server can have fewer rights than the reader. So a link, a pipe and a file of another owner are refused.
+    """
+    fd = os.open(path, os.O_RDONLY | os.O_NOFOLLOW | os.O_NONBLOCK | os.O_CLOEXEC)
+    try:
+        found = os.fstat(fd)
+        if not stat.S_ISREG(found.st_mode) or found.st_uid != os.stat(folder).st_uid:
+            raise PermissionError(errno.EPERM, "the server has not written this file", path)
+        yield fd, found.st_size
+    finally:
+        os.close(fd)
+
+
+def read_membership(folder: Path) -> bytes:
+    """The JSON of ``MEMBERSHIP``. Raises OSError."""
+    with opened_in(folder, f"{folder}/{MEMBERSHIP}") as (fd, _):
+        return os.read(fd, _MEMBERSHIP_BYTES_MAX)
 
 
 def lock_folder(folder: Path) -> int:

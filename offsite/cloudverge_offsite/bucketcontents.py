@@ -9,7 +9,6 @@ from cloudverge_chunkserver.blockchecks import unused_in
 from cloudverge_chunkserver.gateway.bucket import Bucket
 from cloudverge_chunkserver.gateway.objectformat import StoredChunk
 from cloudverge_chunkserver.gateway.s3 import open_store
-from cloudverge_chunkserver.sidecar import SidecarDamaged
 from cloudverge_host.serverfolder import read_bucket_file
 from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source
@@ -19,6 +18,7 @@ from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
 from cloudverge_protocol.messages import Digest
 from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
+from cloudverge_protocol.sidecar import SidecarDamaged
 
 READ_BYTES = 4 * 1024 * 1024
 

@@ -25,15 +25,6 @@ from cloudverge_chunkserver.datafolder import Membership
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.posixdisk import FOLDERS, PosixDisk
 from cloudverge_chunkserver.recovery import recover
-from cloudverge_chunkserver.sidecar import (
-    Header,
-    SidecarDamaged,
-    Table,
-    encode_table,
-    merged_ranges,
-    parse_log,
-    parse_table,
-)
 from cloudverge_host.files import read_optional, sync_path, write_atomically
 from cloudverge_host.serverfolder import MEMBERSHIP
 from cloudverge_offsite.comparing import digest_like
@@ -45,6 +36,15 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
 from cloudverge_protocol.messages import Digest
 from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
+from cloudverge_protocol.sidecar import (
+    Header,
+    SidecarDamaged,
+    Table,
+    encode_table,
+    merged_ranges,
+    parse_log,
+    parse_table,
+)
 
 READ_BYTES: Final = 1024 * 1024
 REPLACED: Final = "replaced"  # in a data folder: replicas with other contents, in data folders of their own

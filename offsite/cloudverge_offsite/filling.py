@@ -22,7 +22,6 @@ from cloudverge_chunkserver.capacity import Capacity
 from cloudverge_chunkserver.chunks import SealedChunk
 from cloudverge_chunkserver.datafolder import Home
 from cloudverge_chunkserver.posixdisk import PosixDisk
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.settings import Settings, chunkserver_names
@@ -38,6 +37,7 @@ from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_protocol.ranges import Range, common, size_of, without
+from cloudverge_protocol.sidecar import Header
 from cloudverge_wire.clusterid import raised
 from cloudverge_wire.handover import OF_CHUNKSERVER, take_back
 

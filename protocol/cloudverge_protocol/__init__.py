@@ -6,8 +6,8 @@ package may import this one; it imports no other.
 
 Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
 ``packedextents``, ``extents``, ``ranges``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``,
-``frames``, ``messages``, ``codec``; ``checksum``, ``digests``, ``receipts``, ``databasekey``, ``refusals``,
-``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
+``frames``, ``messages``, ``codec``; ``checksum``, ``sidecar``, ``digests``, ``receipts``, ``databasekey``,
+``refusals``, ``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
 ``metaservercode``, ``servertokens``, ``s3answers``, ``terminaltext``, ``plurals``, ``displaynames``.
 
 ``moved`` keeps the released names of modules that have moved. ``loading`` imports the code of a program.

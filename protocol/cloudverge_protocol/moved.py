@@ -58,6 +58,7 @@ MOVED: Final = {
     **_modules("cloudverge_chunkserver", "cloudverge_embedded", "join metaservernode nodeuser"),
     "cloudverge_chunkserver.enrolment": "cloudverge_wire.enrolment",
     "cloudverge_chunkserver.nodefolder": "cloudverge_host.nodefolder",
+    "cloudverge_chunkserver.sidecar": "cloudverge_protocol.sidecar",
     "cloudverge_embedded.atomicfile": "cloudverge_host.files",
     "cloudverge_embedded.folder": "cloudverge_host.clusterfolder",
     "cloudverge_embedded.locks": "cloudverge_host.locks",

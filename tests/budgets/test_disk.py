@@ -40,6 +40,29 @@ def test_the_cache_on_the_disk_of_the_servers_shrinks_unless_it_has_a_limit(clus
         detach(path)
 
 
+def test_the_default_mount_beside_its_cluster_reads_the_files_of_sealed_chunks(cluster):
+    first, data = cluster.mount(), os.urandom(48 * MIB)
+    (first.path / "film").write_bytes(data)
+    first.umount()
+    home, path = cluster.new_path("home"), cluster.new_path("m")
+    env = os.environ | {"XDG_CACHE_HOME": f"{home}/cache", "XDG_STATE_HOME": f"{home}/state"}
+    program("cvmount", "--cluster", cluster.home, "--user", first.user, path, env=env)
+
+    def is_read_directly():
+        """Only bytes that come from a chunkserver are cached."""
+        program("cv", "evict", path / "film", env=env)
+        assert (path / "film").read_bytes() == data
+        return size_of(home / "cache") < 2 * MIB
+
+    try:
+        wait_until(is_read_directly, 60, "the chunks are sealed, and read from their files")
+        (path / "copy").write_bytes(data[::-1])
+        program("cvumount", path, env=env)
+    finally:
+        detach(path)
+    assert (cluster.mount_again(first, cold=True).path / "copy").read_bytes() == data[::-1]
+
+
 @pytest.mark.parametrize(
     ("servers", "is_same"),
     [

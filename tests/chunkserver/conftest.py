@@ -20,7 +20,6 @@ from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.datafolder import Membership
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.server import ChunkServer
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.ids import CHUNK_BYTES, PROTOCOL_VERSION
@@ -35,6 +34,7 @@ from cloudverge_protocol.messages import (
     ReadReply,
     ReplicaSeal,
 )
+from cloudverge_protocol.sidecar import Header
 from cloudverge_wire.frameclient import FrameClient
 
 CLUSTER = "c" * 32

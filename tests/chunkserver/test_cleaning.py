@@ -12,12 +12,12 @@ from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_chunkserver.replicas import Replicas
-from cloudverge_chunkserver.sidecar import merged_ranges
 from cloudverge_offsite.chunkfiles import write_replicas
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import FrameType, ReplicaClean, ReplicaFetch, ReplicaVerify
 from cloudverge_protocol.ranges import without
+from cloudverge_protocol.sidecar import merged_ranges
 from tests.fixtures.powerloss import loses_power
 
 pytestmark = pytest.mark.anyio

@@ -7,13 +7,13 @@ from hypothesis import given, settings
 from hypothesis import strategies as st
 
 from cloudverge_chunkserver.chunks import SealedChunk
-from cloudverge_chunkserver.sidecar import Header, Table, merged_ranges
 from cloudverge_offsite.comparing import digest_like, proves
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import Digest
 from cloudverge_protocol.ranges import merged, without
+from cloudverge_protocol.sidecar import Header, Table, merged_ranges
 
 DATA = random.Random(1).randbytes(4 * BLOCK_BYTES)
 lengths = st.integers(1, len(DATA)) | st.sampled_from([BLOCK_BYTES, 2 * BLOCK_BYTES])

@@ -7,13 +7,13 @@ import pytest
 
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.gateway.uploading import make_object
-from cloudverge_chunkserver.sidecar import LOST_CRC
 from cloudverge_offsite.chunkfiles import Replica
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import FrameType, ReplicaClean, ReplicaDigest, ReplicaFetch, ReplicaStat
+from cloudverge_protocol.sidecar import LOST_CRC
 from tests.buckets.stores import ACCESS
 from tests.chunkserver.test_damage import DATA, error_of, flip, sealed_on
 

@@ -14,11 +14,11 @@ from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.replicas import Replicas
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import ChunkFault
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES
+from cloudverge_protocol.sidecar import Header
 
 RIGHT = Header(1, 7, 1, CHUNK_BYTES)
 BYTES = bytes(i * 7 % 251 for i in range(4 * BLOCK_BYTES))

@@ -15,12 +15,12 @@ from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.replicas import Replicas
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_offsite.chunkfiles import Replica
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import CHUNK_BYTES
+from cloudverge_protocol.sidecar import Header
 
 CHUNK, SPACE = 1, 7
 

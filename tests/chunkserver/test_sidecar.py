@@ -6,7 +6,8 @@ import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
-from cloudverge_chunkserver.sidecar import (
+from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.sidecar import (
     HEADER_BYTES,
     Header,
     SidecarDamaged,
@@ -18,7 +19,6 @@ from cloudverge_chunkserver.sidecar import (
     parse_log,
     parse_table,
 )
-from cloudverge_protocol.ids import BLOCK_BYTES
 
 HEADER = Header(5, 7, 3, 1 << 26)
 

@@ -14,11 +14,11 @@ from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.redo import FIRST_SYNCS
 from cloudverge_chunkserver.replicas import Replicas
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.sidecar import Header
 
 CHUNK, SPACE = 1, 7
 LIMIT = 3 * BLOCK_BYTES

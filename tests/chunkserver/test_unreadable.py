@@ -11,10 +11,10 @@ from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.replicas import Replicas
 from cloudverge_chunkserver.scrub import Scrub
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.sidecar import Header
 
 pytestmark = pytest.mark.anyio
 BODY = bytes(100_000)

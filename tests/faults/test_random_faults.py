@@ -15,7 +15,7 @@ import pytest
 
 from cloudverge_chunkserver.blockchecks import Span, bad_in_span, without_unused
 from cloudverge_chunkserver.chunks import SealedChunk
-from cloudverge_chunkserver.sidecar import parse_table
+from cloudverge_protocol.sidecar import parse_table
 from tests.fixtures.cluster import Cluster, kill_process, wait_until
 from tests.fixtures.wanderer import Wanderer, compare
 

@@ -19,11 +19,11 @@ from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.gateway import cipher
 from cloudverge_chunkserver.gateway.objectformat import Blocks, StoredChunk, TooShort, associated_data
 from cloudverge_chunkserver.gateway.s3 import PAGE, Store
-from cloudverge_chunkserver.sidecar import Range
 from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.ids import ChunkId
 from cloudverge_protocol.messages import Digest
+from cloudverge_protocol.sidecar import Range
 
 OWNER: Final = "owner"
 MARK: Final = "mark"

@@ -17,8 +17,8 @@ from cryptography.hazmat.primitives.ciphers.aead import AESGCM
 from cryptography.hazmat.primitives.hashes import SHA256
 from cryptography.hazmat.primitives.kdf.hkdf import HKDF
 
-from cloudverge_chunkserver.sidecar import Range
 from cloudverge_protocol.checksum import Buffer
+from cloudverge_protocol.sidecar import Range
 
 SEGMENT_BYTES: Final = 64 * 1024
 HEADER_BYTES: Final = 40

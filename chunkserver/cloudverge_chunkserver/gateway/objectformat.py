@@ -13,7 +13,9 @@ from cloudverge_chunkserver.blockchecks import Span, bad_in_span, unused_in
 from cloudverge_chunkserver.chunks import SealedChunk
 from cloudverge_chunkserver.fetching import Piece
 from cloudverge_chunkserver.gateway import cipher
-from cloudverge_chunkserver.sidecar import (
+from cloudverge_protocol.bucketfile import BucketFile
+from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.sidecar import (
     Header,
     Range,
     SidecarDamaged,
@@ -22,8 +24,6 @@ from cloudverge_chunkserver.sidecar import (
     merged_ranges,
     parse_table,
 )
-from cloudverge_protocol.bucketfile import BucketFile
-from cloudverge_protocol.ids import BLOCK_BYTES
 
 _SIZE_BYTES: Final = 4
 _TABLE_ROOM: Final = 128 * 1024  # a chunk in which every second page is unused has a table of 68 KiB

@@ -19,7 +19,6 @@ from cloudverge_chunkserver.gateway.reading import Reader
 from cloudverge_chunkserver.gateway.uploading import make_object
 from cloudverge_chunkserver.rights import Rights
 from cloudverge_chunkserver.service import exact_reply, handler_for, is_exact, raise_floors
-from cloudverge_chunkserver.sidecar import SidecarDamaged
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, Epoch
 from cloudverge_protocol.messages import (
@@ -41,6 +40,7 @@ from cloudverge_protocol.messages import (
     ReplicaVerified,
     ReplicaVerify,
 )
+from cloudverge_protocol.sidecar import SidecarDamaged
 from cloudverge_wire.peer import Answer, Peer
 from cloudverge_wire.rights import CHUNKSERVER_FRAMES
 from cloudverge_wire.routerights import check_declared

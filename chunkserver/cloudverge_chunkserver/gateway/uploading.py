@@ -11,11 +11,11 @@ from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.connections import Links
 from cloudverge_chunkserver.fetching import PIECE_BLOCKS, NoSource, Piece, ask_source, completed
 from cloudverge_chunkserver.gateway.objectformat import ObjectWriter
-from cloudverge_chunkserver.sidecar import Header
 from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES
 from cloudverge_protocol.messages import ReplicaFetch
+from cloudverge_protocol.sidecar import Header
 
 
 async def make_object(links: Links, wanted: ReplicaFetch, access: BucketFile) -> mmap.mmap:

@@ -8,6 +8,7 @@ If a certificate authority is known, nothing is ever sent in plain text.
 import json
 import os
 import ssl
+from contextlib import suppress
 from dataclasses import dataclass, replace
 from pathlib import Path
 from typing import Any
@@ -16,8 +17,10 @@ from urllib.parse import urlsplit
 from cloudverge_client.servers.route import Route, RoutedTls, address_in
 from cloudverge_host.clusterfolder import REPORT, Folder, default_root
 from cloudverge_host.locks import is_locked
+from cloudverge_host.serverfolder import read_membership
 from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
+from cloudverge_protocol.ids import ServerId
 
 METASERVER_PORT = 7421  # for frames, if none is given
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
@@ -109,17 +112,32 @@ def load_cluster(folder: Path) -> Endpoints:
         raise ProtocolFault(Code.BAD_REQUEST, f"{path} is damaged: {error!r}") from None
 
 
-def stores_on_disk_of(folder: Path, path: Path) -> bool:
-    """Whether the cluster in ``folder`` has no bucket, and its own chunkservers use the file system of ``path``."""
+def _stores_on_disk_of(folder: Path, path: Path) -> list[Path]:
     try:
         servers = json.loads((folder / REPORT).read_bytes())["servers"]
         if any(server["name"].startswith("gateway") for server in servers):
-            return False
+            return []
         stores = [Path(server["data_dir"]) for server in servers if server["name"].startswith("chunkserver")]
         existing = next(each for each in (path, *path.parents) if each.exists())
-        return {store.stat().st_dev for store in stores} == {existing.stat().st_dev}
+        return stores if {store.stat().st_dev for store in stores} == {existing.stat().st_dev} else []
     except (OSError, ValueError, KeyError, TypeError):
-        return False
+        return []
+
+
+def stores_on_disk_of(folder: Path, path: Path) -> bool:
+    """Whether the cluster in ``folder`` has no bucket, and its own chunkservers use the file system of ``path``."""
+    return bool(_stores_on_disk_of(folder, path))
+
+
+def data_folders_on_disk_of(folder: Path, path: Path, cluster: str) -> dict[ServerId, Path]:
+    """If ``stores_on_disk_of``, the data folders of those chunkservers of ``cluster`` that this user may read."""
+    found = {}
+    for store in _stores_on_disk_of(folder, path):
+        with suppress(OSError, ValueError, KeyError, TypeError, RecursionError):
+            membership = json.loads(read_membership(store))
+            if membership["cluster"] == cluster:
+                found[ServerId(membership["server"])] = store
+    return found
 
 
 def supervisor_runs(folder: Path) -> bool:

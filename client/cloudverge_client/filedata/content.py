@@ -27,6 +27,7 @@ from cloudverge_client.filedata.download.access import Access, GuestAccess, Memb
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.evicting import unwanted_of
 from cloudverge_client.filedata.download.idlecache import shrink_when_idle
+from cloudverge_client.filedata.download.localchunks import DataFolders, LocalChunks
 from cloudverge_client.filedata.download.memorycache import BlockCache
 from cloudverge_client.filedata.download.rangetickets import RangeBook
 from cloudverge_client.filedata.download.reader import Reader
@@ -76,6 +77,7 @@ class Content:
         blocks: Path | None = None,
         kept: Kept | None = None,
         must_keep_cache: Callable[[], bool] = lambda: False,
+        data_folders: DataFolders = dict,
     ) -> None:
         self._sink, self._kept, self._cluster = sink, kept, cluster
         self.waiting_reads = 0  # of programs, for bytes that are not pinned
@@ -88,11 +90,13 @@ class Content:
         self._folders = cache_dir, blocks or cache_dir / "blocks"
         first_number = time.time_ns() // 1000
         self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self.give_way)
+        self._local = LocalChunks(data_folders, rights)
         self._disk = DiskCache(
             self._folders[1],
             self._budgets.disk_cache_bytes,
             is_tagged=blocks is not None,
             must_keep=must_keep_cache,
+            is_third_copy=self._local.is_in_use,
         )
         self._tickets = TicketBook(meta, rights)
         self._seqs, self._seq = itertools.count(1), 0
@@ -120,6 +124,7 @@ class Content:
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
         self.disk_cache, self.cached_pieces = self._disk, self._disk.pieces
+        self.committed = self._disk.uncommitted.committed
 
     def _make_reader(self, meta: MetaClient, rights: Rights) -> Reader:
         locations = Locations(meta, rights, self._uploader.places_of)
@@ -130,6 +135,7 @@ class Content:
             self._troubles.saw_damage,
             rights.contact,
             self._download_pace,
+            self._local,
         )
         access: Access
         if rights.confined:
@@ -463,6 +469,7 @@ class Content:
     def set_limits(self, limits: Limits) -> None:
         """Use these limits from now on. Unsent bytes above a new limit stay."""
         self._disk.resize(limits.cache or self._budgets.disk_cache_bytes)
+        self._local.is_wanted = not limits.cache
         self._spill.limit_bytes = limits.unsent or self._budgets.spill_bytes
         self._upload_pace.limit(limits.upload)
         self._download_pace.limit(limits.download)

@@ -17,7 +17,7 @@ import msgspec
 from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId
-from cloudverge_protocol.inodes import Extents
+from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Receipt
 
 MAX_EXTENTS = 2000  # of one enter_write
@@ -91,6 +91,9 @@ class FileData(Protocol):
     async def upload(self, ino: InodeId, *, may_give_up: bool = False) -> None: ...
     def extents_in_flight(self, ino: InodeId) -> Extents:
         """The extents of the next Write, if one small append has all dirty bytes of the file. Otherwise none."""
+
+    def committed(self, extents: Iterable[Extent]) -> None:
+        """The metaserver has committed Writes with these extents."""
 
     def hurry(self, ino: InodeId) -> None:
         """Upload this file before others, without waiting for it."""

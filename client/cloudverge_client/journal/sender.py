@@ -14,7 +14,7 @@
 - ``barrier`` waits until all current entries are settled: committed, or set aside.
 """
 
-from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Sequence
+from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
 from contextlib import asynccontextmanager
 from typing import Final, Protocol, cast
 
@@ -32,6 +32,7 @@ from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
 from cloudverge_protocol.fulldisk import is_batch_refusal
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
+from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationClose, Message, Receipt
 from cloudverge_protocol.operations import ChunkDone, Entry, Reap, Write
 
@@ -305,6 +306,7 @@ class Shipper:
             done = self._outbox.done(count)
             self.record_acked(Incarnation(done[-1].incarnation), EntryNumber(done[-1].number))
             self._ledger.committed(done)
+            self._ledger.writes.content.committed(_extents_of(done))
             self._ledger.rights.note_growth(
                 sum([item.growth_bytes for item in done]), sum([item.growth_inodes for item in done])
             )
@@ -410,6 +412,13 @@ class Shipper:
                 raise Unavailable(
                     Code.TIMEOUT, self.trouble or f"nothing was committed for {PATIENCE_S:.0f} seconds"
                 )
+
+
+def _extents_of(items: Iterable[Item]) -> Iterator[Extent]:
+    """The extents of the Writes among these entries. Each entry is decoded only when it is reached."""
+    for item in items:
+        if item.receipts and isinstance(op := entry_of(item).op, Write):
+            yield from op.extents
 
 
 def _is_of_contents(items: Iterable[Item]) -> bool:

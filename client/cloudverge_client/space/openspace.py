@@ -23,6 +23,7 @@ from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.credentials import Expired, SignedOut
 from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.filedata.content import Content
+from cloudverge_client.filedata.download.localchunks import DataFolders
 from cloudverge_client.filedata.interface import Sink
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_client.pins.store import KEPT, KeptStore
@@ -114,6 +115,7 @@ class SpaceUse:
     limits: Mapping[str, int] = field(default_factory=dict)
     saves_refused: bool = True  # refused files are copied to the recovery folder
     is_on_servers_disk: Callable[[], bool] = lambda: False  # of the cache; see ``idlecache``
+    data_folders: DataFolders = dict  # see ``localchunks``
 
 
 class OpenSpace:
@@ -363,7 +365,7 @@ class OpenSpace:
             cluster, blocks = self.identity.cluster, self.folder.blocks
             self.content = Content(
                 meta, session, cluster, cache, sink, use.budgets, tls=tls, blocks=blocks, kept=store,
-                must_keep_cache=lambda: self._guard.is_due or self.eviction.is_lost,
+                must_keep_cache=lambda: self._guard.is_due or self.eviction.is_lost, data_folders=use.data_folders,
             )  # fmt: skip
             if self.room is not None:
                 self.room.cache_gives_way = self.content.give_way

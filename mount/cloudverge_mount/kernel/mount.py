@@ -24,7 +24,9 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import VIRTUAL_START
 
-READ_AHEAD_KB: Final = 1024  # with the kernel's default of 128, there are eight times as many requests
+READ_AHEAD_KB: Final = 1024  # with the kernel's default, there are eight times as many requests
+DEFAULT_READ_AHEAD_KB: Final = 128
+DISTANT_S: Final = 0.008  # of a round trip to the servers
 BACKGROUND_MAX: Final = 64  # asynchronous reads at a time; the kernel's default is 12
 REQUEST_TIMEOUT_S: Final = 28.0  # a call may take 30 s, and the mount checks the time once a second
 SLOW_REQUEST_TIMEOUT_S: Final = 600.0  # for requests that end by their own rule of progress
@@ -123,6 +125,7 @@ class KernelMount(ABC):
         if there is not None:
             self.device = there.device
             _tune(there.device)
+            self.fit_read_ahead(0.0)
             if not is_watched:
                 self._watchdog = Watchdog(self._mountpoint, there.device, unmounts=self._unmounts_itself)
 
@@ -196,6 +199,16 @@ class KernelMount(ABC):
         """The time limit of a request begins anew whenever ``progress`` has changed for the name of its call."""
         self._progress = progress
 
+    def fit_read_ahead(self, round_trip_s: float) -> None:
+        """Let the kernel ask for large ranges only if the servers are near. Only root may, and open files keep theirs.
+
+        The way to distant servers is often slow. A program would wait there for a whole range after each seek.
+        """
+        size_kb = READ_AHEAD_KB if round_trip_s < DISTANT_S else DEFAULT_READ_AHEAD_KB
+        if self.device and not self.ended:
+            with contextlib.suppress(OSError):
+                (Path("/sys/class/bdi") / self.device / "read_ahead_kb").write_text(str(size_kb))
+
     def end_if_unmounted(self) -> None:
         """Stop if the mount is not in the mount table any more. Another mount namespace may still have it.
 
@@ -218,10 +231,9 @@ class KernelMount(ABC):
 
 
 def _tune(device: str) -> None:
-    """Allow larger reads, and more at a time. Only root may set the first."""
+    """Allow more reads at a time."""
     connection = connection_of(device)
     for file, value in (
-        (Path("/sys/class/bdi") / device / "read_ahead_kb", READ_AHEAD_KB),
         (connection / "max_background", BACKGROUND_MAX),
         (connection / "congestion_threshold", BACKGROUND_MAX * 3 // 4),
     ):

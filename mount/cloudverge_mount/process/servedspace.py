@@ -3,12 +3,13 @@
 from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
+from pathlib import Path
 from typing import Final, Self, TypeVar
 
 import trio
 
 from cloudverge_client.account.authserver import AuthClient
-from cloudverge_client.account.clusteraddress import stores_on_disk_of
+from cloudverge_client.account.clusteraddress import data_folders_on_disk_of, stores_on_disk_of
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry, continued, enter, loss_of
@@ -39,7 +40,7 @@ from cloudverge_mount.process.statefolders import unsafe_place, used_folders
 from cloudverge_mount.process.statusreport import ServerList, describe
 from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import InodeId, ServerId
 
 T = TypeVar("T")
 INNER_MOUNTS_MAX: Final = 10  # that the status names
@@ -58,6 +59,13 @@ def _is_on_servers_disk(config: MountConfig, folder: CacheFolder) -> bool:
     if config.cache_folder is not None or config.cluster_folder is None:
         return False
     return stores_on_disk_of(config.cluster_folder, folder.blocks)
+
+
+def _data_folders(config: MountConfig, folder: CacheFolder, cluster: str) -> dict[ServerId, Path]:
+    """Of the chunkservers whose files the mount reads directly."""
+    if config.cache_folder is not None or config.cluster_folder is None:
+        return {}
+    return data_folders_on_disk_of(config.cluster_folder, folder.blocks, cluster)
 
 
 async def _entry_if_rolled_back(config: MountConfig, auth: AuthClient, last: LastSession) -> Entry | None:
@@ -124,6 +132,7 @@ class ServedSpace:
                 names=entry.names,
                 limits={**taken(entry, folder), **parse_limits(options.values)},
                 is_on_servers_disk=partial(_is_on_servers_disk, config, folder),
+                data_folders=partial(_data_folders, config, folder, entry.identity.cluster),
             )
             space = OpenSpace(entry.identity, ticket, lambda last: locate(config, last), folder, use)
         except BaseException:

@@ -144,6 +144,7 @@ def open_mount(tmp_path):
         names=None,
         confined=False,
         limits=None,
+        data_folders=dict,
     ):
         async with trio.open_nursery() as nursery:
             if cluster is None:
@@ -159,8 +160,9 @@ def open_mount(tmp_path):
             rights.confined = confined
             small = Budgets(disk_cache_bytes=0)
             content = Content(
-                MetaClient(link), rights, "c", cache_dir or tmp_path / "cache", names, budgets or small
-            )
+                MetaClient(link), rights, "c", cache_dir or tmp_path / "cache", names, budgets or small,
+                data_folders=data_folders,
+            )  # fmt: skip
             names.content = content
             if limits is not None:
                 content.set_limits(limits)

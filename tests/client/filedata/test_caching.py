@@ -5,6 +5,7 @@ import itertools
 from cloudverge_client.filedata.download.memorycache import LEAST_WEIGHT, BlockCache, Run
 from cloudverge_client.filedata.download.readahead import (
     FIRST_TRAIL,
+    HEADER_BYTES,
     LARGEST_TRAIL,
     LARGEST_WINDOW,
     Readahead,
@@ -24,7 +25,7 @@ def test_the_readahead_of_a_stream_grows_and_requests_nothing_twice():
     patterns, asked, at = Readahead(), [], 0
     while at < 64 * MIB:
         advice = patterns.note(1, at, 128 * KIB)
-        assert advice.pattern == "stream"
+        assert advice.pattern == ("header" if at < HEADER_BYTES else "stream")
         if advice.ahead_end:
             asked.append((advice.ahead_start, advice.ahead_end))
         at += 128 * KIB
@@ -37,7 +38,15 @@ def test_slightly_reordered_reads_are_still_a_stream():
     patterns = Readahead()
     offsets = [0, 128, 384, 256, 640, 512, 768]
     kinds = [patterns.note(1, offset * KIB, 128 * KIB).pattern for offset in offsets]
-    assert kinds == ["stream"] * 7
+    assert kinds == ["header"] * 4 + ["stream"] * 3
+
+
+def test_a_seek_of_a_long_stream_reads_ahead_at_once_and_a_further_jump_does_not():
+    patterns = Readahead()
+    for at in range(0, 4 * MIB, 128 * KIB):
+        patterns.note(1, at, 128 * KIB)
+    assert patterns.note(1, 50 * MIB, MIB) == ("random", 51 * MIB, 52 * MIB)
+    assert patterns.note(1, 90 * MIB, MIB) == ("random", 0, 0)
 
 
 def test_scattered_reads_cause_no_readahead():

@@ -88,9 +88,9 @@ async def test_any_range_of_a_cached_run_is_returned_correctly(cache):
 async def test_only_the_needed_pages_of_an_already_verified_block_are_read(cache, monkeypatch):
     await stored(cache, run(3))
     await cache.part(3, 70_000, 70_010)
-    lengths, read = [], cache._read_at_hand
+    lengths, read = [], cache._reads.read
     monkeypatch.setattr(
-        cache, "_read_at_hand", lambda fd, at, length: lengths.append(length) or read(fd, at, length)
+        cache._reads, "read", lambda fd, at, length: lengths.append(length) or read(fd, at, length)
     )
     await cache.part(3, 90_000, 90_010)
     await cache.part(3, 1 * BLOCK_BYTES + 4000, 1 * BLOCK_BYTES + 5000)

@@ -5,6 +5,7 @@ import random
 
 import pytest
 import trio
+import trio.testing
 
 from cloudverge_client.filedata.download.memorycache import key_of
 from cloudverge_client.filedata.download.readahead import FIRST_TRAIL
@@ -12,6 +13,7 @@ from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import FrameType
+from tests.client.filedata.conftest import name_file, store
 from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
@@ -390,3 +392,47 @@ async def test_concurrent_reads_of_a_block_fetch_it_once(open_mount, no_hedges):
             for _ in range(20):
                 nursery.start_soon(mount.names.read, INO)
         assert len(reads(mount)) == 1
+
+
+def photos(mount, count, size=3_000_000):
+    """Files that follow each other in one chunk, so that they begin inside blocks."""
+    data = os.urandom(count * size)
+    store(mount, data)
+    for number in range(count):
+        name_file(mount, (0, size, number * size), ino=INO + number)
+    return [data[at : at + size] for at in range(0, len(data), size)]
+
+
+def asked_bytes(mount):
+    return sum(message.length for message in reads(mount))
+
+
+@pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
+@pytest.mark.parametrize("steps_kib", [(128,), (16, 32, 64)], ids=["one read", "small reads"])
+async def test_the_headers_of_photos_cost_at_most_three_times_their_bytes(
+    open_mount, no_hedges, confined, steps_kib
+):
+    """The steps are what the kernel asks for when a program reads 64 KiB."""
+    async with open_mount(confined=confined) as mount:
+        for number, photo in enumerate(photos(mount, 10)):
+            at = 0
+            for length in (step << 10 for step in steps_kib):
+                assert await mount.names.read(INO + number, at, length) == photo[at : at + length]
+                at += length
+        await trio.testing.wait_all_tasks_blocked(0.05)
+        assert asked_bytes(mount) <= 10 * 3 * (64 << 10)
+
+
+async def test_after_a_whole_file_only_the_next_one_is_read_ahead_at_once(open_mount, no_hedges):
+    async with open_mount() as mount:
+        size, step = 400_000, 128 << 10
+        first, *_ = photos(mount, 3, size)
+        assert b"".join([await mount.names.read(INO, at, step) for at in range(0, size, step)]) == first
+        fetched = []
+        for ino in (INO + 1, INO + 2):
+            before = asked_bytes(mount)
+            await mount.names.read(ino, 0, step)
+            await trio.testing.wait_all_tasks_blocked(0.05)
+            fetched.append(asked_bytes(mount) - before)
+        assert fetched[0] >= size - BLOCK_BYTES
+        assert fetched[1] <= step + BLOCK_BYTES

@@ -134,3 +134,15 @@ def test_a_line_that_was_slow_for_a_moment_counts_as_fast_again():
     speed.asked(5.0)
     speed.ended(BLOCK_BYTES, 5.002)
     assert speed.ahead(24 * MIB) == 24 * MIB
+
+
+def test_beside_seeks_a_slow_network_carries_little_more_than_two_round_trips_of_read_ahead():
+    speed = LineSpeed()
+    speed.fastest_call_s = 0.04
+    speed.asked(0.0)
+    speed.asked(0.0)
+    speed.ended(BLOCK_BYTES, 0.2)  # TCP begins slowly
+    assert speed.on_line(expects_seeks=True) == speed.on_line()
+    speed.ended(2_000_000 - BLOCK_BYTES, 1.0)
+    assert speed.on_line(expects_seeks=True) == pytest.approx(2_000_000 * 0.1)
+    assert speed.on_line() == pytest.approx(2_000_000 * 0.5)

@@ -2,7 +2,7 @@
 
 Reading order:
 
-- readahead, reader, access, rangetickets, replicas, linespeed, aheadgate;
-- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting;
-- what they leave out: longreads, idlecache.
+- readahead, reader, access, rangetickets, replicas, localchunks, linespeed, aheadgate;
+- the caches: memorycache, diskcache, writequeue, diskformat, segments, growingblocks, blockparts, evicting, filereads;
+- what they leave out: longreads, uncommitted, idlecache.
 """

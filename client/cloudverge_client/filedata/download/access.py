@@ -12,6 +12,7 @@ from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import Run
 from cloudverge_client.filedata.download.rangetickets import RangeBook, Right
 from cloudverge_client.filedata.download.readahead import (
+    FIRST_TRAIL,
     LONG_READ,
     RANDOM_BYTES,
     SHORT_READ,
@@ -113,6 +114,9 @@ class MemberAccess(_Pieces):
                 return start, end
             first = start - start % size
             start, end = max(first, extent.chunk_offset), max(end, min(first + size, extent_end))
+        elif pattern == "header" and self._disk.wants_parts:
+            # The bytes before a file are those of another one.
+            return max(start - start % BLOCK_BYTES, extent.chunk_offset), end + -end % BLOCK_BYTES
         elif pattern == "stream":
             start -= start % BLOCK_BYTES
             end = max(end, min(start + self._sources.speed.of_miss(STREAM_MISS_BYTES), extent_end))
@@ -160,7 +164,7 @@ class GuestAccess(_Pieces):
         if self._contact.is_away:  # the read has little time then
             return start, end
         most: int | None = None
-        if not wanted.offset:
+        if not wanted.offset and extent.length <= FIRST_TRAIL:
             most = self._sources.speed.of_request(NEIGHBOURS_BYTES)
         elif pattern == "random" and self._sources.speed.usable >= SLOW_BYTES_PER_S:
             most = self._piece_for(extent, start)

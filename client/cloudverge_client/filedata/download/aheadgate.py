@@ -1,8 +1,10 @@
 """Lets only a short queue of read-ahead onto the line. The rest waits here, where a seek can still drop it.
 
-Bytes that were requested cannot be called back, and those of a new position would arrive behind them.
+Bytes that were requested cannot be called back, and those of a new position would arrive behind them. So the queue is
+even shorter after a program has jumped in a file, as players do when they open a video.
 """
 
+import math
 from collections import deque
 from typing import Final
 
@@ -11,6 +13,7 @@ import trio
 from cloudverge_client.filedata.download.linespeed import LineSpeed
 
 STEP_BACK_S: Final = 1.0  # the kernel's own read-ahead at the old position gives way for this time
+SEEKING_S: Final = 60.0  # after a jump, further ones are expected for this time
 
 
 class Turn:
@@ -31,6 +34,7 @@ class AheadGate:
         self._speed = speed
         self._waiting: dict[int, deque[Turn]] = {}
         self._admitted_bytes = 0
+        self._moved_at = -math.inf
 
     def enter(self, stream: int, length: int) -> Turn:
         """Queue a fetch. ``leave`` must follow."""
@@ -60,11 +64,13 @@ class AheadGate:
 
     def moved(self, stream: int) -> None:
         """The stream continues elsewhere: drop its waiting fetches."""
+        self._moved_at = trio.current_time()
         for turn in self._waiting.pop(stream, ()):
             turn.decided.set()
 
     def _admit(self) -> None:
-        while self._waiting and self._admitted_bytes < self._speed.on_line():
+        most = self._speed.on_line(expects_seeks=trio.current_time() < self._moved_at + SEEKING_S)
+        while self._waiting and self._admitted_bytes < most:
             stream = next(iter(self._waiting))
             turns = self._waiting.pop(stream)
             turn = turns.popleft()

@@ -5,7 +5,8 @@ and is rebuilt from the headers of the records at start.
 
 Bytes come from reads (``offer``) and from this mount's own appends (``appended``). The cache never slows them down:
 they wait in a ``WriteQueue``, and a thread writes them. ``depth`` is the offset of the bytes in a large file, or None
-for bytes of small files. A file is kept whole up to a quarter of the cache.
+for bytes of small files. A file is kept whole up to a quarter of the cache. While ``is_third_copy`` says that the
+servers use the same disk, appends of large files wait in ``uncommitted`` instead.
 
 A block that fails its checksum when it is read back is forgotten. A full or failing disk only switches the cache off.
 
@@ -14,7 +15,6 @@ each of its pages in memory for the next ones.
 """
 
 import contextlib
-import errno
 import math
 import os
 from array import array
@@ -36,14 +36,15 @@ from cloudverge_client.filedata.download.diskformat import (
     unused_pages,
 )
 from cloudverge_client.filedata.download.evicting import SCRATCH, Unwanted, rewrite
+from cloudverge_client.filedata.download.filereads import FileReads
 from cloudverge_client.filedata.download.growingblocks import GrowingBlocks, Stretch
 from cloudverge_client.filedata.download.memorycache import Run, key_of
 from cloudverge_client.filedata.download.segments import Segments
+from cloudverge_client.filedata.download.uncommitted import Uncommitted
 from cloudverge_client.filedata.download.writequeue import QUEUE_BYTES, WriteQueue
 from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.localdisk import disk_fault
 from cloudverge_client.waiting import Signal
-from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.messages import ReadReply
@@ -68,9 +69,11 @@ class DiskCache:
         *,
         is_tagged: bool = False,
         must_keep: Callable[[], bool] = lambda: False,
+        is_third_copy: Callable[[], bool] = lambda: False,
     ) -> None:
         self._folder = folder
         self.queue = WriteQueue(limit_bytes // 4, clock)
+        self.uncommitted, self._is_third_copy = Uncommitted(), is_third_copy
         self._index: dict[int, Block] = {}
         self._parts = BlockParts()
         self._pages: dict[int, array[int]] = {}  # CRCs of the pages of blocks that were read in parts
@@ -81,8 +84,7 @@ class DiskCache:
         self._save_at = math.inf  # when the growing blocks are written as they are
         self._is_scanned = trio.Event()
         self._wake = trio.Event()
-        self._can_tell = True  # whether the file system supports RWF_NOWAIT
-        self._has_nowait = hasattr(os, "RWF_NOWAIT")  # not in a Python that was built for an old C library
+        self._reads = FileReads()
         self._writing = trio.Lock()
         self._new_limit: int | None = limit_bytes  # until ``run`` has applied it
         self._has_ended = False
@@ -235,7 +237,7 @@ class DiskCache:
         grown = self._growing.of(chunk)
         if grown is not None and first < grown.start < first + BLOCK_BYTES:
             yield grown.start, bytes(grown.data)
-        for each in self.queue:
+        for each in (*self.queue, *self.uncommitted):
             if each.chunk == chunk and first < each.start < first + BLOCK_BYTES:
                 yield each.start, b"".join(each.buffers)
         for part in self._parts.of(key_of(chunk, first)):
@@ -248,7 +250,7 @@ class DiskCache:
         """The block at ``first``, in each length that it had when it was offered."""
         if (grown := self._growing.get(chunk, first)) is not None:
             yield bytes(grown.data)
-        for each in self.queue:
+        for each in (*self.queue, *self.uncommitted):
             if each.chunk == chunk and each.start <= first < each.start + each.length and not each.unused:
                 yield b"".join(before(list(after(each.buffers, first - each.start)), BLOCK_BYTES))
         if (block := self._index.get(key_of(chunk, first))) is not None and not block.unused:
@@ -259,37 +261,12 @@ class DiskCache:
 
     async def _read(self, segment: int, position: int, length: int) -> memoryview:
         """Read a part of a segment file. Returns fewer bytes after an error."""
-        data: Buffer | None
         self.used_bytes += length
         try:
-            fd = self._segments.reading(segment)
-            data = self._read_at_hand(fd, position, length)
-            if data is None:
-                data = await trio.to_thread.run_sync(os.pread, fd, length, position)
+            return await self._reads.read(self._segments.reading(segment), position, length)
         except OSError as error:
             log.info("disk cache unreadable", error=str(error))
-            data = b""
-        return memoryview(data)
-
-    def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:
-        """The bytes if the kernel has them in memory; None if reading them would wait for the disk.
-
-        Some file systems, such as tmpfs, do not support this question. There, the bytes are always read.
-        """
-        if not self._has_nowait:
-            return None
-        if self._can_tell:
-            data = buffer_of(length)
-            try:
-                count = os.preadv(fd, [data], position, os.RWF_NOWAIT)
-                return data if count == length else None
-            except BlockingIOError:
-                return None
-            except OSError as error:
-                if error.errno != errno.EOPNOTSUPP:
-                    raise
-                self._can_tell = False
-        return os.pread(fd, length, position)
+            return memoryview(b"")
 
     def _neighbours(self, key: int, count: int) -> list[Block]:
         """The block of ``key`` and those after it that lie right behind it in its file, at most ``count``."""
@@ -310,11 +287,20 @@ class DiskCache:
         if self._off:
             return
         full = self._growing.add(chunk, at, buffers)
-        if full is not None:
+        if full is not None and depth is not None and self._is_third_copy():
+            if self.uncommitted.due_at == math.inf:
+                self._wake.set()
+            self.uncommitted.add(full, depth, trio.current_time())
+            self._enqueue_late(trio.current_time())
+        elif full is not None:
             self._enqueue(full, depth)
         if self._save_at == math.inf:
             self._save_at = trio.current_time() + SAVE_EVERY_S
             self._wake.set()
+
+    def _enqueue_late(self, now: float) -> None:
+        for held in self.uncommitted.take_late(now):
+            self._enqueue(held.stretch, held.depth)
 
     def _enqueue(self, stretch: Stretch, depth: int | None = None) -> None:
         chunk, start, length, buffers, _ = stretch
@@ -339,11 +325,12 @@ class DiskCache:
             await self.scan()
             self._wake.set()
             while not self._has_ended:
-                with trio.move_on_at(self._save_at):
+                with trio.move_on_at(min(self._save_at, self.uncommitted.due_at)):
                     await self._wake.wait()
                 self._wake = trio.Event()
                 if self.queue.size_bytes < QUEUE_BYTES // 4:
                     await trio.sleep(GATHER_S)
+                self._enqueue_late(trio.current_time())
                 if trio.current_time() >= self._save_at:
                     self._save_growing()
                 try:
@@ -496,15 +483,21 @@ class DiskCache:
         """Write the waiting bytes, and close the files, which stay for the next mount."""
         self._save_growing()
         with contextlib.suppress(OSError):
-            while self.queue and self._is_scanned.is_set():
-                is_large, batch = self.queue.first()
-                segment = self._segments.writable(is_large=is_large)
-                for record in self._write_all(segment, self._segments[segment].size, batch):
-                    self._add(record)
-                self.queue.done(len(batch))
+            self._write_queued_now()
+            for held in self.uncommitted.take_late(math.inf):  # one by one, because the queue is smaller
+                self._enqueue(held.stretch, held.depth)
+                self._write_queued_now()
         self._has_ended = True
         self.queue.clear()
         self._segments.close()
+
+    def _write_queued_now(self) -> None:
+        while self.queue and self._is_scanned.is_set():
+            is_large, batch = self.queue.first()
+            segment = self._segments.writable(is_large=is_large)
+            for record in self._write_all(segment, self._segments[segment].size, batch):
+                self._add(record)
+            self.queue.done(len(batch))
 
 
 def _page_crcs(data: memoryview) -> "array[int]":

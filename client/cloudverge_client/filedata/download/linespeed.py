@@ -15,6 +15,7 @@ FETCH_S: Final = 1.0  # a slow line must bring one request in this time,
 AHEAD_S: Final = 4.0  # and all read-ahead in this time
 PIECE_S: Final = 0.05  # of one request for read-ahead
 QUEUE_S: Final = 0.1  # of requested read-ahead, beyond two round trips; a seek waits for it
+SHORT_QUEUE_S: Final = 0.02  # the same beside seeks; a server with a slow disk may then leave the line idle
 LATENCIES: Final = 8
 ROUND_TRIPS: Final = 32
 NEARBY_S: Final = 0.003
@@ -32,6 +33,7 @@ class LineSpeed:
         self._pace = pace or Pace()
         self._latencies: deque[float] = deque(maxlen=LATENCIES)  # of first requests on an idle line
         self.round_trips_s: deque[float] = deque(maxlen=ROUND_TRIPS)  # of the last small requests
+        self.fastest_call_s = math.inf  # of a connection; it has no time for a transfer or TCP's slow start
         self._is_first = False
         self._best_bytes_per_s = 0.0  # a guess while there is no limit
         self.bytes_per_s = math.inf
@@ -87,12 +89,15 @@ class LineSpeed:
             most if self.usable >= FAST_BYTES_PER_S else int(min(most, self.usable * PIECE_S))
         )
 
-    def on_line(self) -> float:
-        """How many bytes of read-ahead keep the line busy."""
+    def on_line(self, *, expects_seeks: bool = False) -> float:
+        """How many bytes of read-ahead keep the line busy. The first measurement needs the long queue."""
         rate = min(self.usable, self._best_bytes_per_s or FIRST_BYTES_PER_S)
-        return (
-            math.inf if rate >= FAST_BYTES_PER_S else rate * (QUEUE_S + 2 * min(self._latencies, default=0.0))
-        )
+        if rate >= FAST_BYTES_PER_S:
+            return math.inf
+        latency_s = min(self._latencies, default=0.0)
+        if expects_seeks and self.bytes_per_s < math.inf:
+            return rate * (SHORT_QUEUE_S + 2 * min(self.fastest_call_s, latency_s))
+        return rate * (QUEUE_S + 2 * latency_s)
 
     def of_request(self, most: int) -> int:
         """How many bytes one request may ask for, at most ``most``: whole blocks."""

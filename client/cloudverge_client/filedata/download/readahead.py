@@ -1,9 +1,12 @@
 """Decides which bytes to fetch beyond a request, from the pattern of earlier reads. Pure.
 
-There are three patterns:
+There are four patterns:
 
 - *Streams*: consecutive reads of a file, apart from the reordering by the kernel. The window ahead doubles from
-  ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when half of it is used.
+  ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when half of it is used. If a long stream
+  jumps, as a player does, its window begins anew at once.
+- *Headers*: consecutive reads within the first ``HEADER_BYTES`` of a file. They get no window: the kernel reads ahead
+  by itself, and a photo manager wants no more. But after a file was read to its end, the next one is a stream at once.
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
@@ -23,12 +26,14 @@ KIB = 1024
 MIB = 1024 * KIB
 FIRST_WINDOW = 1 * MIB
 LARGEST_WINDOW = 8 * MIB
+HEADER_BYTES = 512 * KIB
 WINDOW_SUM = 20 * MIB
 BACK_TOLERANCE = 2 * MIB  # for earlier reads of the kernel that arrive later
 AHEAD_TOLERANCE = 2 * MIB
 LONG_READ = 128 * KIB
 SHORT_READ = 16 * KIB
 CHANCE_STREAK = 3  # so many short reads can be close to the one before by chance
+LONG_STREAK = 8  # of reads, after which a jump counts as a seek
 RANDOM_BYTES = 128 * KIB
 STREAM_MISS_BYTES = 1 * MIB
 FIRST_TRAIL = 256 * KIB
@@ -43,12 +48,13 @@ BUSY_READS = 200  # a stream is active for this number of reads of all files
 class Advice(NamedTuple):
     """``pattern`` of a read, and the file range [ahead_start, ahead_end) to fetch ahead of need."""
 
-    pattern: str  # "stream", "start" or "random"
+    pattern: str  # "stream", "header", "start" or "random"
     ahead_start: int = 0
     ahead_end: int = 0
 
 
 STREAM = Advice("stream")
+HEADER = Advice("header")
 START = Advice("start")
 RANDOM = Advice("random")
 
@@ -70,6 +76,7 @@ class Readahead:
     def __init__(self) -> None:
         self._streams: OrderedDict[InodeId, _Stream] = OrderedDict()
         self._tick = 0
+        self._expects_stream = False
 
     def note(self, ino: InodeId, offset: int, length: int, *, is_nearby: bool = False) -> Advice:
         """Note a read of [offset, offset + length), and return its pattern. ``is_nearby``: see ``LineSpeed``."""
@@ -88,9 +95,18 @@ class Readahead:
             if is_nearby and is_jump and stream.streak <= CHANCE_STREAK:
                 return RANDOM
         else:
+            is_seek = stream.streak >= LONG_STREAK
             stream.end, stream.streak, stream.until, stream.window = end, 0, 0, FIRST_WINDOW
-            return RANDOM
+            return self._ahead(stream)._replace(pattern="random") if is_seek else RANDOM
+        if stream.end <= HEADER_BYTES and not stream.until:
+            if not self._expects_stream:
+                return HEADER
+            self._expects_stream = False
         return self._ahead(stream)
+
+    def reached_end(self) -> None:
+        """A header or a stream was read to the end of its file."""
+        self._expects_stream = True
 
     def forget(self, ino: InodeId) -> None:
         """Forget a deleted file."""

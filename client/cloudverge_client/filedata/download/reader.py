@@ -17,9 +17,17 @@ import trio
 from cloudverge_client.filedata.download.access import Access, Wanted
 from cloudverge_client.filedata.download.aheadgate import AheadGate, Turn
 from cloudverge_client.filedata.download.diskcache import DiskCache
+from cloudverge_client.filedata.download.localchunks import LocalRun
 from cloudverge_client.filedata.download.longreads import LongReads
 from cloudverge_client.filedata.download.memorycache import BlockCache, ChunkRange, RangeIndex, Run, key_of
-from cloudverge_client.filedata.download.readahead import LONG_READ, SHORT_READ, Advice, Readahead, Trails
+from cloudverge_client.filedata.download.readahead import (
+    FIRST_TRAIL,
+    LONG_READ,
+    SHORT_READ,
+    Advice,
+    Readahead,
+    Trails,
+)
 from cloudverge_client.filedata.download.replicas import AHEAD, IN_USE, Sources
 from cloudverge_client.filedata.interface import Sink
 from cloudverge_client.tasks import Task
@@ -118,6 +126,8 @@ class Reader:
 
     async def _read(self, ino: InodeId, offset: int, length: int, pattern: str) -> list[Buffer]:
         extents = await self._sink.file_extents(ino, offset, length)
+        if pattern in ("header", "stream") and extents and extents[-1].end <= offset + length:
+            self._patterns.reached_end()
         return await self._read_extents(ino, extents, offset, length, pattern)
 
     async def views_of(self, ino: InodeId, extent: Extent) -> list[Buffer]:
@@ -150,7 +160,7 @@ class Reader:
         chunk = extent.chunk
         at = extent.chunk_offset + start - extent.offset
         stop = at + end - start
-        if pattern == "start" and not self._access.is_confined:
+        if pattern == "start" and extent.length <= FIRST_TRAIL and not self._access.is_confined:
             self._follow_trail(ino, extent, at)
         views = []
         while at < stop:
@@ -282,11 +292,7 @@ class Reader:
                     raise Unavailable(Code.UNAVAILABLE, "the program reads elsewhere now")
                 run = await self._access.read(fetch.wanted, fetch.start, fetch.end, purpose)
                 depth = _depth(fetch.wanted)
-                if (
-                    purpose != AHEAD
-                    or depth is None
-                    or not self._long.bypasses(run, depth, trio.current_time())
-                ):
+                if depth is None or self._is_worth_caching(run, depth, purpose):
                     self._disk.offer(run, depth)
             self._cache.put(run)
             fetch.run = run
@@ -294,6 +300,12 @@ class Reader:
         finally:
             self._fetches.remove(fetch)
             fetch.done.set()
+
+    def _is_worth_caching(self, run: Run, depth: int, purpose: str) -> bool:
+        """For bytes of a large file."""
+        if isinstance(run, LocalRun):
+            return False
+        return purpose != AHEAD or not self._long.bypasses(run, depth, trio.current_time())
 
     # --- ahead of need ----------------------------------------------------------------------------------
 

@@ -16,6 +16,7 @@ import structlog
 import trio
 
 from cloudverge_client.filedata.download.linespeed import LineSpeed
+from cloudverge_client.filedata.download.localchunks import LocalChunks
 from cloudverge_client.filedata.download.memorycache import Run
 from cloudverge_client.filedata.download.rangetickets import Right
 from cloudverge_client.filedata.pace import Pace
@@ -86,7 +87,9 @@ class Sources:
         damage: DamageNote,
         contact: Contact,
         pace: Pace,
+        local: LocalChunks,
     ) -> None:
+        self._local = local
         self.speed = LineSpeed(pace)
         self._pace = pace
         self._contact = contact
@@ -110,6 +113,8 @@ class Sources:
         deadline = trio.current_time() + PATIENCE_S
         may_wait = purpose != AHEAD and not self._contact.is_away  # for a metaserver that restarts
         places = await (LOCATING.call(self._locations.of, chunk) if may_wait else self._locations.of(chunk))
+        if self._local.is_in_use() and (local := await self._read_local(places, chunk, start, end, need)):
+            return local
         failures = 0
         while True:
             run, errors = await self._try_each(places, chunk, start, end, need, purpose)
@@ -129,6 +134,17 @@ class Sources:
                 raise _worst(errors)  # asked again after looking for other places: still bad
             await RETRY.pause(failures)
             places = await self._places_again(chunk, places)
+
+    async def _read_local(
+        self, places: Sequence[Place], chunk: ChunkId, start: int, end: int, need: int
+    ) -> Run | None:
+        run = None
+        self.speed.asked(trio.current_time())
+        try:
+            run = await self._local.read(places, chunk, start, end, need)
+        finally:
+            self.speed.ended(len(run.data) if run else 0, trio.current_time())
+        return run
 
     async def read_exactly(self, chunk: ChunkId, start: int, end: int, purpose: str, right: Right) -> Run:
         """The bytes [start, end) of ``chunk``, by a range ticket that covers them."""
@@ -288,6 +304,7 @@ class Sources:
         finally:
             now = trio.current_time()
             self.speed.ended(len(body), now)
+        self.speed.fastest_call_s = connection.fastest_s
         if len(body) <= LATENCY_BYTES:
             self.speed.round_trips_s.append(now - asked_at)
         assert isinstance(reply, ReadReply)

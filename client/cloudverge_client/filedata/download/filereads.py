@@ -1,0 +1,44 @@
+"""Reads a part of a local file. The loop does not wait for the disk, and bytes in the page cache need no thread."""
+
+import errno
+import os
+
+import trio
+
+from cloudverge_protocol.bufferpool import buffer_of
+from cloudverge_protocol.checksum import Buffer
+
+
+class FileReads:
+    """For the files of one file system."""
+
+    def __init__(self) -> None:
+        self._can_tell = True  # whether the file system supports RWF_NOWAIT
+        self._has_nowait = hasattr(os, "RWF_NOWAIT")  # not in a Python that was built for an old C library
+
+    async def read(self, fd: int, position: int, length: int) -> memoryview:
+        """The bytes at ``position``, and fewer at the end of the file. Raises OSError."""
+        data = self._read_at_hand(fd, position, length)
+        if data is None:
+            data = await trio.to_thread.run_sync(os.pread, fd, length, position)
+        return memoryview(data)
+
+    def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:
+        """The bytes if the kernel has them in memory; None if reading them would wait for the disk.
+
+        Some file systems, such as tmpfs, do not support this question. There, the bytes are always read.
+        """
+        if not self._has_nowait:
+            return None
+        if self._can_tell:
+            data = buffer_of(length)
+            try:
+                count = os.preadv(fd, [data], position, os.RWF_NOWAIT)
+                return data if count == length else None
+            except BlockingIOError:
+                return None
+            except OSError as error:
+                if error.errno != errno.EOPNOTSUPP:
+                    raise
+                self._can_tell = False
+        return os.pread(fd, length, position)

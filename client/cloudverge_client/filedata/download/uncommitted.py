@@ -1,0 +1,70 @@
+"""Holds uploaded bytes of large files in memory until their Writes are committed. Pure: times are passed in.
+
+On the disk of the servers, the disk cache would be a third copy of a large file. But if a Write is never committed,
+salvage can find its bytes only on this device. So these bytes go to the disk cache only if their commit is late.
+"""
+
+import math
+from collections import OrderedDict, deque
+from collections.abc import Iterable, Iterator
+from typing import Final, NamedTuple
+
+from cloudverge_client.filedata.download.growingblocks import CHUNKS_MAX, Stretch
+from cloudverge_client.filedata.ranges import Ranges
+from cloudverge_protocol.inodes import Extent
+
+HELD_BYTES: Final = 32 * 1024 * 1024
+HELD_S: Final = 0.5  # a commit usually follows within a tenth of a second
+
+
+class Held(NamedTuple):
+    """``depth``: see ``DiskCache``."""
+
+    stretch: Stretch
+    depth: int
+    due_at: float
+
+
+class Uncommitted:
+    """The held bytes, oldest first."""
+
+    def __init__(self) -> None:
+        self._held: deque[Held] = deque()
+        self._size_bytes = 0
+        self._committed: OrderedDict[int, Ranges] = OrderedDict()  # of the latest chunks
+
+    def __iter__(self) -> Iterator[Stretch]:
+        return (each.stretch for each in self._held)
+
+    @property
+    def due_at(self) -> float:
+        """When the oldest bytes are late."""
+        return self._held[0].due_at if self._held else math.inf
+
+    def add(self, stretch: Stretch, depth: int, now: float) -> None:
+        """Hold these bytes."""
+        self._held.append(Held(stretch, depth, now + HELD_S))
+        self._size_bytes += stretch.length
+        self._committed.setdefault(stretch.chunk, Ranges())
+        if len(self._committed) > CHUNKS_MAX:
+            self._committed.popitem(last=False)
+
+    def committed(self, extents: Iterable[Extent]) -> None:
+        """Drop what these extents and earlier ones cover. They are not looked at if nothing is held."""
+        if not self._held:
+            return
+        for extent in extents:
+            if extent.chunk in self._committed:
+                self._committed[extent.chunk].add(extent.chunk_offset, extent.chunk_offset + extent.length)
+        self._held = deque(each for each in self._held if not self._is_committed(each.stretch))
+        self._size_bytes = sum(stretch.length for stretch in self)
+
+    def _is_committed(self, stretch: Stretch) -> bool:
+        ranges = self._committed.get(stretch.chunk)
+        return ranges is not None and not ranges.gaps(stretch.start, stretch.start + stretch.length)
+
+    def take_late(self, now: float) -> Iterator[Held]:
+        """Give up the bytes that have waited too long, and the oldest ones above the limit."""
+        while self._held and (self._held[0].due_at <= now or self._size_bytes > HELD_BYTES):
+            self._size_bytes -= self._held[0].stretch.length
+            yield self._held.popleft()
