@@ -42,6 +42,18 @@ STARVED_S: Final = 30.0  # after an unsuccessful wait, the next calls ask once a
 DROP_S: Final = 0.3  # for which the kernel may delay recalls
 TRIES_MAX: Final = 1000  # each attempt has loaded something
 ROUNDS_MAX: Final = 20
+_MISSING: Final = (NotLoaded, NotHeld, NotFresh, Spent, OutOfIds, NotStored)
+
+
+class _Progress:
+    """What the failed attempts of one operation have asked for and got."""
+
+    def __init__(self) -> None:
+        self.give_up_at: float | None = None  # for more of a shared quota
+        self.stored = 0  # uploads
+        self.changed: set[int] = set()  # units
+        self.committed: set[int] = set()  # see ``SoleUse.acquire``
+        self.was_granted = False
 
 
 class Runner:
@@ -73,49 +85,68 @@ class Runner:
         """``retry`` for an operation that changes something. It first waits for room in the buffers."""
         if not self.is_calm():
             await self.room()
-        return await self.retry(attempt, *arguments)
+            return await self.retry(attempt, *arguments)
+        try:
+            return attempt(*arguments)
+        except _MISSING as missing:
+            return await self._again(missing, attempt, arguments)
 
     async def retry(self, attempt: Callable[..., T], *arguments: object) -> T:
         """Run ``attempt(*arguments)``, and again after it was missing something. Suspends only in that case."""
-        give_up_at: float | None = None
-        stored, changed = 0, set[int]()
-        committed, was_granted = set[int](), False  # see ``SoleUse.acquire``
-        for _ in range(TRIES_MAX):
+        if self._gate.closed is not None:
+            await self._gate.passed()
+        try:
+            return attempt(*arguments)
+        except _MISSING as missing:
+            return await self._again(missing, attempt, arguments)
+
+    async def _again(self, first: Exception, attempt: Callable[..., T], arguments: tuple[object, ...]) -> T:
+        """Go on after the first attempt. Most operations never get here, so only these pay for a ``_Progress``."""
+        progress = _Progress()
+        await self._supply(first, progress)
+        for _ in range(TRIES_MAX - 1):
             if self._gate.closed is not None:
                 await self._gate.passed()
             try:
-                return self._reading(committed, attempt, *arguments) if committed else attempt(*arguments)
-            except Spent:
-                give_up_at = await self._ask_promise(give_up_at)
-            except NotLoaded as missing:
-                with self._ledger.cover.preparing() if was_granted else nullcontext():
-                    await self._ask(self._loader.load, missing)
-            except NotHeld as missing:
-                if not changed and not all(self._leases.known.may_change(InodeId(u)) for u in missing.change):
-                    await self._leases.room()
-                changed.update(
-                    missing.change
-                )  # one at a time, two mounts would take them from each other for ever
-                committed.update(
-                    await self._ask(self._leases.acquire, changed if missing.change else (), missing.read)
-                    or ()
-                )
-                was_granted = True
-            except NotFresh as waiting:
-                await self._dropped(waiting.event, was_granted=was_granted)
-            except OutOfIds:
-                if self._ledger.rights.contact.is_away:
-                    raise self._ledger.rights.contact.out_of("new files") from None
-                await self._ask(self._ledger.rights.ensure_ids, IDS_AT_ONCE)
-            except NotStored as waiting:
-                stored += 1
-                if stored > ROUNDS_MAX:
-                    raise StillWritten(Code.TIMEOUT, "programs keep writing to the file") from None
-                with self._ledger.rights.contact.limited(
-                    0
-                ):  # after that, the attempt runs without the upload
-                    await self._stored(waiting.ino)
+                if progress.committed:
+                    return self._reading(progress.committed, attempt, *arguments)
+                return attempt(*arguments)
+            except _MISSING as missing:
+                await self._supply(missing, progress)
         raise Unavailable(Code.INTERNAL, "the rows of an operation could not be brought together")
+
+    async def _supply(self, missing: Exception, progress: _Progress) -> None:
+        """Get what an attempt was missing."""
+        contact = self._ledger.rights.contact
+        match missing:
+            case NotLoaded():
+                with self._ledger.cover.preparing() if progress.was_granted else nullcontext():
+                    await self._ask(self._loader.load, missing)
+            case NotHeld():
+                await self._acquire(missing, progress)
+            case NotFresh():
+                await self._dropped(missing.event, was_granted=progress.was_granted)
+            case Spent():
+                progress.give_up_at = await self._ask_promise(progress.give_up_at)
+            case OutOfIds():
+                if contact.is_away:
+                    raise contact.out_of("new files") from None
+                await self._ask(self._ledger.rights.ensure_ids, IDS_AT_ONCE)
+            case NotStored():
+                progress.stored += 1
+                if progress.stored > ROUNDS_MAX:
+                    raise StillWritten(Code.TIMEOUT, "programs keep writing to the file") from None
+                with contact.limited(0):  # after that, the attempt runs without the upload
+                    await self._stored(missing.ino)
+
+    async def _acquire(self, missing: NotHeld, progress: _Progress) -> None:
+        changed = progress.changed
+        if not changed and not all(self._leases.known.may_change(InodeId(u)) for u in missing.change):
+            await self._leases.room()
+        changed.update(missing.change)  # one at a time, two mounts would take them from each other for ever
+        once = await self._ask(self._leases.acquire, changed if missing.change else (), missing.read)
+        progress.committed.update(once or ())
+        progress.was_granted = True
 
     async def _dropped(self, done: trio.Event, *, was_granted: bool) -> None:
         """Wait until the kernel has dropped outdated pages.
