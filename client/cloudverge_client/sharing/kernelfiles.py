@@ -7,38 +7,45 @@ from cloudverge_client.metadata.virtualfolders import is_of_file_manager, is_sna
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Layer, SetattrRequest
 from cloudverge_client.sharing.successors import Successors
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.moments import VIRTUAL_START
+from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
 P = ParamSpec("P")
 T = TypeVar("T")
 
 
 class KernelFiles(Layer):
-    """Until a folder has a successor, calls are passed on as they are. ``make_real``: see ``RealSnapshots``."""
+    """Until a folder has a successor, calls are passed on as they are. ``make_real``: see ``RealSnapshots``.
+
+    ``present`` is ``files`` without the layers that change only calls on inodes of the past and of the trash.
+    """
 
     def __init__(
-        self, files: FileSystem, successors: Successors, make_real: Callable[[int], Awaitable[None]]
+        self,
+        files: FileSystem,
+        present: FileSystem,
+        successors: Successors,
+        make_real: Callable[[int], Awaitable[None]],
     ) -> None:
         super().__init__(files)
         self._files, self._successors, self._make_real = files, successors, make_real
         self._real, self._found = successors.real, successors.found
         self.forget = self._either(files.forget, self._forget)
-        self.lookup = self._either(files.lookup, self._lookup)
+        self.lookup = self._by_age(present.lookup, self._lookup)
         self.getattr = self._either(files.getattr, self._getattr)
-        self.setattr = self._writing(files.setattr, self._setattr)
+        self.setattr = self._writing(present.setattr, self._setattr)
         self.mknod = self._writing(files.mknod, self._mknod)
         self.mkdir = self._writing(files.mkdir, self._mkdir)
         self.symlink = self._writing(files.symlink, self._symlink)
         self.link = self._writing(files.link, self._link, 1)
-        self.unlink = self._either(files.unlink, self._unlink)
-        self.rmdir = self._either(files.rmdir, self._rmdir)
+        self.unlink = self._by_age(present.unlink, self._unlink)
+        self.rmdir = self._by_age(present.rmdir, self._rmdir)
         self.rename = self._writing(files.rename, self._rename, 2)
         self.rename_with_whiteout = self._either(files.rename_with_whiteout, self._rename_with_whiteout)
         self.create = self._writing(files.create, self._create)
         self.tmpfile = self._either(files.tmpfile, self._tmpfile)
         self.opendir = self._either(files.opendir, self._opendir)
         self.readdir = self._either(files.readdir, self._readdir)
-        self.listdir = self._either(files.listdir, self._listdir)
+        self.listdir = self._by_age(present.listdir, self._listdir)
         self.fsyncdir = self._either(files.fsyncdir, self._fsyncdir)
         self.getxattr = self._either(files.getxattr, self._getxattr)
         self.setxattr = self._either(files.setxattr, self._setxattr)
@@ -52,13 +59,23 @@ class KernelFiles(Layer):
 
         return call
 
+    def _by_age(self, present: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
+        """``_either`` for a call that takes the short way if the inode in its first argument is of the present."""
+
+        def call(*arguments: P.args, **options: P.kwargs) -> T:
+            ino: Any = arguments[0]
+            is_usual = ino < PRESENT_END and not self._successors.has_any
+            return (present if is_usual else translated)(*arguments, **options)
+
+        return call
+
     def _writing(
         self,
-        plain: Callable[P, Coroutine[Any, Any, T]],
+        present: Callable[P, Coroutine[Any, Any, T]],
         translated: Callable[P, Coroutine[Any, Any, T]],
         at: int = 0,
     ) -> Callable[P, Coroutine[Any, Any, T]]:
-        """``_either`` for a call that writes to the inode in its argument with the index ``at``."""
+        """``_by_age`` for a call that writes to the inode in its argument with the index ``at``."""
 
         async def in_snapshots(*arguments: P.args, **options: P.kwargs) -> T:
             if not (isinstance(name := arguments[at + 1], bytes) and is_of_file_manager(name)):
@@ -66,10 +83,12 @@ class KernelFiles(Layer):
             return await translated(*arguments, **options)
 
         def call(*arguments: P.args, **options: P.kwargs) -> Coroutine[Any, Any, T]:
-            ino = cast("int", arguments[at])
+            ino: Any = arguments[at]
+            if ino < PRESENT_END and not self._successors.has_any:
+                return present(*arguments, **options)
             if ino >= VIRTUAL_START and is_snapshots(self._real(ino)):
                 return in_snapshots(*arguments, **options)
-            return (translated if self._successors.has_any else plain)(*arguments, **options)
+            return translated(*arguments, **options)
 
         return call
 

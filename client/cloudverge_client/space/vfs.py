@@ -345,7 +345,8 @@ class Vfs:
         policy = self._trash_policy = TrashPolicy(self.ledger.rights, setup.meta, setup.folder)
         folders.ask_trash = policy.listed
         trashing = Trashing(self.ledger, self.barriers, self.shipper, self.names, self.listing, policy)
-        texts = TrashTexts(Layer(self), self.ledger.rows, view, self.handles, folders)
+        self._plain = Layer(self)
+        texts = TrashTexts(self._plain, self.ledger.rows, view, self.handles, folders)
         trash = TrashFolder(texts, view, folders, trashing, policy.purge, self.restoring)
         emptying = TrashEmptying(trash, view, self.handles, self.listing, trash.erase)
         self._with_trash = RealTrash(emptying, view, trash.throw_away)
@@ -424,9 +425,8 @@ class Vfs:
     def for_kernel(self) -> FileSystem:
         """The file system to mount. It always has a trash, or file managers would make a real folder."""
         self.names.shows_trash = True
-        return KernelFiles(
-            self._with_trash, self.successors, RealSnapshots(self.ledger, self.names, self.view).make
-        )
+        make_real = RealSnapshots(self.ledger, self.names, self.view).make
+        return KernelFiles(self._with_trash, self._plain, self.successors, make_real)
 
     @contextmanager
     def mounted(self, kernel: KernelCaches, *, has_acls: bool) -> Iterator[None]:
