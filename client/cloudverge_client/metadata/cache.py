@@ -15,7 +15,7 @@ A folder is *resident* while all its names are in memory. Then SQLite is not nee
 """
 
 import stat
-from collections.abc import Collection, Iterable
+from collections.abc import Callable, Collection, Iterable
 from typing import Any, Final
 
 from cloudverge_client.metadata.changes import Changes, Node
@@ -42,8 +42,22 @@ UNKNOWN: Final = _Unknown()
 _MISSING: Final = object()
 
 
+class _YoungNodes(dict[int, Node]):
+    """The young generation of nodes. Indexing it with another inode gives the result of ``find``."""
+
+    def __init__(self, find: Callable[[int], Node | None]) -> None:
+        self._find = find
+
+    def __missing__(self, ino: int) -> Node | None:
+        return self._find(ino)
+
+
 class Rows:
-    """All rows that this mount knows, over the database ``replica``."""
+    """All rows that this mount knows, over the database ``replica``.
+
+    ``node(ino)`` is the node of an inode, or None if it is unknown. Every operation asks for several, so it is the
+    lookup of the dictionary itself.
+    """
 
     def __init__(self, replica: Replica) -> None:
         self.replica = replica
@@ -55,7 +69,8 @@ class Rows:
         self._recent_whole: set[int] = set()  # folders whose names in SQLite are all in this group
         self._resident: set[int] = set()
         self._unstored: set[int] = set()  # folders with changed names, but without names in SQLite
-        self._nodes: dict[int, Node] = {}
+        self._nodes = _YoungNodes(self._find_node)
+        self.node: Callable[[int], Node | None] = self._nodes.__getitem__
         self._old_nodes: dict[int, Node] = {}
         self._names: dict[tuple[int, bytes], Dentry | None] = {}
         self._old_names: dict[tuple[int, bytes], Dentry | None] = {}
@@ -75,13 +90,8 @@ class Rows:
 
     # --- inodes ------------------------------------------------------------------------------------------
 
-    def node(self, ino: int) -> Node | None:
-        """The node of ``ino``, or None if it is unknown."""
-        node = self._nodes.get(ino)
-        return self._find_node(ino) if node is None else node
-
     def node_in_memory(self, ino: int) -> Node | None:
-        """The same without SQLite, and without marking it as used."""
+        """``node`` without SQLite, and without marking it as used."""
         return self._nodes.get(ino) or self._less_used(ino)
 
     def _less_used(self, ino: int) -> Node | None:
@@ -104,7 +114,8 @@ class Rows:
 
     def _cache_node(self, ino: int, node: Node) -> None:
         if len(self._nodes) >= NODES_MAX:
-            self._old_nodes, self._nodes = self._nodes, {}
+            self._old_nodes = dict(self._nodes)
+            self._nodes.clear()
         self._nodes[ino] = node
 
     def put_inode(self, inode: Inode) -> None:
@@ -292,11 +303,11 @@ class Rows:
             full = len(stored) == limit
             bound = stored[-1][0] if full else None
             merged = [item for item in stored if item[1] not in changed]
-            merged.extend(
+            merged += [
                 (entry.dentry, entry.name, entry.ino, entry.kind, None, 0)
                 for entry in changed.values()
                 if entry is not None and entry.dentry > after and (bound is None or entry.dentry <= bound)
-            )
+            ]
             if merged or bound is None:
                 return sorted(merged)[:limit]
             after = bound
