@@ -21,6 +21,7 @@ from cloudverge_protocol.packedextents import PackedExtents
 LONG: Final = 200  # extents
 FEW: Final = 500  # more are not inserted one by one, because each can move all that follow
 _by_offset: Final = attrgetter("offset")
+_length: Final = attrgetter("length")
 
 
 def pack(extents: Extents) -> Extents:
@@ -70,6 +71,8 @@ def cut(extents: Extents, start: int, end: int) -> Extents:
 
 def meeting(extents: Extents, start: int, end: int) -> Extents:
     """The complete extents that overlap the file range [start, end)."""
+    if len(extents) == 1 and start <= extents[0].offset < end:  # the read of a small file
+        return (extents[0],)
     low = find(extents, start)
     return tuple(extents[low : _before(extents, end, low)]) if start < end else ()
 
@@ -105,6 +108,8 @@ def splice(extents: Extents, new: Extents) -> Extents:
         return extents
     if isinstance(extents, PackedExtents) and len(new) <= FEW:
         return extents.splice(new)
+    if not extents and len(new) == 1:
+        return (new[0],)
     extents = tuple(extents)
     if not extents or extents[-1].end <= new[0].offset:
         return extents[:-1] + _joined((*extents[-1:], *new))
@@ -192,7 +197,7 @@ def bytes_in(extents: Extents) -> int:
     """The number of mapped bytes, without holes."""
     if isinstance(extents, PackedExtents):
         return extents.mapped_bytes()
-    return sum(length for _, length in chunk_bytes(extents))
+    return sum(map(_length, extents))
 
 
 def chunk_bytes(extents: Extents) -> Iterator[tuple[ChunkId, int]]:

@@ -46,11 +46,12 @@ def write(op: Write, ws: WorkingSet) -> None:
     """Lay extents over the file's content and set its size and times."""
     inode = regular(ws, op.ino)
     after = _beyond(ws, op.ino, op.size) if op.size < inode.size else {}
-    gained = _gained(ws, op.ino, after)
+    gained = _gained(ws, op.ino, after) if after else 0
     for region, new in arithmetic.by_region(op.extents).items():
         old = after[region] if region in after else ws.extents(op.ino, region)
         after[region] = arithmetic.splice(old, new)
-        gained += sum(each.length - arithmetic.bytes_within(old, each.offset, each.end) for each in new)
+        for each in new:
+            gained += each.length - (arithmetic.bytes_within(old, each.offset, each.end) if old else 0)
     for region, extents in after.items():
         ws.put_extents(op.ino, region, extents)
     mode, holes = with_permissions(inode, op.mode), _holes(inode, op.size, gained)
