@@ -12,7 +12,7 @@ which change the rows when they become entries. ``writes`` contains the future a
 
 import itertools
 import stat
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Sequence
 
 from cloudverge_client.journal.entries import Entries, attributes_of
 from cloudverge_client.journal.filewrites import Writes
@@ -67,6 +67,7 @@ class Ledger:
         self.copies: dict[int, int] = {}  # the last conflict copies, by their old files
         self.cover = LeaseCover()
         self.subscribers = Subscribers()
+        self.on_held: Callable[[Held], None] = lambda held: None  # an accepted operation must wait
 
     def accept(self, op: Operation, newborn: int = 0, sources: tuple[int, ...] = (), growth: int = 0) -> None:
         """Do ``op``. ``sources``: dirty files whose bytes must be committed before it. They are in the spill already.
@@ -79,7 +80,7 @@ class Ledger:
         apply(op, local)
         if not local.staged:
             return  # a rename of a file to another name of itself
-        ended = 0 if newborn else local.ending()
+        ended = 0 if newborn else local.ended
         item = Item(
             settles=(ended, spills.last(ended)) if ended and ended in spills else None,
             growth_bytes=growth,
@@ -88,10 +89,12 @@ class Ledger:
         met = self._met(op) if sources or holding.held else ()
         overlap = holding.overlap_of(op, met) if met else EXCLUSIVE
         if sources or (met and holding.blocks(op, met, overlap) and not self._makes_room(op)):
-            self._hold_back(op, met, overlap, sources, item)
+            held = self._hold_back(op, met, overlap, sources, item)
+            local.commit()
+            self.on_held(held)
         else:
             self.entries.enter(op, item)
-        local.commit()
+            local.commit()
         if newborn and met:
             holding.created(met[0], newborn)
         self.subscribers.accepted(op)
@@ -110,13 +113,15 @@ class Ledger:
 
     def _hold_back(
         self, op: Operation, met: tuple[int, ...], overlap: Overlap, sources: tuple[int, ...], item: Item
-    ) -> None:
+    ) -> Held:
         if len(self.holding) >= HELD_MAX and self.rights.contact.is_away:
             raise self.rights.contact.out_of("renames and links of files that are not uploaded")
         if isinstance(op, Truncate | PunchHole) and self.holding.waits_for(op.ino):
             self._check_cut(op)
         waits = tuple((InodeId(ino), self.writes.spilled_through(InodeId(ino))) for ino in sources)
-        self.holding.add(self.entries.hold(op, met, item, waits, overlap), waits)
+        held = self.entries.hold(op, met, item, waits, overlap)
+        self.holding.add(held, waits)
+        return held
 
     def _check_cut(self, op: Truncate | PunchHole) -> None:
         """A rename that still waits for dirty bytes lets later Writes pass. Behind it, ``op`` would cut their bytes."""
@@ -205,10 +210,10 @@ class Ledger:
 
     # --- after a commit, or giving up ----------------------------------------------------------------------
 
-    def committed(self, items: Iterable[Item]) -> None:
+    def committed(self, items: Sequence[Item]) -> None:
         """These operations are committed or were given up: release the data that they needed."""
+        self.entries.drop(*items)
         for item in items:
-            self.entries.drop(item)
             if item.settles is not None:
                 self.writes.spill_committed(*item.settles)
 

@@ -128,7 +128,8 @@ class Entries:
             segment=segment,
             ino=getattr(op, "ino", 0),
         )
-        self.queue(item, position)
+        self.keep(item)
+        self.outbox.push(item, position)
         if (proposal := self._proposal) is not None:
             self._proposal, proposal.is_entered = None, True
             proposal.decided.set()
@@ -152,11 +153,6 @@ class Entries:
             proposal.decided.set()
             proposal.on_withdrawal()
             self.enter(replace(attributes_of(proposal.before), mode=None))
-
-    def queue(self, item: Item, position: int) -> None:
-        """Queue the entry at ``position`` of the journal."""
-        self.keep(item)
-        self.outbox.push(item, position)
 
     def hold(
         self,
@@ -188,11 +184,14 @@ class Entries:
         self.quota.entered_bytes += item.growth_bytes
         self.quota.entered_inodes += item.growth_inodes
 
-    def drop(self, item: Item) -> None:
-        """The operation is committed or set aside, or has a new record."""
-        self.needs.drop(item.segment)
-        self.quota.entered_bytes -= item.growth_bytes
-        self.quota.entered_inodes -= item.growth_inodes
+    def drop(self, *items: Item) -> None:
+        """These operations are committed or set aside, or have new records."""
+        segments = []
+        for item in items:
+            segments.append(item.segment)
+            self.quota.entered_bytes -= item.growth_bytes
+            self.quota.entered_inodes -= item.growth_inodes
+        self.needs.drop(*segments)
 
     # --- after waiting ----------------------------------------------------------------------------------
 

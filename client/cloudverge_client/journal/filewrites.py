@@ -32,6 +32,7 @@ from cloudverge_client.journal.segments import Journal
 from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.metadata.workingset import LocalSet
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extent, Extents, Inode
 from cloudverge_protocol.operations import Write
@@ -110,7 +111,7 @@ class Writes:
         op = pending.write(row, extents, size)
         self._local.begin()
         apply(op, self._local)
-        growth = min(pending.growth, sum(extent.length for extent in extents))
+        growth = min(pending.growth, bytes_in(extents))
         item = Item(receipts=receipts, settles=(ino, through) if through else None, growth_bytes=growth)
         passes = holding.waits_for(ino)
         ready: list[Held] = []
@@ -118,7 +119,8 @@ class Writes:
             holding.add_write(entries.hold(op, (ino,), item), through)
         else:
             entries.enter(op, item, WRITE)
-            ready = holding.write_passed(ino, through)
+            if passes:
+                ready = holding.write_passed(ino, through)
         self._local.commit()
         if passes and (pending.ctime_ns is not None or (pending.is_set and holding.sets_attributes(ino))):
             entries.restate.add(ino)
@@ -142,7 +144,7 @@ class Writes:
 
     def _settle(self, ino: InodeId) -> None:
         pending, row = self.pendings.get(ino), self._entries.row(ino)
-        if pending is not None and not self._entries.is_known(ino):
+        if pending is not None and row is None and not self._entries.is_known(ino):
             return  # ``retry`` does it when the row is loaded
         if pending is not None:
             if row is not None and (pending.differs(row) or self.spills.has_fresh(ino)):

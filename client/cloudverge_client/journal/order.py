@@ -76,7 +76,7 @@ class Held:
         self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN, overlap: Overlap = EXCLUSIVE
     ) -> None:
         self.overlap, self.keys, self.is_lent = overlap, _keys(op, met, overlap), False
-        self.locked: tuple[int, ...] = ()  # see ``LentFolders.accepted``
+        self.locked: tuple[int, ...] = ()  # see ``LentFolders._keep_locked``
         self.hold = hold
         self.op = op
         self.met = met
@@ -119,8 +119,8 @@ class Holding:
         if type(op) is Rename:
             own.append(op.target)
             leaving = own if op.parent != op.new_parent else [op.target]
-        after = min((self._births.get(ino, 0) for ino in leaving if ino), default=None)
-        return Overlap(tuple(dict.fromkeys(ino for ino in met if ino not in own)), after)
+        after = min([self._births.get(ino, 0) for ino in leaving if ino], default=None) if leaving else None
+        return Overlap(tuple({ino: None for ino in met if ino not in own}), after)
 
     def blocks(self, op: Operation, met: tuple[int, ...], overlap: Overlap = EXCLUSIVE) -> bool:
         """Whether a new operation must wait."""
@@ -417,11 +417,13 @@ def _losing(op: Operation) -> tuple[int, ...]:
 def _keys(op: Operation, met: tuple[int, ...], overlap: Overlap) -> tuple[Key, ...]:
     if not overlap.folders:
         return met
-    return (*(ino for ino in met if ino not in overlap.folders), *names_met(op))
+    return (*[ino for ino in met if ino not in overlap.folders], *names_met(op))
 
 
 def _previous(held: Held, key: Key) -> Held | None:
     """The operation directly before this one at a row. It can still wait only if this one is set aside."""
+    if not held.preds:
+        return None
     before = [pred for pred in held.preds if key in pred.keys]
     last = [one for one in before if not any(one in other.preds for other in before)]
     return max(last, key=lambda one: one.hold, default=None)

@@ -159,7 +159,7 @@ class Outbox:
     def done(self, count: int) -> list[Item]:
         """Remove the first ``count`` entries, which are settled."""
         gone = [self._items.popleft() for _ in range(count)]
-        self._size_bytes -= sum(len(item.raw) for item in gone)
+        self._size_bytes -= sum([len(item.raw) for item in gone])
         self.settled += count
         return gone
 

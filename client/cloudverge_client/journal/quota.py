@@ -65,13 +65,15 @@ class Quota:
 
     def check_inode(self) -> None:
         """Raise NoRoom or Spent if another inode does not fit."""
-        rights = self._rights
-        self._check(self.used_inodes + 1, rights.quota_inodes, rights.promised_inodes, "files")
+        limit, promised = self._rights.quota_inodes, self._rights.promised_inodes
+        if limit or promised:
+            self._check(self.used_inodes + 1, limit, promised, "files")
 
     def check_bytes(self, more: int) -> None:
         """Raise NoRoom or Spent if this many bytes do not fit."""
-        rights = self._rights
-        self._check(self.used_bytes + more, rights.quota_bytes, rights.promised_bytes, "bytes")
+        limit, promised = self._rights.quota_bytes, self._rights.promised_bytes
+        if limit or promised:
+            self._check(self.used_bytes + more, limit, promised, "bytes")
 
     def check_attributes(self, before: int, after: int) -> None:
         """Raise NoRoom or Spent if the extended attributes of an inode may not get this weight."""

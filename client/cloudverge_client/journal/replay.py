@@ -215,7 +215,8 @@ class Replay:
             self._take_aside(op)
             self._give_up_spill(item)
         elif not self._verdicts.is_committed(item.incarnation, item.number):
-            ledger.entries.queue(item, found.position)
+            ledger.entries.keep(item)
+            ledger.outbox.push(item, found.position)
             self.incarnations.add(item.incarnation)
         else:
             if found.position >= self._position:

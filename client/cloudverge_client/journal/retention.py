@@ -24,13 +24,14 @@ class Needs:
         """Count a needed record of this segment."""
         self._uses[segment] = self._uses.get(segment, 0) + 1
 
-    def drop(self, segment: int) -> None:
-        """Count one needed record less."""
-        left = self._uses[segment] - 1
-        if left:
-            self._uses[segment] = left
-        else:
-            del self._uses[segment]
+    def drop(self, *segments: int) -> None:
+        """Count one needed record less for each of these."""
+        for segment in segments:
+            left = self._uses[segment] - 1
+            if left:
+                self._uses[segment] = left
+            else:
+                del self._uses[segment]
 
     def first(self, otherwise: int) -> int:
         """The oldest needed segment."""

@@ -269,7 +269,7 @@ class Shipper:
             rights.incarnation,
             rights.lease_epoch,
             _receipts_of(items),
-            tuple(msgspec.Raw(item.raw) for item in items),
+            tuple([msgspec.Raw(item.raw) for item in items]),
             self._disk.deletes_after(len(items)),
             uploads,
             proposal,

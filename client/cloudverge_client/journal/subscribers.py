@@ -53,23 +53,26 @@ class Subscribers:
 
     def __init__(self) -> None:
         self._all: tuple[Subscriber, ...] = ()
-        self._accepting: list[Subscriber] = []  # few want this most frequent event
+        self._accepting: list[Subscriber] = []  # few want the two most frequent events
+        self._writing: list[Subscriber] = []
 
     def add(self, subscriber: Subscriber) -> None:
-        self._all += (subscriber,)
-        if type(subscriber).accepted is not Subscriber.accepted:
-            self._accepting = [*self._accepting, subscriber]
+        self._set((*self._all, subscriber))
 
     def remove(self, subscriber: Subscriber) -> None:
-        self._all = tuple(each for each in self._all if each is not subscriber)
-        self._accepting = [each for each in self._accepting if each is not subscriber]
+        self._set(tuple(each for each in self._all if each is not subscriber))
+
+    def _set(self, subscribers: tuple[Subscriber, ...]) -> None:
+        self._all = subscribers
+        self._accepting = [each for each in subscribers if type(each).accepted is not Subscriber.accepted]
+        self._writing = [each for each in subscribers if type(each).written is not Subscriber.written]
 
     def accepted(self, op: Operation) -> None:
         for each in self._accepting:
             each.accepted(op)
 
     def written(self, ino: int) -> None:
-        for each in self._all:
+        for each in self._writing:
             each.written(ino)
 
     def forgetting(self, inodes: Collection[int]) -> None:

@@ -40,11 +40,12 @@ _Staged = Inode | Dentry | tuple[str, int, bytes | int, bytes | Extents]
 class LocalSet:
     """A ``WorkingSet`` over the mount's rows."""
 
-    __slots__ = ("newborn", "rows", "staged")
+    __slots__ = ("ended", "newborn", "rows", "staged")
 
     def __init__(self, rows: Rows) -> None:
         self.rows = rows
         self.newborn = 0  # the inode that is being created: known not to exist
+        self.ended = 0  # the inode that the collected changes delete; an operation deletes at most one
         self.staged: list[_Staged] = []
 
     # --- what rules read ---------------------------------------------------------------------------------
@@ -103,6 +104,7 @@ class LocalSet:
 
     def drop_inode(self, ino: InodeId) -> None:
         self.staged.append(("drop_inode", ino, b"", b""))
+        self.ended = ino
 
     def put_dentry(self, dentry: Dentry) -> None:
         self.staged.append(dentry)
@@ -129,16 +131,9 @@ class LocalSet:
 
     def begin(self, newborn: int = 0) -> None:
         """Start an operation. Call this before a rule."""
-        self.newborn = newborn
+        self.newborn, self.ended = newborn, 0
         if self.staged:
             self.staged.clear()
-
-    def ending(self) -> int:
-        """The inode that the collected changes delete, or 0. An operation deletes at most one."""
-        for row in self.staged:
-            if type(row) is tuple and row[0] == "drop_inode":
-                return row[1]
-        return 0
 
     def commit(self) -> None:
         """Store the collected changes, after the journal contains the operation."""

@@ -12,7 +12,6 @@ import trio
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.sender import Shipper
-from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.operations.context import NotHeld
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.locktable import MountLocks
@@ -20,14 +19,13 @@ from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import names_met
 
 WAITING_MAX: Final = 1500  # operations; a reply to a recall could not name the units of many more
 RETRY: Final = RetryPolicy(0.5, 2.0, retries=lambda error: True)
 
 
-class LentFolders(Subscriber):
+class LentFolders:
     """Decides what the mount keeps for its waiting operations, and completes them."""
 
     def __init__(
@@ -44,17 +42,16 @@ class LentFolders(Subscriber):
         self._leases, self._shipper = leases, shipper
         self._lacks_lease = trio.Event()
         ledger.entries.may_enter = self._may_enter
+        ledger.on_held = self._keep_locked
 
-    def accepted(self, op: Operation) -> None:
+    def _keep_locked(self, held: Held) -> None:
         """A deletion that waits also keeps the files that are locked in its folder.
 
         Otherwise, sqlite on another device would get the lock, find the journal, and roll a committed transaction back.
         """
-        if self._ledger.holding.held and self._locks.rules:
-            held = next(reversed(self._ledger.holding.held.values()))
-            if held.op is op and held.overlap.after is not None:
-                rows = (self._ledger.entries.row(key.ino) for key, _ in self._locks.rules.owners())
-                held.locked = tuple({row.ino for row in rows if row and row.parent in held.overlap.folders})
+        if held.overlap.after is not None and self._locks.rules:
+            rows = (self._ledger.entries.row(key.ino) for key, _ in self._locks.rules.owners())
+            held.locked = tuple({row.ino for row in rows if row and row.parent in held.overlap.folders})
 
     def units_met(self, held: Held) -> set[int]:
         """All units that a waiting operation changes."""

@@ -334,7 +334,6 @@ class Vfs:
                 self.cached_by_kernel,
                 LentFolders(self.ledger, self.runner, self.guard, self.leases, self.shipper, self._locks.own),
             )
-            self.subscribe(self.recalls.lent)
         self.successors = Successors()
         self.walker = Walker(self.ledger, self.runner, self.view, self.loader)
         self.listings = Listings(self.ledger, self.loader, self.walker)
