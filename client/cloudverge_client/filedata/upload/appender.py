@@ -86,6 +86,7 @@ class Lane:
         self.progress = 0  # grows with every byte that became durable
         self.refusals = 0  # grows with every failure that will not change soon
         self.last_error: CloudVergeError | None = None
+        self.stall: CloudVergeError | None = None  # the last error after several failures in a row
         self._packer = packer
         self._yard = yard
         self._clients = clients
@@ -114,14 +115,9 @@ class Lane:
         """Whether ``bytes_per_s`` is more than a guess."""
         return self._speed.is_known or self._pace.is_limited
 
-    @property
-    def stall(self) -> CloudVergeError | None:
-        """The last error after several failures in a row, else None."""
-        return self.last_error if self._streak >= STALL_TRIES else None
-
     def calm(self) -> None:
         """No bytes wait any more: forget earlier failures."""
-        self._streak = 0
+        self._streak, self.stall = 0, None
 
     def wake(self, due: float = 0.0) -> None:
         """There may be work at time ``due``."""
@@ -288,7 +284,7 @@ class Lane:
                 files[file] = None
             self.progress += parcel.length
         if files:
-            self._streak = 0
+            self._streak, self.stall = 0, None
             self._settle(files)
         for parcel in arrived:
             self._keep(chain.grant.chunk, parcel.end - parcel.length, parcel.body, parcel.depth)
@@ -329,6 +325,7 @@ class Lane:
         self.refusals += is_refusal
         self._streak += 1
         self.last_error = error
+        self.stall = error if self._streak >= STALL_TRIES else None
         if self._streak == STALL_TRIES:
             log.warning("uploads do not succeed", lane=self.name, reason=error.message)
         self._trouble()

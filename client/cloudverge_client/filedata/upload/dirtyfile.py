@@ -97,7 +97,7 @@ class DirtyFile:
     def take(self, limit: int, flight: int) -> list[Taken]:
         """Take up to ``limit`` unsent bytes for the parcel ``flight``, lowest offsets first."""
         taken: list[Taken] = []
-        index = self._span(self._hint, FILE_BYTES_MAX)[0]
+        index = self._span(self._hint, FILE_BYTES_MAX)[0] if self._hint else 0
         while limit > 0 and index < len(self._pieces) and self.unsent:
             piece = self._pieces[index]
             if not piece.flight and not piece.chunk:
@@ -160,11 +160,13 @@ class DirtyFile:
         chosen, rest, extents = self._choose(journaled_size, limit)
         if not chosen:
             return None
-        self._pieces, self._starts = rest, [piece.start for piece in rest]
         for piece in chosen:
             self._uncount(piece)
-        below = rest[0].start if rest else FILE_BYTES_MAX
-        return Report(tuple(extents), below, self.spilled_through(), chosen)
+        if not rest:
+            self._pieces, self._starts = [], []
+            return Report(tuple(extents), FILE_BYTES_MAX, ALL_RECORDS, chosen)
+        self._pieces, self._starts = rest, [piece.start for piece in rest]
+        return Report(tuple(extents), rest[0].start, self.spilled_through(), chosen)
 
     def unreport(self, report: Report) -> None:
         """Undo ``report``, because the journal failed. No other change may come in between."""

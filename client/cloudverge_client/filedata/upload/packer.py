@@ -218,7 +218,8 @@ class Packer:
     # --- inside -----------------------------------------------------------------------------------------
 
     def _is_hurried(self, file: DirtyFile) -> bool:
-        return file in self._urgent or any(file in queue for queue in self._preferred.values())
+        queues = self._preferred.values()
+        return file in self._urgent or (any(queues) and any(file in queue for queue in queues))
 
     def _has_preferred(self) -> bool:
         return any(self._preferred.values())
@@ -304,7 +305,8 @@ class Packer:
             self._bulk = {file: self._bulk[file], **self._bulk}
 
     def _take(self, file: DirtyFile, parcel: Parcel, limit: int) -> None:
+        unsent = file.unsent
         taken = file.take(limit - parcel.length, parcel.flight)
         if taken:
             parcel.items.append((file, taken))
-            parcel.length += sum(item.end - item.start for item in taken)
+            parcel.length += unsent - file.unsent

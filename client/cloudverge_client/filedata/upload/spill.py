@@ -222,12 +222,12 @@ class Spill:
 
     def _write(self, buffers: Sequence[Buffer], length: int) -> None:
         written = 0
-        rest = [buffer for buffer in buffers if len(buffer)]
         try:
-            while rest:
-                count = os.writev(self._fd, rest[:IOV_MAX])
+            while written < length:
+                count = os.writev(self._fd, buffers[:IOV_MAX])
                 written += count
-                rest = list(after(rest, count))
+                if written < length:
+                    buffers = list(after(buffers, count))
         except OSError as error:
             os.ftruncate(self._fd, self._position)
             raise disk_fault(error, f"cannot write to {self._folder}") from error

@@ -21,7 +21,7 @@ from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.chunksupply import ChunkYard
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_client.filedata.upload.packer import LaneName, Packer, Priority
+from cloudverge_client.filedata.upload.packer import NEVER, LaneName, Packer, Priority
 from cloudverge_client.filedata.upload.pieces import Report
 from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
@@ -148,8 +148,9 @@ class Uploader:
             self._yard.want()
 
     def _wake(self, due: float) -> None:
-        for lane in self._both:
-            lane.wake(due)
+        if due < NEVER:
+            for lane in self._both:
+                lane.wake(due)
 
     def reopened(self) -> None:
         """The session has a new incarnation. Chunks of the old one are never appended to or named again."""
@@ -210,9 +211,8 @@ class Uploader:
     @property
     def stall(self) -> CloudVergeError | None:
         """The error that blocks waiting bytes, or None."""
-        if not self._files:
-            return None
-        return next((lane.stall for lane in self._both if lane.stall is not None), None)
+        small, bulk = self._both
+        return (small.stall or bulk.stall) if self._files else None
 
     def last_error(self) -> CloudVergeError:
         """The last known reason for a blocked upload."""
@@ -258,7 +258,7 @@ class Uploader:
         for file in files:
             before = file.weight
             try:
-                if not self._is_resting(file):
+                if file not in self._rests or not self._is_resting(file):
                     self._enter(file)
             except Exception as error:
                 log.error("settling failed", ino=file.ino, exc_info=error)
@@ -276,7 +276,7 @@ class Uploader:
     def _is_resting(self, file: DirtyFile) -> bool:
         """Whether ``file`` collects bytes for a longer entry, because each entry costs the same."""
         is_urgent = file in self._waiting or self._budget.held_bytes > self._budget.limit_bytes // 2
-        return not is_urgent and trio.current_time() < self._rests.get(file, 0.0)
+        return not is_urgent and trio.current_time() < self._rests[file]
 
     def _clean(self, file: DirtyFile) -> None:
         self.packer.forget(file)
@@ -292,7 +292,7 @@ class Uploader:
         if not file.landed_count:
             return
         began_at = trio.current_time()
-        while report := file.report(self._sink.journaled_size(file.ino), MAX_EXTENTS):
+        while file.landed_count and (report := file.report(self._sink.journaled_size(file.ino), MAX_EXTENTS)):
             try:
                 self._sink.enter_write(
                     file.ino,
@@ -313,6 +313,8 @@ class Uploader:
             self._rests[file] = began_at + REST * took_s
 
     def _receipts(self, report: Report) -> tuple[Receipt, ...]:
+        if len(report.extents) == 1:  # the sender skips a tuple that it has just seen
+            return self._yard.chains[report.extents[0].chunk].receipts
         receipts: list[Receipt] = []
         for chunk in dict.fromkeys(extent.chunk for extent in report.extents):
             receipts += self._yard.chains[chunk].receipts
