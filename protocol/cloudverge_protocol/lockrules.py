@@ -154,6 +154,8 @@ class LockRules:
     def held(self, key: Key, owner: int, start: int = 0, end: int = END_MAX) -> list[Claim]:
         """The locks of an owner in a range."""
         mine = self._held.get(key, {}).get(owner, ())
+        if not mine:  # each close of a file asks
+            return []
         low, high = within(mine, start, end)
         return [
             claim._replace(start=max(claim.start, start), end=min(claim.end, end)) for claim in mine[low:high]

@@ -23,6 +23,7 @@ from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import Setattr, Truncate
 
+SETID: Final = stat.S_ISUID | stat.S_ISGID
 GROUP_RUN: Final = stat.S_ISGID | stat.S_IXGRP
 BLOCK_BYTES: Final = 4096
 INODES_WITHOUT_QUOTA: Final = 1 << 32
@@ -112,7 +113,9 @@ class Attributes:
                 return replace(self._view.shown(self._view.row(written)), ino=InodeId(ino))
             if changes == _NOTHING:
                 return self._view.shown(self._view.row(ino))
-        return await self._runner.change(self._set, ino, changes, ctx)
+        if changes.uid is None and changes.gid is None:
+            return await self._runner.change(self.set_attributes, ino, changes)
+        return await self._runner.change(self._chown, ino, changes, ctx)
 
     def _truncate(self, ino: int, changes: SetattrRequest, ctx: Caller) -> None:
         assert changes.size is not None
@@ -122,10 +125,16 @@ class Attributes:
             ino = handle.ino  # it may be a conflict copy
         self.truncate(ino, changes.size, self._mode_after(ino, changes, ctx))
 
-    def _set(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
-        if (changes.uid, changes.gid) != (None, None):
+    def _chown(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
+        if self._may_be_setid(ino, changes):
             changes = changes._replace(mode=self._mode_after(ino, changes, ctx))
         return self.set_attributes(ino, changes)
+
+    def _may_be_setid(self, ino: int, changes: SetattrRequest) -> bool:
+        """Whether the stored, the future or the requested mode has a bit that a chown clears."""
+        pending = self._ledger.pendings.get(ino)
+        future = None if pending is None else pending.mode
+        return bool((self._view.row(ino).mode | (future or 0) | (changes.mode or 0)) & SETID)
 
     def _mode_after(self, ino: int, changes: SetattrRequest, ctx: Caller) -> int | None:
         """The file's mode after a chown, or after a truncation by a user other than root; None: no change.

@@ -20,7 +20,7 @@ from cloudverge_client.metadata.database import EXTENTS
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.appends import Appends
-from cloudverge_client.operations.attributes import Attributes, may_keep_setgid, without_setid
+from cloudverge_client.operations.attributes import SETID, Attributes, may_keep_setgid, without_setid
 from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.contentport import Fragments
 from cloudverge_client.operations.context import NotHeld, past_is_fixed
@@ -41,7 +41,6 @@ from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
-SETID: Final = stat.S_ISUID | stat.S_ISGID
 TO_RESIZE: Final = os.O_WRONLY | os.O_NONBLOCK  # as truncate(1) opens a file; it need not be complete
 CREATE_TRIES: Final = 10
 DROP_WAIT_S: Final = 5.0
@@ -179,7 +178,8 @@ class Files:
 
     async def release(self, fh: int, flock_owner: int = 0) -> None:
         """Close a handle. Its locks end, also that of ``flock_owner``."""
-        await self._locking.unlock_released(fh)
+        if fh in self._locking.lockers:
+            await self._locking.unlock_released(fh)
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
         if handle and written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):

@@ -58,7 +58,7 @@ class LeaseGuard:
         """Refuse changes in a read-only space, and while the journal is full and the servers are away."""
         if self._ledger.rights.read_only:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
-        if self._ledger.journal.is_long and self._ledger.rights.contact.is_away:
+        if self._ledger.rights.contact.is_away and self._ledger.journal.is_long:
             raise self._ledger.rights.contact.out_of("changes")
 
     def check_readable(self, ino: int) -> None:

@@ -10,7 +10,7 @@ also share the kernel's cache. Therefore the cookie of a name contains its id an
 bits follow from ``newest``, as long as fewer than 2^19 ids are used during a listing.
 """
 
-from collections.abc import AsyncIterator, Iterator
+from collections.abc import AsyncIterator
 from typing import Final
 
 from cloudverge_client.journal.accept import Ledger
@@ -139,10 +139,10 @@ class Listing:
             above = row
         return [(DOT, b".", row), (DOT_DOT, b"..", above)]
 
-    def _there(self, folder: int, names: list[Listed]) -> Iterator[Found]:
+    def _there(self, folder: int, names: list[Listed]) -> list[Found]:
         """The part of ``names`` that still exists since they were fetched."""
         rows = self._ledger.rows
-        changed = rows.changed_names(folder)
+        changed, found = rows.changed_names(folder), []
         for dentry, name, ino, _, stored, _ in names:
             if changed and name in changed:
                 entry = changed[name]
@@ -150,6 +150,7 @@ class Listing:
                     continue
             node = rows.node_in_memory(ino)
             if node is None:
-                yield dentry, name, self._view.row(ino) if stored is None else decode(Inode, stored)
+                found.append((dentry, name, self._view.row(ino) if stored is None else decode(Inode, stored)))
             elif node.row is not None:
-                yield dentry, name, node.row
+                found.append((dentry, name, node.row))
+        return found

@@ -9,7 +9,7 @@ meanwhile is outdated. So the kernel must drop the pages of the file when it is 
 """
 
 import os
-from collections import Counter
+from collections import defaultdict
 from collections.abc import Callable, Collection, Mapping
 from itertools import islice
 from typing import Final
@@ -93,7 +93,7 @@ class Handles:
         self._pinned: set[tuple[int, str]] = set()
         self._linkable: set[int] = set()  # open files without a name that ``link`` may name
         self._bypassed: set[int] = set()
-        self._mappable: Counter[int] = Counter()  # inode -> number of handles that can map it for writing
+        self._mappable = defaultdict[int, int](int)  # inode -> number of handles that can map it for writing
         self._next = 0
         self._exposed: set[int] = set()
         self._moved: dict[int, int] = {}  # handle -> the inode for which the kernel has opened it
@@ -300,6 +300,6 @@ class Handles:
             self._opens[ino] = left
             return 0
         del self._opens[ino]
-        del self._mappable[ino]
+        self._mappable.pop(ino, None)
         self._linkable.discard(ino)
         return ino

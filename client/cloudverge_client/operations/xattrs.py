@@ -47,7 +47,8 @@ class Xattrs:
         """A value. Raises Refused(NO_ATTR) if it does not exist."""
         if name in self._computed:
             return await self._computed[name](ino)
-        self._check_enforced(name)
+        if name in LISTS:
+            self._check_enforced(name)
         node = self._ledger.rows.node(ino)
         if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
             raise Refused(Code.NO_ATTR, "no such attribute")

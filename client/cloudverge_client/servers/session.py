@@ -77,6 +77,7 @@ class Session:
         self._entitled = entitled  # asks auth for a ticket; raises its refusal
         self._on_revoked: Callable[[CloudVergeError], None] | None = None
         self._lease = Lease(0.0, 0.0)
+        self.valid_until = 0.0  # the end of the session, by the clock of ``lease``, unless it is renewed
         self._callbacks: list[Callable[[], None]] = []
         self._on_seq: list[Callable[[int], None]] = []
         self._seq_now = self._paced_seq = 0
@@ -84,6 +85,7 @@ class Session:
         self._on_mark: Callable[[str], None] | None = None
         self._marked_seq = -1  # the seq that the last mark covers
         self._ids = IdSupply(self._ask_ids)
+        self.take_id = self._ids.take
         self._doubted = trio.Event()
         self._claims: Callable[[bool], tuple[int, int]] = _nothing
         # Replies to renewals must not overtake each other, because each replaces the promised quota.
@@ -138,11 +140,6 @@ class Session:
     def is_open(self) -> bool:
         """Whether the metaserver has opened the session since this process began."""
         return self._reply is not None and self._resumed is None
-
-    @property
-    def valid_until(self) -> float:
-        """The end of the session, by the clock of ``lease``, unless it is renewed."""
-        return self._lease.until
 
     @property
     def offline(self) -> bool:
@@ -252,6 +249,7 @@ class Session:
     def _told(self, asked_at: float, reply: SessionReply | SessionRenewed) -> None:
         """Take over the values that each reply about the session contains."""
         self._lease = Lease(asked_at, reply.lease_s)
+        self.valid_until = self._lease.until
         self.quota_bytes, self.quota_inodes = reply.quota_bytes, reply.quota_inodes
         self._bytes_promise.told(reply.promised_bytes, reply.used_bytes)
         self._inodes_promise.told(reply.promised_inodes, reply.used_inodes)
@@ -405,10 +403,6 @@ class Session:
             callback()
 
     # --- ids ---------------------------------------------------------------------------------------------
-
-    def take_id(self) -> int:
-        """One id for a new inode or dentry. Raises Unavailable if none is left."""
-        return self._ids.take()
 
     async def ensure_ids(self, count: int) -> None:
         """Wait until ``count`` ids are available. Raises Unavailable."""

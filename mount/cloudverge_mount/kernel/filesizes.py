@@ -65,8 +65,9 @@ class FileSizes:
 
     def heard_from(self, thread: int) -> None:
         """This thread opens a file, so its earlier open(2) has returned. 0: a thread of another namespace."""
-        for fh in [fh for fh, each in self._emptying.items() if thread and each.thread == thread]:
-            self.used(fh)
+        if thread and self._emptying:
+            for fh in [fh for fh, each in self._emptying.items() if each.thread == thread]:
+                self.used(fh)
 
     def resized(self, ino: int, size: int) -> None:
         """The kernel has truncated the file to this size."""

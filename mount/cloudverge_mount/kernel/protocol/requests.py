@@ -160,18 +160,8 @@ def _batch_forget(buffer: Buffer, length: int) -> arguments.BatchForget:
 def _setattr(buffer: Buffer, length: int) -> arguments.Setattr:
     fields = layouts.SETATTR_IN.unpack_from(buffer, IN_BODY)
     valid, fh, size, owner, atime, mtime, ctime, atime_part, mtime_part, ctime_part, mode, uid, gid = fields
-    return arguments.Setattr(
-        valid,
-        fh,
-        size,
-        owner,
-        atime * SECOND_NS + atime_part,
-        mtime * SECOND_NS + mtime_part,
-        ctime * SECOND_NS + ctime_part,
-        mode,
-        uid,
-        gid,
-    )
+    times = atime * SECOND_NS + atime_part, mtime * SECOND_NS + mtime_part, ctime * SECOND_NS + ctime_part
+    return _new(arguments.Setattr, (valid, fh, size, owner, *times, mode, uid, gid))
 
 
 def _symlink(buffer: Buffer, length: int) -> arguments.Symlink:
@@ -246,7 +236,7 @@ def _setxattr_ext(buffer: Buffer, length: int) -> arguments.Setxattr:
 
 def _getxattr(buffer: Buffer, length: int) -> arguments.Getxattr:
     (size,) = layouts.GETXATTR_IN.unpack_from(buffer, IN_BODY)
-    return arguments.Getxattr(_name(buffer, IN_BODY + layouts.GETXATTR_IN.size, length), size)
+    return _new(arguments.Getxattr, (_name(buffer, IN_BODY + layouts.GETXATTR_IN.size, length), size))
 
 
 def _removexattr(buffer: Buffer, length: int) -> arguments.Removexattr:
