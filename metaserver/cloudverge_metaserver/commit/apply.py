@@ -250,10 +250,12 @@ class Applier:
             check_chunks(op.extents, self._chunks, self._standing.session)
         else:
             self._check_ids(op)
-        weighed = self._weight_of_attributes(op)
+        room = self._attribute_room
+        weighed = 0 if room is None else self._weight_of_attributes(op)
         before = self._ws.work
         rules.apply(op, self._ws)
-        room = self._attribute_room_after(op, weighed)
+        if room is not None:
+            room = self._attribute_room_after(op, weighed, room)
         if type(op) in (CloneRange, Create):
             self._ws.work += CLONED_WEIGHS * (self._ws.work - before)
         elif type(op) is Write and self._bytes_exact is None:
@@ -277,17 +279,15 @@ class Applier:
         self._note(op)
 
     def _weight_of_attributes(self, op: Operation) -> int:
-        if self._attribute_room is None or not isinstance(op, Setxattr | Removexattr | Create):
+        if not isinstance(op, Setxattr | Removexattr | Create):
             return 0
         return attributelimit.weight_of(self._ws.xattrs(op.ino))
 
-    def _attribute_room_after(self, op: Operation, before: int) -> int | None:
-        if self._attribute_room is None:
-            return None
+    def _attribute_room_after(self, op: Operation, before: int, room: int) -> int:
         after = self._weight_of_attributes(op)
-        if attributelimit.is_limited(before, after) and after - before > self._attribute_room:
+        if attributelimit.is_limited(before, after) and after - before > room:
             raise attributelimit.no_room(self._standing.quota_bytes)
-        return self._attribute_room - (after - before)
+        return room - (after - before)
 
     def _note(self, op: Operation) -> None:
         """Record what else the transaction must write for ``op``. After this, the entry must not be refused."""

@@ -107,6 +107,8 @@ class Items:
 
     def backups_for(self, ops: Iterable[Arrival], session: SessionId) -> set[Name]:
         """The names from which rule 3 may take an item. They must be loaded before ``apply``."""
+        if not self.departures:
+            return set()
         return {
             last.to
             for op in ops
@@ -116,6 +118,8 @@ class Items:
 
     def returning(self, ops: Iterable[Arrival]) -> set[int]:
         """The items that rule 2 may give back to their inodes. ``restorable`` must tell whether they are still gone."""
+        if not self.departures:
+            return set()
         return {
             each.item.number or 0
             for op in ops

@@ -171,11 +171,12 @@ class BatchSet:
 
     def size_bytes(self) -> int:
         """About how much memory the rows take."""
+        rows = len(self.inodes) + len(self.dentries) + sum(map(len, self.items.departures.values()))
         return (
-            sum(_ROW_BYTES + len(inode.target) for inode in self.inodes.values())
-            + sum(_ROW_BYTES + len(name) for _, name in self.dentries)
-            + sum(_ROW_BYTES * len(departures) for departures in self.items.departures.values())
-            + sum(_EXTENT_BYTES * len(extents) for extents in self.before.values())
+            _ROW_BYTES * rows
+            + _EXTENT_BYTES * sum(map(len, self.before.values()))
+            + sum([len(inode.target) for inode in self.inodes.values()])
+            + sum([len(name) for _, name in self.dentries])
             + sum(len(value) for held in self.attributes.values() for value in held.values())
         )
 
@@ -211,7 +212,7 @@ class BatchSet:
 
     def is_too_fragmented(self) -> bool:
         """Whether a region has been given more pieces than one may have since the last mark."""
-        return any(
+        return bool(self._regions_at_mark) and any(
             len(now := self.extents(*key)) > PIECES_PER_REGION and len(now) > len(old)
             for key, old in self._regions_at_mark.items()
         )
