@@ -27,7 +27,7 @@ MIB = 1 << 20
 FILES, SAVES, STREAM_MIB = 400, 200, 256
 
 REQUESTS_A_FILE = 12.5
-CALLS_A_FILE = 900
+CALLS_A_FILE = 700
 # Appends and batches leave after a time, so a busy machine sends more of them. Each has its own share of calls.
 # With this share, the rest is the same in runs with few and with many messages.
 MESSAGES_A_FILE, CALLS_A_MESSAGE = 1.2, 160
