@@ -571,7 +571,9 @@ class PastRequests:
             plan = await PurgePlan.of(self._files, path)
             if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
                 raise refusal
-        chosen = list(zip(request.items or (), request.paths or (), strict=False))
+        if request.paths and len(request.paths) != len(request.items or ()):
+            raise Refused(Code.INVALID, "a purge needs one path for each entry of the trash, or none")
+        chosen = list(zip(request.items or (), request.paths, strict=False))
         links = await self._items_in_trash(chosen) if chosen else ()
         check_still_wanted()
         form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)

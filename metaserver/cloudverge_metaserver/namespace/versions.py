@@ -228,10 +228,7 @@ class PastFiles:
         async with self._database.snapshot() as connection:
             if message.links:
                 return await _links_below(connection, identity, message.space, present(message.folder))
-            query = _IN_FOLDER if message.folder else _EVERYWHERE
-            rows = await connection.fetch(query, message.space, scope.inward(message.folder))
-            if not message.folder:  # ``cv restore`` of a folder asks for that one, and merges the deleted one
-                rows = _newest(rows, await connection.fetch(_LEFT_BEHIND, message.space))
+            rows = await _entries(connection, message.space, scope.inward(message.folder))
             is_complete = len(rows) < TRASH_MAX
             authors = await authors_of(connection, message.space, identity.name)
             own = await connection.fetchval(_POLICY, message.space)
@@ -260,9 +257,16 @@ class PastFiles:
         return TrashReply(deleted, is_complete, places)
 
 
-async def left_behind(connection: Connection, space: SpaceId) -> set[tuple[InodeId, InodeId]]:
-    """The entries of the trash that lay in a deleted folder, each as its inode and that folder."""
-    return {(row["ino"], row["deleted_from"]) for row in await connection.fetch(_LEFT_BEHIND, space)}
+async def listed_items(connection: Connection, space: SpaceId) -> set[int]:
+    """The items that the trash of the whole space lists."""
+    return {row["item"] for row in await _entries(connection, space, InodeId(0))}
+
+
+async def _entries(connection: Connection, space: SpaceId, folder: InodeId) -> list[asyncpg.Record]:
+    """The trash of a folder, or with 0 of the space. ``cv restore`` of a folder merges its deleted source itself."""
+    if folder:
+        return await connection.fetch(_IN_FOLDER, space, folder)
+    return _newest(await connection.fetch(_EVERYWHERE, space, 0), await connection.fetch(_LEFT_BEHIND, space))
 
 
 async def _links_below(

@@ -9,7 +9,6 @@ trash is emptied, an item stands if it exists or stays in the trash. In other pu
 that the purged items do not have.
 """
 
-from collections import Counter
 from collections.abc import Collection, Iterable
 from dataclasses import dataclass, field
 from typing import Final
@@ -18,7 +17,7 @@ import asyncpg
 
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.namespace.versions import left_behind
+from cloudverge_metaserver.namespace.versions import listed_items
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId
 from cloudverge_protocol.messages import Purge
@@ -84,6 +83,13 @@ _CONTENTS: Final = f"""
         select * from meta.past_inodes
         where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
     ) i on true limit {NAMES_MAX + 1}
+"""  # noqa: S608
+# The files that the trash has under several names, whether it lists these or not.
+_LINKED_IN_TRASH: Final = f"""
+    select k.ino from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino) d
+    where d.deleted and ({WAS_LAST.format("d")} or not exists (
+        select from meta.inodes where space = $1 and ino = d.parent and nlink > 0 offset 0
+    )) group by k.ino having count(*) > 1
 """  # noqa: S608
 _BIRTHS: Final = """
     select k.ino, i.btime_ns from unnest($2::bigint[]) k(ino) cross join lateral (
@@ -237,27 +243,28 @@ class Reaching:
         reach.spared.update(reach.partly)
 
     async def _chosen_in_trash(self, reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
-        """The items that the user means. Of hard links, those that the request names, or else those in the list."""
-        gone = {row["item"]: row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole}
-        chosen = {item for item, row in gone.items() if row["parent"] in reach.whole}
-        links = [
-            row for row in gone.values() if row["last_ino"] in reach.roots and _stays_in_trash(reach, row)
-        ]
-        named = set(self._message.items or ())
-        exact = {row["last_ino"] for row in links if row["item"] in named}
-        if named and any(row["last_ino"] not in exact for row in links):
-            raise Refused(Code.NOT_FOUND, "this name of the file has left the trash: list the trash again")
-        links = [row for row in links if row["item"] in named or not named]
-        counts = Counter(row["last_ino"] for row in links)
-        unclear = [row for row in links if counts[row["last_ino"]] > 1 and not row["has_folder"]]
-        listed = await left_behind(self._connection, self._space) if unclear else set()
-        unlisted = {row["item"] for row in unclear if (row["last_ino"], row["parent"]) not in listed}
-        chosen.update(row["item"] for row in links if row["item"] not in unlisted)
-        if counts.keys() - {gone[item]["last_ino"] for item in chosen}:
-            raise Refused(
-                Code.NOT_SUPPORTED, "this file has several names in deleted folders: delete a whole folder"
-            )
-        return chosen
+        """The items that the user means. The purge never guesses among hard links.
+
+        It takes those that the request names. Without names, it takes the only one, or those that the trash lists.
+        """
+        gone = [row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole]
+        inside = {row["item"] for row in gone if row["parent"] in reach.whole}
+        links = [row for row in gone if row["last_ino"] in reach.roots and _stays_in_trash(reach, row)]
+        files = {row["last_ino"] for row in links}
+        if named := set(self._message.items or ()):
+            links = [row for row in links if row["item"] in named]
+            if files - {row["last_ino"] for row in links}:
+                raise Refused(
+                    Code.NOT_FOUND, "this name of the file has left the trash: list the trash again"
+                )
+        elif linked := await self._numbers(_LINKED_IN_TRASH, files):
+            listed = await listed_items(self._connection, self._space)
+            links = [row for row in links if row["last_ino"] not in linked or row["item"] in listed]
+            if files - {row["last_ino"] for row in links}:
+                raise Refused(
+                    Code.NOT_SUPPORTED, "this file has several names in the trash: delete its whole folder"
+                )
+        return inside.union(row["item"] for row in links)
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
         """The user has named an old path of a folder, and does not mean what has never had that path."""
