@@ -17,9 +17,9 @@ from typing import Final, NamedTuple
 
 import structlog
 
-from cloudverge_chunkserver.disk import Disk, Part
+from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part
 from cloudverge_protocol.checksum import Buffer, crc32c
-from cloudverge_protocol.ids import ChunkId
+from cloudverge_protocol.ids import PAGE_BYTES, ChunkId
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
@@ -73,6 +73,19 @@ def overlay(writes: Iterable[Written], part: Part, offset: int, size: int, store
             result.extend(bytes(max(0, end - offset - len(result))))
             result[start - offset : end - offset] = each.data[start - each.offset : end - each.offset]
     return memoryview(result)
+
+
+def readable_part(disk: Disk, chunk: ChunkId) -> tuple[bytes, bool]:
+    """The redo file up to its first bad sector, and whether that is all of it. Raises OSError for other faults."""
+    pages = []
+    for offset in range(0, FILE_BYTES, PAGE_BYTES):
+        try:
+            pages.append(disk.read(chunk, Part.REDO, offset, PAGE_BYTES))
+        except OSError as error:
+            if error.errno not in UNREADABLE:
+                raise
+            return b"".join(pages), False
+    return b"".join(pages), True
 
 
 def replay(disk: Disk, chunk: ChunkId, file: Buffer) -> None:

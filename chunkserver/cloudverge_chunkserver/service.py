@@ -252,9 +252,9 @@ class Service:
         self._rights.control(message.ticket, *message.chunks)
         if len(message.chunks) > STATS_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {STATS_MAX} chunks at once")
-        for chunk in message.chunks[:1] if message.awaited_length else ():
-            if self.replicas.status(chunk).length < message.awaited_length:
-                await self._waits.wait(chunk, message.awaited_length)
+        awaited = message.awaited_length
+        if awaited and message.chunks and self.replicas.status(message.chunks[0]).length < awaited:
+            await self._waits.wait(message.chunks[0], awaited)
         states = []
         for chunk in message.chunks:
             state = self._state(self.replicas.status(chunk))

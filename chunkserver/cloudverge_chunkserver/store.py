@@ -34,7 +34,7 @@ from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.disk import UNREADABLE, Disk, Part, Stored, fault_of
 from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.recovery import recover
-from cloudverge_chunkserver.redo import replay
+from cloudverge_chunkserver.redo import readable_part, replay
 from cloudverge_protocol.checksum import Buffer, piece_crcs
 from cloudverge_protocol.errors import ChunkFault, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch, SpaceId
@@ -122,11 +122,13 @@ class ChunkStore:
                 self.disk.remove(chunk, part)
 
     def _redo(self, chunk: ChunkId, files: dict[Part, Stored]) -> bool:
-        """Replay the redo file. If that fails, the chunk counts as damaged until a later start."""
+        """Replay the redo file. If that fails, the chunk counts as damaged until a later start.
+
+        A file with a bad sector stays, and so does its entry in ``files``: a later start may be able to read all of it.
+        """
         try:
-            replay(self.disk, chunk, self._sidecar(chunk, Part.REDO))
-        except SidecarDamaged as error:  # the checksums of the log tell which bytes are there
-            log.error("a redo file is damaged", chunk=chunk, reason=str(error))
+            records, is_whole = readable_part(self.disk, chunk)
+            replay(self.disk, chunk, records)
         except OSError as error:
             log.error(
                 "the last appends of a chunk cannot be written: make room on the disk or check it, and restart",
@@ -136,7 +138,12 @@ class ChunkStore:
             self._broken[chunk] = BrokenChunk(chunk, str(error))
             self.damage.add(chunk, [0])
             return False
-        self.disk.remove(chunk, Part.REDO)
+        if is_whole:
+            self.disk.remove(chunk, files.pop(Part.REDO).part)
+        else:
+            log.error(
+                "the last appends of a chunk may be unreadable: check the disk, and restart", chunk=chunk
+            )
         with suppress(FileNotFoundError):
             size_bytes = self.disk.size(chunk, Part.DATA)
             files[Part.DATA] = Stored(chunk, Part.DATA, size_bytes, size_bytes)
@@ -153,6 +160,8 @@ class ChunkStore:
             return
         found = recover(parsed, data_bytes, lambda offset, size: self._bytes(chunk, offset, size))
         opened = self._open[chunk] = OpenChunk.recovered(parsed, found)
+        if Part.REDO in files:  # its records must still fit the other files at the next start
+            opened.closed, opened.loggable = "its redo file cannot be read", False
         if found.damaged:
             log.error("fsynced bytes of an open chunk are missing", chunk=chunk, length=found.length)
             self.damage.add(chunk, [data_bytes // BLOCK_BYTES])

@@ -141,6 +141,24 @@ def test_a_start_on_a_full_disk_keeps_the_redo_file_for_the_next_start(server):
     assert server.after_power_cut() == server.sent
 
 
+@pytest.mark.parametrize(("bad_offset", "lost_appends"), [(0, 4), (8192, 3), (400 * 1024, 0)])
+def test_a_bad_sector_in_the_redo_file_costs_only_later_appends_and_only_while_it_lasts(
+    server, bad_offset, lost_appends
+):
+    read = server.disk.read
+
+    def failing(chunk, part, offset, size):
+        if part is Part.REDO and offset <= bad_offset < offset + size:
+            raise OSError(errno.EIO, "planted")
+        return read(chunk, part, offset, size)
+
+    server.disk.read = failing
+    assert server.after_power_cut() == server.sent[: len(server.sent) - lost_appends * 4096]
+    asyncio.run(server.replicas.seal(CHUNK, 2, -1))
+    server.disk.read = read
+    assert server.after_power_cut() == server.sent
+
+
 def test_a_deleted_chunk_leaves_no_file(server):
     asyncio.run(server.replicas.delete(CHUNK))
     assert not server.disk.files
