@@ -7,7 +7,9 @@ proposal, all is as after an ordinary batch.
 Otherwise the proposal is *withdrawn*, and the fsync takes the ordinary way. The servers may have committed the proposal
 nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the times,
 and the bytes are still dirty. They go to the spill, so that this also holds after a kill.
-A kill before that decision leaves a committed entry that the journal lacks, as a power cut can (see ``recovery``).
+
+A record of each proposal is in the journal before it is sent. If no entry follows that record, a start does not trust
+the row of this file, and of this file alone (``Verdicts.proposed``).
 """
 
 from collections.abc import Callable
@@ -85,8 +87,11 @@ class EarlyCommits:
             return None
         pending.is_stored_whole = False
         op = pending.write(row, extents, max(row.size, pending.size))
-        # In a task, because a withdrawal can come in the middle of another change of the journal.
-        return ledger.entries.propose(op, row, lambda: nursery.start_soon(self._spill, ino))
+        try:
+            # In a task, because a withdrawal can come in the middle of another change of the journal.
+            return ledger.entries.propose(op, row, lambda: nursery.start_soon(self._spill, ino))
+        except CloudVergeError:  # the ordinary way reports a full journal
+            return None
 
     async def _spill(self, ino: InodeId) -> None:
         try:

@@ -24,9 +24,11 @@ from cloudverge_client.journal.quota import Quota
 from cloudverge_client.journal.records import (
     ENTRY,
     HELD,
+    PROPOSED,
     RELEASED,
     WRITE,
     HeldRecord,
+    ProposedRecord,
     ReleasedRecord,
     WriteRecord,
     encode,
@@ -51,6 +53,7 @@ class Proposal:
 
     entry: Entry
     before: Inode
+    segment: int  # of its record
     on_withdrawal: Callable[[], None]
     decided: trio.Event = field(default_factory=trio.Event)
     is_entered: bool = False
@@ -76,6 +79,7 @@ class Entries:
         self.old_hold = 0  # the last waiting operation of earlier incarnations
         self._hold = 0
         self._proposal: Proposal | None = None
+        self._withdrawn: dict[int, int] = {}  # inode -> the segment with the record of its last such proposal
         self.renumber()
 
     def _is_settled(self) -> bool:
@@ -132,6 +136,7 @@ class Entries:
         self.outbox.push(item, position)
         if (proposal := self._proposal) is not None:
             self._proposal, proposal.is_entered = None, True
+            self.needs.drop(proposal.segment)
             proposal.decided.set()
 
     def _next_entry(self, op: Operation) -> Entry:
@@ -139,7 +144,12 @@ class Entries:
 
     def propose(self, op: Write, before: Inode, on_withdrawal: Callable[[], None]) -> Proposal:
         """Reserve the next number for ``op``. The caller must call ``withdraw`` before the next batch or rebase."""
-        self._proposal = Proposal(self._next_entry(op), before, on_withdrawal)
+        entry = self._next_entry(op)
+        segment = self._journal.append(
+            PROPOSED, encode(ProposedRecord(entry.incarnation, entry.number, op.ino))
+        )
+        self.needs.add(segment)
+        self._proposal = Proposal(entry, before, segment, on_withdrawal)
         return self._proposal
 
     def withdraw(self) -> None:
@@ -148,11 +158,34 @@ class Entries:
         An entry restores the size, because a truncation that cuts only dirty bytes has no entry of its own.
         """
         proposal, self._proposal = self._proposal, None
-        if proposal is not None:
-            self.number += 1
-            proposal.decided.set()
-            proposal.on_withdrawal()
-            self.enter(replace(attributes_of(proposal.before), mode=None))
+        if proposal is None:
+            return
+        self.number += 1
+        self.keep_withdrawn(proposal.before.ino, proposal.segment)
+        self.needs.drop(proposal.segment)
+        proposal.decided.set()
+        proposal.on_withdrawal()
+        op = replace(attributes_of(proposal.before), mode=None)
+        try:
+            self.enter(op)
+        except CloudVergeError as error:  # later entries count on this one, so it is sent without a record
+            _log.warning("the journal cannot store the size of a file", inode=op.ino, reason=error.message)
+            raw, self.number = encode(self._next_entry(op)), self.number + 1
+            item = Item(self.incarnation, self.number, raw, proposal.segment, ino=op.ino)
+            self.keep(item)
+            self.outbox.push(item, self._journal.end)
+
+    def keep_withdrawn(self, ino: int, segment: int) -> None:
+        """The servers may have extents of this file that its row lacks. A start needs the record that says so."""
+        self.needs.add(segment)
+        if ino in self._withdrawn:
+            self.needs.drop(self._withdrawn[ino])
+        self._withdrawn[ino] = segment
+
+    def release_withdrawn(self, is_dirty: Callable[[InodeId], bool]) -> None:
+        """Call this after a commit. The entries of a clean file replace all that was proposed for it."""
+        for ino in [ino for ino in self._withdrawn if not is_dirty(InodeId(ino))]:
+            self.needs.drop(self._withdrawn.pop(ino))
 
     def hold(
         self,

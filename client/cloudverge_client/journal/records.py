@@ -32,6 +32,7 @@ ACKED: Final = 7
 ASIDE: Final = 8
 SETTLED: Final = 9
 COMING: Final = 10
+PROPOSED: Final = 11
 
 PREFIX: Final = struct.Struct("<IIB")
 
@@ -109,6 +110,14 @@ class ComingRecord(Record, frozen=True):
     mtime_ns: int | None = None
     ctime_ns: int | None = None
     mode: int | None = None
+
+
+class ProposedRecord(Record, frozen=True):
+    """The servers may have a Write of ``ino`` with this number, even if no entry with the number follows."""
+
+    incarnation: Incarnation
+    number: EntryNumber
+    ino: InodeId
 
 
 class AckedRecord(Record, frozen=True):

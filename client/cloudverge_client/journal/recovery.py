@@ -32,7 +32,6 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailabl
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
-from cloudverge_protocol.operations import Write
 from cloudverge_protocol.touched import inodes_met
 
 FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
@@ -137,14 +136,21 @@ class CatchUp:
         self._source = source
         self._resumed: tuple[dict[int, int], int] | None = None
         self._has_lost_entries = False
+        self._undecided: set[tuple[int, int]] = set()
+        self._proposed_files: set[int] = set()
         self.first_seq: int | None = None  # from which this process has read the oplog
 
-    def resume(self, known: dict[int, int]) -> None:
+    def resume(self, known: dict[int, int], verdicts: Verdicts) -> None:
         """The mount has started without the servers, and knows these entries of its earlier incarnations.
 
-        After a power cut the servers can have later ones, which the rows lack.
+        After a power cut the servers can have later ones, which the rows lack. After a kill they can have a proposal.
+        Programs do not see its bytes meanwhile, so it counts as the change of another device.
         """
-        self._resumed = known, self._rights.incarnation
+        self._proposed_files = {ino for ino, _ in verdicts.proposed.values()}
+        self._undecided = {
+            (each, number) for each, number in verdicts.proposed if number > known.get(each, 0)
+        }
+        self._resumed = known | dict(sorted(self._undecided)), self._rights.incarnation
 
     @property
     def is_resumed(self) -> bool:
@@ -173,6 +179,7 @@ class CatchUp:
             self.first_seq = since
         if self._resumed is not None:
             self.note_committed(others)
+            others.touched.inodes.update(self._proposed_files)
             if any(self._is_lost(*each) for each in self._rights.high_water.items()):
                 return None
         while True:
@@ -191,8 +198,8 @@ class CatchUp:
                         return None
                     if self._is_lost(entry.incarnation, entry.number):
                         return None
-                    if self._resumed is not None and type(entry.op) is Write:
-                        others.touched.add(entry.op)  # it may be a withdrawn proposal, whose spill was lost
+                    if self._resumed is not None and (entry.incarnation, entry.number) in self._undecided:
+                        others.add(entry)
                 elif entry.seq > seen:
                     others.add(entry)
                     count += 1
@@ -246,6 +253,8 @@ def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position:
     """Run the second pass over the journal."""
     replay = Replay(ledger, content, verdicts, position, verdicts.torn(content.is_whole))
     ledger.outbox.recall(verdicts.aside, verdicts.replaced())
+    for ino, segment in verdicts.proposed.values():
+        ledger.entries.keep_withdrawn(ino, segment)
     for found in ledger.journal.replay():
         replay.take(found)
     return replay

@@ -29,6 +29,7 @@ from cloudverge_client.journal.records import (
     FORMAT,
     HEADER,
     HELD,
+    PROPOSED,
     RELEASED,
     SETTLED,
     SPILL,
@@ -38,6 +39,7 @@ from cloudverge_client.journal.records import (
     ComingRecord,
     HeaderRecord,
     HeldRecord,
+    ProposedRecord,
     ReleasedRecord,
     SettledRecord,
     SpillRecord,
@@ -64,6 +66,8 @@ class Verdicts:
         self._new_held: dict[int, Operation] = {}
         self.seen = -1  # the mount knew all changes of the space up to this seq; -1: unknown
         self.last_number: dict[int, int] = {}  # incarnation -> its highest entry number in the journal
+        # The proposals that have not become entries: (incarnation, number) -> (inode, segment of the record)
+        self.proposed: dict[tuple[int, int], tuple[int, int]] = {}
         # inode -> the entries that replace its spill records, each with the spill number
         self._settles: dict[int, list[tuple[int, int, int]]] = {}
         self._spilled: dict[InodeId, list[SpillRecord]] = {}
@@ -95,7 +99,11 @@ class Verdicts:
                 self._spilled.setdefault(record.spilled.ino, []).append(record)
             elif record.spilled.offset == 0 and record.spilled.end >= FILE_BYTES_MAX:
                 self._spilled.pop(record.spilled.ino, None)  # the spill may have lost these bytes since
+        elif found.kind == PROPOSED:
+            proposed = decode(ProposedRecord, found.payload)
+            self.proposed[proposed.incarnation, proposed.number] = proposed.ino, segment_of(found.position)
         elif (item := item_of(found)) is not None:
+            self.proposed.pop((item.incarnation, item.number), None)
             last = self.last_number.get(item.incarnation, 0)
             self.last_number[item.incarnation] = max(item.number, last)
             if item.settles is not None:

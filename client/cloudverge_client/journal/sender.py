@@ -307,6 +307,7 @@ class Shipper:
             self.record_acked(Incarnation(done[-1].incarnation), EntryNumber(done[-1].number))
             self._ledger.committed(done)
             self._ledger.writes.content.committed(_extents_of(done))
+            self._ledger.entries.release_withdrawn(self._ledger.writes.content.is_dirty)
             self._ledger.rights.note_growth(
                 sum([item.growth_bytes for item in done]), sum([item.growth_inodes for item in done])
             )

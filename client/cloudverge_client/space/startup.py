@@ -116,6 +116,7 @@ class _Start:
         ledger = vfs.ledger
         replay = recovery.replay_into(ledger, vfs.content, self._verdicts, position)
         replay.doubtful.inodes.update(offlinestart.hidden_in(replica))
+        replay.doubtful.inodes.update(ino for ino, _ in self._verdicts.proposed.values())
         if not others.is_complete:
             await catch_up.compare(others, ledger, self._seen)
         recovery.forget_clean(ledger)
@@ -144,7 +145,7 @@ class _Start:
         if spare_ids and any(number for each, number in known.items() if each > spare):
             raise self._needs_servers("was last used by an earlier version of CloudVerge")
         catch_up, position = CatchUp(self._rights, self._setup.meta), int(replica.state("position"))
-        catch_up.resume(known)
+        catch_up.resume(known, self._verdicts)
         vfs = self._build(replica, catch_up)
         ledger = vfs.ledger
         ledger.entries.number = known.get(spare, 0)

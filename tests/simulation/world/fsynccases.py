@@ -2,16 +2,17 @@
 
 import os
 import shutil
-from contextlib import asynccontextmanager, suppress
+from contextlib import asynccontextmanager, contextmanager, suppress
 from types import SimpleNamespace
 
 import trio
 
 from cloudverge_chunkserver.store import ChunkStore
 from cloudverge_client import localdisk
+from cloudverge_client.filedata.upload.openchunk import Chain
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_metaserver.commit.proposals import Proposals
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from tests.fixtures.wiring import without_proposal
 from tests.simulation.world import network
 from tests.simulation.world.cases import _takes
@@ -50,7 +51,7 @@ async def _during_an_fsync(world, laptop):
             await file.write(b"NEW TEXT", 1)
             nursery.start_soon(fsync)
             await trio.sleep(0.75 * ROUND_TRIP_S)
-            assert world.cluster.database.has_rows("select from meta.inodes where size = 9")
+            assert world.cluster.database.has_rows("select 1 from meta.inodes where size = 9")
             yield file
 
 
@@ -105,7 +106,7 @@ async def nothing_is_committed_while_one_replica_lacks_the_bytes(world):
         nursery.start_soon(file.fsync)
         for _ in range(40):
             await trio.sleep(ROUND_TRIP_S / 2)
-            assert not world.cluster.database.has_rows("select from meta.inodes where size = 9")
+            assert not world.cluster.database.has_rows("select 1 from meta.inodes where size = 9")
         ChunkStore.commit = commit
     await _both_read(laptop, desktop, b"oNEW TEXT")
 
@@ -213,3 +214,102 @@ async def devices_agree_after_a_kill_has_taken_the_bytes_of_a_withdrawn_proposal
     await world.mount(laptop)
     laptop.link.is_cut = False
     await _both_read(laptop, desktop, b"oNE")  # the fsync has failed, so any part of its write may remain
+
+
+@contextmanager
+def _lost_receipts():
+    """The chunkservers store the bytes, but their answers do not reach the mount."""
+
+    def lost(*_):
+        raise Unavailable(Code.TIMEOUT, "no answer")
+
+    acknowledge, Chain.acknowledge = Chain.acknowledge, lost
+    yield
+    Chain.acknowledge = acknowledge
+
+
+async def _killed_after_a_committed_withdrawal(world, *, starts_offline):
+    laptop, desktop = await _distant(world)
+    async with _during_an_fsync(world, laptop):
+        laptop.space.vfs.content._spill.limit_bytes = 0
+        with _lost_receipts():
+            await trio.sleep(15)
+            await laptop.kill()
+    laptop.link.is_cut = starts_offline
+    await world.mount(laptop)
+    laptop.link.is_cut = False
+    await _both_read(laptop, desktop, b"oNE")
+
+
+@case
+async def an_online_start_loads_a_file_whose_withdrawn_bytes_were_not_spilled(world):
+    await _killed_after_a_committed_withdrawal(world, starts_offline=False)
+
+
+@case
+async def an_offline_start_later_loads_a_file_whose_withdrawn_bytes_were_not_spilled(world):
+    await _killed_after_a_committed_withdrawal(world, starts_offline=True)
+
+
+@case
+async def a_full_journal_at_a_withdrawal_does_not_bring_cut_bytes_back(world):
+    def full(*_):
+        raise NoRoom(Code.NO_SPACE, "the disk is full")
+
+    laptop, desktop = await _distant(world)
+    journal = laptop.space.vfs.ledger.journal
+    async with _during_an_fsync(world, laptop) as file:
+        with _lost_receipts():
+            journal.append = full
+            await trio.sleep(0.8)
+            del journal.append
+            await file.truncate(4)
+            await file.write(b"!", 9)
+    await _both_read(laptop, desktop, b"oNEW\0\0\0\0\0!")
+    assert not laptop.space.vfs.ledger.entries._withdrawn
+
+
+async def _offline_after_a_kill_in_a_proposal(world, work, starts):
+    laptop, desktop = await _distant(world)
+    for name in ("thesis", "secret"):
+        await laptop.write(f"videos/{name}", b"old", syncs=True)
+    await trio.sleep(2)
+    async with _during_an_fsync(world, laptop):
+        await laptop.kill()
+    laptop.link.is_cut = True
+    await world.mount(laptop)
+    await work(laptop)
+    for _ in range(starts - 1):
+        await trio.sleep(30)
+        await laptop.kill()
+        await world.mount(laptop)
+    await trio.sleep(30)
+    laptop.link.is_cut = False
+    await trio.sleep(20)
+    await laptop.sync()
+    trees = [
+        {name: await each.read(f"videos/{name}") for name in await each.listdir("videos")}
+        for each in (laptop, desktop)
+    ]
+    assert trees[0] == trees[1], trees
+    return trees[0]
+
+
+@case
+async def offline_work_after_a_kill_in_a_proposal_returns_at_its_own_path(world):
+    async def work(laptop):
+        await laptop.write("videos/thesis", b"a day of work", syncs=True)
+        await laptop.unlink("videos/secret")
+
+    tree = await _offline_after_a_kill_in_a_proposal(world, work, starts=2)
+    assert tree == {"notes": b"oNEW TEXT", "thesis": b"a day of work"}, tree
+
+
+@case
+async def an_offline_change_is_not_mixed_with_a_proposal_that_it_has_not_seen(world):
+    async def work(laptop):
+        async with laptop.open(PATH, os.O_RDWR) as file:
+            await file.write(b"c")
+
+    tree = await _offline_after_a_kill_in_a_proposal(world, work, starts=1)
+    assert sorted(tree.values()) == [b"cld", b"oNEW TEXT", b"old", b"old"], tree
