@@ -125,7 +125,6 @@ class KernelMount(ABC):
         if there is not None:
             self.device = there.device
             _tune(there.device)
-            self.fit_read_ahead(0.0)
             if not is_watched:
                 self._watchdog = Watchdog(self._mountpoint, there.device, unmounts=self._unmounts_itself)
 

@@ -118,7 +118,6 @@ class MountProcess:
                 listed.enter_context(registered(self._record))
                 self._is_listed = True
                 self._start_shares(cache_of_kernel)
-                self._follow_distance(self._kernel)
                 nursery.start_soon(self._stay_listed, nursery, listed)
                 self._lasting.start_soon(self._heed_signals)
                 nursery.start_soon(memory.trim_now_and_then)
@@ -130,12 +129,6 @@ class MountProcess:
             if self._shares is not None:
                 self._shares.end()
             self._kernel.detach()
-
-    def _follow_distance(self, kernel: KernelMount) -> None:
-        """A laptop often loses its servers when it changes the network, so their return is a time to look again."""
-        space = self._own.space
-        kernel.fit_read_ahead(space.meta.round_trip_s())
-        space.session.contact.on_change(lambda _: kernel.fit_read_ahead(space.meta.round_trip_s()))
 
     def _start_shares(self, cache_of_kernel: KernelCache) -> None:
         kernel = self._kernel

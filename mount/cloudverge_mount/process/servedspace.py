@@ -151,6 +151,9 @@ class ServedSpace:
         space, vfs = self.space, self.space.vfs
         self._fuse = {"binding": kernel.binding, "reason": reason, "missing": kernel.missing}
         kernel.follow(lambda call: vfs.progress(call) + vfs.gate.progress)
+        kernel.fit_read_ahead(space.meta.round_trip_s())
+        # A laptop often loses its servers when it changes the network, so their return is a time to look again.
+        space.session.contact.on_change(lambda _: kernel.fit_read_ahead(space.meta.round_trip_s()))
         cache_of_kernel = KernelCache(kernel, expects_inner_mounts=self._config.options.innermounts)
         self._kernel_cache = cache_of_kernel
         replay = InotifyReplay(self._config, kernel, vfs)

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_client.filedata.download import uncommitted
+from cloudverge_client.filedata.download import uncommitted, writequeue
 from cloudverge_client.filedata.limits import Budgets, Limits
 from cloudverge_host.serverfolder import chunk_file
 from cloudverge_protocol.checksum import piece_crcs
@@ -157,9 +157,14 @@ async def test_a_large_file_stays_on_the_device_until_its_commit_and_is_then_dro
     assert mount.content.disk_cache.held_bytes == 0
 
 
-async def test_bytes_whose_commit_is_late_go_to_the_disk_cache(beside):
+async def test_bytes_whose_commit_is_late_go_to_the_disk_cache_also_all_at_once(beside, monkeypatch):
+    monkeypatch.setattr(writequeue, "CALM_S", 3600.0)  # as after a revocation, nothing is fetched again
+    monkeypatch.setattr(uncommitted, "HELD_S", 3600.0)
     async with beside() as mount:
-        data, extents = await uploaded(mount, 8 * MIB)
+        data, extents = await uploaded(mount, 30 * MIB)
+        held = mount.content.disk_cache.uncommitted._held
+        held.extend([held.popleft()._replace(due_at=0.0) for _ in range(len(held))])
+        mount.content.disk_cache.resize(512 * MIB)  # wakes it
         await until(lambda: mount.content.cached_bytes(extents) == len(data))
 
 

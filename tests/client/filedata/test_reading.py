@@ -408,19 +408,24 @@ def asked_bytes(mount):
 
 
 @pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
-@pytest.mark.parametrize("steps_kib", [(128,), (16, 32, 64)], ids=["one read", "small reads"])
-async def test_the_headers_of_photos_cost_at_most_three_times_their_bytes(
+@pytest.mark.parametrize("steps_kib", [(128,), (16, 32, 64, 128)], ids=["one read", "small reads"])
+async def test_the_headers_of_photos_cost_at_most_a_block_more_than_the_kernel_asks_for(
     open_mount, no_hedges, confined, steps_kib
 ):
-    """The steps are what the kernel asks for when a program reads 64 KiB."""
+    """The steps are what the kernel asks for when a program reads 64 KiB. For one read, that is three times as much."""
     async with open_mount(confined=confined) as mount:
         for number, photo in enumerate(photos(mount, 10)):
+            name_file(mount, (0, 24_000, 0), ino=INO - 1 - number)  # a note beside the photo, which is cached
+            for at in (0, 16 << 10) if number else ():
+                await mount.names.read(INO - 1 - number, at, 16 << 10)
             at = 0
             for length in (step << 10 for step in steps_kib):
                 assert await mount.names.read(INO + number, at, length) == photo[at : at + length]
                 at += length
         await trio.testing.wait_all_tasks_blocked(0.05)
-        assert asked_bytes(mount) <= 10 * 3 * (64 << 10)
+        assert sum(each.length for each in reads(mount) if each.offset > 2_000_000) <= 9 * (
+            (sum(steps_kib) << 10) + BLOCK_BYTES
+        )
 
 
 async def test_after_a_whole_file_only_the_next_one_is_read_ahead_at_once(open_mount, no_hedges):

@@ -146,3 +146,5 @@ def test_beside_seeks_a_slow_network_carries_little_more_than_two_round_trips_of
     speed.ended(2_000_000 - BLOCK_BYTES, 1.0)
     assert speed.on_line(expects_seeks=True) == pytest.approx(2_000_000 * 0.1)
     assert speed.on_line() == pytest.approx(2_000_000 * 0.5)
+    speed.round_trips_s.append(0.3)  # a server that takes long for each request
+    assert speed.on_line(expects_seeks=True) == pytest.approx(2_000_000 * 0.3)

@@ -114,7 +114,7 @@ class MemberAccess(_Pieces):
                 return start, end
             first = start - start % size
             start, end = max(first, extent.chunk_offset), max(end, min(first + size, extent_end))
-        elif pattern == "header" and self._disk.wants_parts:
+        elif pattern in ("header", "start") and extent.length > FIRST_TRAIL and self._disk.wants_parts:
             # The bytes before a file are those of another one.
             return max(start - start % BLOCK_BYTES, extent.chunk_offset), end + -end % BLOCK_BYTES
         elif pattern == "stream":

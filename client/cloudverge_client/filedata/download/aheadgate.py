@@ -1,7 +1,7 @@
 """Lets only a short queue of read-ahead onto the line. The rest waits here, where a seek can still drop it.
 
 Bytes that were requested cannot be called back, and those of a new position would arrive behind them. So the queue is
-even shorter after a program has jumped in a file, as players do when they open a video.
+even shorter after a random read of any file, such as a player makes when it opens a video.
 """
 
 import math

@@ -299,7 +299,7 @@ class DiskCache:
             self._wake.set()
 
     def _enqueue_late(self, now: float) -> None:
-        for held in self.uncommitted.take_late(now):
+        for held in self.uncommitted.take_late(now, QUEUE_BYTES - self.queue.size_bytes):
             self._enqueue(held.stretch, held.depth)
 
     def _enqueue(self, stretch: Stretch, depth: int | None = None) -> None:
@@ -484,7 +484,9 @@ class DiskCache:
         self._save_growing()
         with contextlib.suppress(OSError):
             self._write_queued_now()
-            for held in self.uncommitted.take_late(math.inf):  # one by one, because the queue is smaller
+            for held in self.uncommitted.take_late(
+                math.inf, math.inf
+            ):  # one by one, because the queue is smaller
                 self._enqueue(held.stretch, held.depth)
                 self._write_queued_now()
         self._has_ended = True

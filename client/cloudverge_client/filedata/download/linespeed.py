@@ -15,7 +15,7 @@ FETCH_S: Final = 1.0  # a slow line must bring one request in this time,
 AHEAD_S: Final = 4.0  # and all read-ahead in this time
 PIECE_S: Final = 0.05  # of one request for read-ahead
 QUEUE_S: Final = 0.1  # of requested read-ahead, beyond two round trips; a seek waits for it
-SHORT_QUEUE_S: Final = 0.02  # the same beside seeks; a server with a slow disk may then leave the line idle
+SHORT_QUEUE_S: Final = 0.02  # the same beside seeks
 LATENCIES: Final = 8
 ROUND_TRIPS: Final = 32
 NEARBY_S: Final = 0.003
@@ -94,10 +94,12 @@ class LineSpeed:
         rate = min(self.usable, self._best_bytes_per_s or FIRST_BYTES_PER_S)
         if rate >= FAST_BYTES_PER_S:
             return math.inf
-        latency_s = min(self._latencies, default=0.0)
+        queue_s = QUEUE_S + 2 * min(self._latencies, default=0.0)
         if expects_seeks and self.bytes_per_s < math.inf:
-            return rate * (SHORT_QUEUE_S + 2 * min(self.fastest_call_s, latency_s))
-        return rate * (QUEUE_S + 2 * latency_s)
+            # With less than a request takes, as from a bucket, the line would be idle, and count as ever slower.
+            short_s = max(SHORT_QUEUE_S + 2 * self.fastest_call_s, min(self.round_trips_s, default=0.0))
+            queue_s = min(queue_s, short_s)
+        return rate * queue_s
 
     def of_request(self, most: int) -> int:
         """How many bytes one request may ask for, at most ``most``: whole blocks."""

@@ -54,7 +54,8 @@ class LocalChunks:
         if not self.is_wanted or self._rights.confined or self._rights.contact.is_away:
             return False
         if (now := trio.current_time()) > self._found_at + FOLDERS_VALID_S:
-            self._folders, self._found_at = self._find_folders(), now
+            self._folders = self._find_folders()
+            self._found_at = now if self._folders else math.inf  # a look at another disk could block the loop
         return bool(self._folders)
 
     async def read(

@@ -6,7 +6,7 @@ There are four patterns:
   ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when half of it is used. If a long stream
   jumps, as a player does, its window begins anew at once.
 - *Headers*: consecutive reads within the first ``HEADER_BYTES`` of a file. They get no window: the kernel reads ahead
-  by itself, and a photo manager wants no more. But after a file was read to its end, the next one is a stream at once.
+  by itself, and a photo manager wants no more. But after a long file was read to its end, the next is a stream at once.
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
@@ -105,7 +105,7 @@ class Readahead:
         return self._ahead(stream)
 
     def reached_end(self) -> None:
-        """A header or a stream was read to the end of its file."""
+        """A file that is longer than ``LONG_READ`` was read to its end, or to the end of an extent."""
         self._expects_stream = True
 
     def forget(self, ino: InodeId) -> None:

@@ -126,7 +126,7 @@ class Reader:
 
     async def _read(self, ino: InodeId, offset: int, length: int, pattern: str) -> list[Buffer]:
         extents = await self._sink.file_extents(ino, offset, length)
-        if pattern in ("header", "stream") and extents and extents[-1].end <= offset + length:
+        if pattern in ("header", "stream") and extents and LONG_READ < extents[-1].end <= offset + length:
             self._patterns.reached_end()
         return await self._read_extents(ino, extents, offset, length, pattern)
 

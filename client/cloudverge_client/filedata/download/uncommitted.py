@@ -63,8 +63,11 @@ class Uncommitted:
         ranges = self._committed.get(stretch.chunk)
         return ranges is not None and not ranges.gaps(stretch.start, stretch.start + stretch.length)
 
-    def take_late(self, now: float) -> Iterator[Held]:
-        """Give up the bytes that have waited too long, and the oldest ones above the limit."""
-        while self._held and (self._held[0].due_at <= now or self._size_bytes > HELD_BYTES):
+    def take_late(self, now: float, room_bytes: float) -> Iterator[Held]:
+        """Give up the oldest bytes above the limit, and as many late ones as fit ``room_bytes``."""
+        while self._held:
+            room_bytes -= self._held[0].stretch.length
+            if self._size_bytes <= HELD_BYTES and (self._held[0].due_at > now or room_bytes < 0):
+                return
             self._size_bytes -= self._held[0].stretch.length
             yield self._held.popleft()
