@@ -72,8 +72,8 @@ def _gated_app(server: Member, registration: Registration, join_token: str) -> R
             "server": member.server if member else 0,
             "cluster": member.cluster if member else "",
             "registered": registration.registered.is_set(),
-            **server.figures(),
             "damaged": server.report().damaged,
+            **server.figures(),
         }
 
     app = make_app(server.figures, status)

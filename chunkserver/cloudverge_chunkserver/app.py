@@ -1,24 +1,30 @@
 """The HTTP routes: health and the OpenAPI description for all callers, metrics and status with the join token.
 
 The token check runs before the application parses anything; see ``cloudverge_wire.tokencheck``.
+
+These few routes take no parameters, so Starlette serves them without FastAPI, which would cost each chunkserver
+10 MiB. Their description is therefore a file, ``openapi.json``.
 """
 
 from collections.abc import Callable
+from pathlib import Path
 from typing import Final
 
-from fastapi import FastAPI, Response
+import msgspec
 from prometheus_client import CollectorRegistry, generate_latest
 from prometheus_client.core import CounterMetricFamily, GaugeMetricFamily, Metric
 from prometheus_client.registry import Collector
-from pydantic import BaseModel, ConfigDict
+from starlette.applications import Starlette
+from starlette.requests import Request
+from starlette.responses import Response
+from starlette.routing import Route
 
-from cloudverge_wire.httperrors import answer_errors
-from cloudverge_wire.openapi import Health, describe, problems, text
+from cloudverge_wire.httperrors import answer_plain_errors
 from cloudverge_wire.rights import CHUNKSERVER
-from cloudverge_wire.routerights import check_declared, public_paths, routes_of
+from cloudverge_wire.routerights import check_declared, public_paths
 
 PUBLIC: Final = public_paths(CHUNKSERVER)
-_REFUSALS: Final = problems(401, 500)
+_JSON: Final = "application/json"
 
 Figures = Callable[[], dict[str, float]]
 
@@ -39,38 +45,31 @@ class _Figures(Collector):
         return families
 
 
-class Status(BaseModel):
-    """The state of this server. It contains all metrics, too."""
+def _route(methods: str, path: str, media_type: str, body: Callable[[], bytes]) -> Route:
+    check_declared(((method, path) for method in methods.split()), CHUNKSERVER)
 
-    model_config = ConfigDict(extra="allow")
+    async def answer(request: Request) -> Response:
+        return Response(body(), media_type=media_type)
 
-    server: int
-    cluster: str
-    registered: bool
-    damaged: list[int]
+    route = Route(path, answer)
+    route.methods = set(methods.split())  # Starlette would add HEAD to each GET
+    return route
 
 
-def make_app(figures: Figures, status: Callable[[], dict[str, object]]) -> FastAPI:
+def make_app(figures: Figures, status: Callable[[], dict[str, object]]) -> Starlette:
     """The application without the token check."""
-    app = FastAPI(title="CloudVerge chunkserver", redoc_url=None, swagger_ui_oauth2_redirect_url=None)
-    answer_errors(app)
     registry = CollectorRegistry()
     registry.register(_Figures(figures))
-
-    @app.get("/healthz", responses=problems(500))
-    async def healthz() -> Health:
-        return Health()
-
-    @app.get(
-        "/metrics", response_class=Response, responses=_REFUSALS | {200: text("Prometheus' text format")}
-    )
-    async def metrics() -> Response:
-        return Response(generate_latest(registry), media_type="text/plain; version=0.0.4")
-
-    @app.get("/v1/status", response_model=Status, responses=_REFUSALS)
-    async def show_status() -> dict[str, object]:
-        return status()
-
-    check_declared(routes_of(app), CHUNKSERVER)
-    describe(app, public=PUBLIC, token="the join token of the cluster")  # noqa: S106
+    # The files are read now, because an upgrade can replace them while this server runs.
+    page = Path(__file__).with_name("docs.html").read_bytes()
+    description = msgspec.json.format(Path(__file__).with_name("openapi.json").read_bytes(), indent=-1)
+    routes = [
+        _route("GET HEAD", "/openapi.json", _JSON, lambda: description),
+        _route("GET HEAD", "/docs", "text/html", lambda: page),
+        _route("GET", "/healthz", _JSON, lambda: b'{"status":"ok"}'),
+        _route("GET", "/metrics", "text/plain; version=0.0.4", lambda: generate_latest(registry)),
+        _route("GET", "/v1/status", _JSON, lambda: msgspec.json.encode(status())),
+    ]
+    app = Starlette(routes=routes)
+    answer_plain_errors(app)
     return app

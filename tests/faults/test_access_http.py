@@ -12,6 +12,7 @@ import httpx
 import pytest
 from fastapi import FastAPI
 from fastapi.routing import APIRoute
+from starlette.applications import Starlette
 from starlette.routing import Route
 
 from cloudverge_auth import app as auth_app
@@ -231,9 +232,9 @@ BODIES: dict[str, tuple[bytes, str]] = {
 }
 
 
-def _innermost(app: Any) -> FastAPI:
+def _innermost(app: Any) -> Starlette:
     """The application behind gate and limits."""
-    while not isinstance(app, FastAPI):
+    while not isinstance(app, Starlette):
         app = app._app
     return app
 

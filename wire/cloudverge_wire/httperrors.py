@@ -9,15 +9,17 @@ import math
 from typing import TYPE_CHECKING, Final
 
 import structlog
-from fastapi import FastAPI, Request
-from fastapi.exceptions import RequestValidationError
 from starlette.exceptions import HTTPException
+from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.refusals import plain_complaint
 
 if TYPE_CHECKING:
+    from fastapi import FastAPI
+    from fastapi.exceptions import RequestValidationError
+    from starlette.applications import Starlette
     from starlette.types import Send
 
 log = structlog.get_logger("cloudverge.http")
@@ -89,7 +91,7 @@ def _of_http(error: HTTPException) -> CloudVergeError:
     return ProtocolFault(Code.BAD_REQUEST, str(error.detail))
 
 
-def _of_validation(error: RequestValidationError) -> CloudVergeError:
+def _of_validation(error: "RequestValidationError") -> CloudVergeError:
     first = error.errors()[0]
     place = ".".join(str(part) for part in first["loc"][1:]) or str(first["loc"][0])
     return ProtocolFault(Code.BAD_REQUEST, f"{place} {plain_complaint(first['msg'])}")
@@ -100,8 +102,20 @@ def _route_of(request: Request) -> str:
     return str(getattr(request.scope.get("route"), "path", "none"))
 
 
-def answer_errors(app: FastAPI) -> None:
+def answer_errors(app: "FastAPI") -> None:
     """Make ``app`` answer all errors in this way."""
+    from fastapi.exceptions import RequestValidationError  # chunkservers use this module without FastAPI
+
+    async def validation(request: Request, error: Exception) -> Response:
+        assert isinstance(error, RequestValidationError)
+        return response_of(_of_validation(error))
+
+    answer_plain_errors(app)
+    app.add_exception_handler(RequestValidationError, validation)
+
+
+def answer_plain_errors(app: "Starlette") -> None:
+    """The same for an application without FastAPI, which validates no parameters."""
 
     async def ours(request: Request, error: Exception) -> Response:
         assert isinstance(error, CloudVergeError)
@@ -113,15 +127,10 @@ def answer_errors(app: FastAPI) -> None:
         response.status_code = error.status_code
         return response
 
-    async def validation(request: Request, error: Exception) -> Response:
-        assert isinstance(error, RequestValidationError)
-        return response_of(_of_validation(error))
-
     async def bug(request: Request, error: Exception) -> Response:
         log.error("request failed", method=request.method, route=_route_of(request), exc_info=error)
         return response_of(Unavailable(Code.INTERNAL, "internal error: the server's log has the details"))
 
     app.add_exception_handler(CloudVergeError, ours)
     app.add_exception_handler(HTTPException, http)
-    app.add_exception_handler(RequestValidationError, validation)
     app.add_exception_handler(Exception, bug)

@@ -4,13 +4,12 @@ import re
 from collections.abc import Callable, Collection, Iterable
 from typing import TYPE_CHECKING
 
-from fastapi import FastAPI, routing
-
 from cloudverge_protocol.errors import Denied
 from cloudverge_wire.httperrors import send_error
 from cloudverge_wire.rights import Role, Routes, Rule
 
 if TYPE_CHECKING:
+    from starlette.applications import Starlette
     from starlette.types import ASGIApp, Receive, Scope, Send
 
 
@@ -20,8 +19,10 @@ def check_declared(offered: Iterable[object], table: Collection[object]) -> None
         raise LookupError(f"no right is declared for {missing}: add rows to cloudverge_wire.rights")
 
 
-def routes_of(api: FastAPI) -> set[tuple[str, str]]:
+def routes_of(api: "Starlette") -> set[tuple[str, str]]:
     """The methods and paths of an application, as the tables write them."""
+    from fastapi import routing  # chunkservers use this module without FastAPI
+
     found = set[tuple[str, str]]()
     # Older versions of FastAPI copy the routes of included routers, and lack this function.
     for route in getattr(routing, "iter_route_contexts", iter)(api.routes):
