@@ -16,7 +16,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import Final
+from typing import TYPE_CHECKING, Final, cast
 from urllib.parse import urlsplit
 
 import httpx
@@ -25,9 +25,8 @@ import structlog
 from cloudverge_chunkserver.app import PUBLIC, make_app
 from cloudverge_chunkserver.registration import HTTP_TIMEOUT_S, Address, Registration
 from cloudverge_chunkserver.server import ChunkServer, Member, Security
-from cloudverge_chunkserver.settings import Settings
 from cloudverge_protocol.servertokens import own_server_of
-from cloudverge_wire.arguments import parse
+from cloudverge_wire.apart import parse_apart
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.enrolment import Renewal
 from cloudverge_wire.httpserve import serve_http
@@ -35,6 +34,9 @@ from cloudverge_wire.jointoken import check_join_token, read_join_token
 from cloudverge_wire.listen import bracketed, client_tls, server_tls, trust_for
 from cloudverge_wire.process import Endpoints, raise_file_limit, run
 from cloudverge_wire.tokencheck import RequireToken
+
+if TYPE_CHECKING:
+    from cloudverge_chunkserver.settings import Settings
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
@@ -47,12 +49,12 @@ def _descriptors() -> int:
     return min(DESCRIPTORS_MAX, max(64, raise_file_limit() // 2))
 
 
-def _security(settings: Settings) -> Security:
+def _security(settings: "Settings") -> Security:
     as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
     return Security(server_tls(settings.tls) if settings.tls else None, as_client, settings.insecure)
 
 
-def _client(settings: Settings) -> httpx.AsyncClient:
+def _client(settings: "Settings") -> httpx.AsyncClient:
     verify = trust_for(settings.metaserver_url, client_tls(settings.tls_ca) if settings.tls_ca else None)
     return httpx.AsyncClient(
         base_url=settings.metaserver_url, timeout=HTTP_TIMEOUT_S, verify=verify, trust_env=False
@@ -98,7 +100,7 @@ def _end_process(task: "asyncio.Task[None]") -> None:
         os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _server(settings: Settings) -> Member:
+def _server(settings: "Settings") -> Member:
     if settings.bucket_file is not None:
         from cloudverge_chunkserver.gateway.server import (
             Gateway,
@@ -116,7 +118,7 @@ def _server(settings: Settings) -> Member:
 
 
 @asynccontextmanager
-async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
+async def _start(settings: "Settings") -> AsyncIterator[Endpoints]:
     join_token = read_join_token(settings.join_token_file)
     server = _server(settings)
     try:
@@ -128,7 +130,7 @@ async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
 
 @asynccontextmanager
 async def _serving(
-    settings: Settings, server: Member, client: httpx.AsyncClient, join_token: str
+    settings: "Settings", server: Member, client: httpx.AsyncClient, join_token: str
 ) -> AsyncIterator[Endpoints]:
     await server.listen(settings.host, settings.frame_port)
     host = settings.advertise_host or settings.host
@@ -167,7 +169,8 @@ async def _serving(
 
 def main() -> None:
     """Entry point of ``cloudverge-chunkserver``."""
-    sys.exit(run("chunkserver", parse(Settings), _start))
+    settings = cast("Settings", parse_apart("cloudverge_chunkserver.settings:Settings"))
+    sys.exit(run("chunkserver", settings, _start))
 
 
 if __name__ == "__main__":

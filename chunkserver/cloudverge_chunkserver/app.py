@@ -3,7 +3,7 @@
 The token check runs before the application parses anything; see ``cloudverge_wire.tokencheck``.
 
 These few routes take no parameters, so Starlette serves them without FastAPI, which would cost each chunkserver
-10 MiB. Their description is therefore a file, ``openapi.json``.
+7 MiB. Their description is therefore a file, ``openapi.json``.
 """
 
 from collections.abc import Callable

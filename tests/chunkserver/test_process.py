@@ -9,6 +9,7 @@ import httpx
 import pytest
 
 from cloudverge_auth.keys import SigningKey
+from cloudverge_wire.rights import CHUNKSERVER
 from tests.fixtures.chunkprocess import JOIN_TOKEN, ChunkProcess, Registrar
 from tests.fixtures.waiting import wait_until
 
@@ -136,6 +137,18 @@ def test_only_health_is_public_on_http(process):
         assert (status["server"], status["registered"], status["chunks"]) == (1, True, 0)
         assert "cloudverge_chunkserver_free_bytes" in client.get("/metrics").text
         assert client.get("/nowhere").status_code == 404
+
+
+def test_a_chunkserver_answers_all_routes_without_loading_pydantic_on_which_fastapi_rests(process):
+    process.start()
+    with httpx.Client(base_url=process.http, headers={"Authorization": f"Bearer {JOIN_TOKEN}"}) as client:
+        assert {client.request(method, path).status_code for method, path in CHUNKSERVER} == {200}
+        status = client.get("/v1/status").json()
+        described = client.get("/openapi.json").json()["components"]["schemas"]["Status"]
+    assert status.keys() >= set(described["required"])
+    libraries = Path(f"/proc/{process.process.pid}/maps").read_text()
+    assert "/uvloop/" in libraries
+    assert "/pydantic_core/" not in libraries
 
 
 def test_the_log_of_a_chunkserver_that_cannot_register_contains_no_token(process, registrar):

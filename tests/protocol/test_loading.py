@@ -23,6 +23,14 @@ def test_a_server_loads_neither_rich_nor_trio_and_collects_garbage_afterwards(se
     )
 
 
+@pytest.mark.parametrize("module", ["__main__", "gateway.server"])
+def test_a_chunkserver_loads_neither_fastapi_nor_pydantic(module):
+    run(
+        f"import cloudverge_chunkserver.{module}",
+        "assert not {'asyncpg', 'fastapi', 'pydantic'} & sys.modules.keys()",
+    )
+
+
 def test_the_supervisor_loads_no_large_library():
     run(
         "import cloudverge_embedded.supervisor",

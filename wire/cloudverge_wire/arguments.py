@@ -18,6 +18,7 @@ from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, SettingsConfigDict, SettingsError
 
 from cloudverge_protocol.refusals import plain_complaint
+from cloudverge_wire.apart import wait_if_held
 from cloudverge_wire.listen import TlsFiles
 
 
@@ -82,7 +83,7 @@ Settings = TypeVar("Settings", bound=BaseSettings)
 
 def parse(kind: type[Settings], argv: Sequence[str] | None = None) -> Settings:
     """The settings from ``argv`` (default: those of the process) and environment. Prints errors and exits with 2."""
-    _wait_if_held()
+    wait_if_held()
     parser = parser_of(kind)
     given = vars(parser.parse_args(argv))
     try:
@@ -94,14 +95,6 @@ def parse(kind: type[Settings], argv: Sequence[str] | None = None) -> Settings:
     except SettingsError as error:
         print(f"{parser.prog}: {error}", file=sys.stderr)
     raise SystemExit(2)
-
-
-def _wait_if_held() -> None:
-    """``cv up`` starts a server early, so that it loads its modules while those that it needs start. One byte on stdin
-    lets it go on; without one, the supervisor is gone.
-    """
-    if os.environ.pop("CLOUDVERGE_HOLD", "") and not os.read(0, 1):
-        raise SystemExit(1)
 
 
 def parser_of(kind: type[BaseSettings]) -> argparse.ArgumentParser:

@@ -16,15 +16,17 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import TYPE_CHECKING, Final, TypeVar
 
 import structlog
 import uvloop
 
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.errors import CloudVergeError, file_error
-from cloudverge_wire.arguments import ServerSettings
 from cloudverge_wire.logging import set_up_logging
+
+if TYPE_CHECKING:
+    from cloudverge_wire.arguments import ServerSettings
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -42,7 +44,7 @@ class Endpoints:
     frames: str | None = None  # "host:port"
 
 
-S = TypeVar("S", bound=ServerSettings)
+S = TypeVar("S", bound="ServerSettings")
 
 
 def write_ready_file(path: Path, endpoints: Endpoints) -> None:
