@@ -38,6 +38,7 @@ from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
 from cloudverge_wire.rights import AUTH, SIGNED_IN, Role, Rule
 from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, routes_of
+from cloudverge_wire.routers import add_routes
 from cloudverge_wire.tokencheck import RequireToken
 
 if TYPE_CHECKING:
@@ -81,7 +82,7 @@ def make_api(services: Services) -> FastAPI:
         make_server_routes,
         make_operator_routes,
     ):
-        api.include_router(make(services))
+        add_routes(api, make(services))
     check_declared(routes_of(api), AUTH)
     answer_errors(api)
     describe(api, public=PUBLIC, token="access token of /v1/login; on routes for servers the join token")  # noqa: S106

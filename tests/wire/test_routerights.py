@@ -3,6 +3,7 @@
 from unittest.mock import MagicMock
 
 import pytest
+from starlette.routing import Mount, Route
 
 from cloudverge_auth.app import make_api as auth_api
 from cloudverge_chunkserver.app import make_app as chunkserver_app
@@ -29,6 +30,11 @@ def test_a_server_has_just_the_routes_of_its_table_and_does_not_start_with_anoth
     monkeypatch.delitem(table, ("GET", "/healthz"))
     with pytest.raises(LookupError, match="/healthz"):
         SERVERS[name]()
+
+
+@pytest.mark.parametrize("name", SERVERS)
+def test_a_server_builds_each_route_once_because_included_routers_take_twice_the_memory(name):
+    assert all(isinstance(route, Route | Mount) for route in SERVERS[name]().routes)
 
 
 def test_each_frame_has_one_row():

@@ -71,6 +71,7 @@ from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 from cloudverge_wire.rights import WEB
 from cloudverge_wire.routerights import check_declared, routes_of
+from cloudverge_wire.routers import add_routes
 
 
 class AnyPath(PathConvertor):
@@ -131,7 +132,7 @@ def make_app(
         make_upload_routes(uploads, spaces),
         make_upload_link_routes(pages, upload_links, spaces, uploads),
     ):
-        api.include_router(router)
+        add_routes(api, router)
     chunks = _add_apps(api, pages, devices, spaces, thumbnails, checksums or ChecksumStore())
     _add_links(api, pages, folder_links, file_links, spaces, thumbnails, is_secure=is_secure)
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
@@ -189,7 +190,7 @@ def _add_links(
     if files is not None:
         of_files = FileLinkPages(pages, files, previews)
         api.mount("/l", LinkDoor(pages, of_files, is_secure=is_secure))
-        api.include_router(make_received_routes(pages, of_files))
+        add_routes(api, make_received_routes(pages, of_files))
 
 
 def _add_apps(
@@ -210,7 +211,7 @@ def _add_apps(
         make_finding_routes(),
         make_internal_link_routes(),
     ):
-        api.include_router(router)
+        add_routes(api, router)
     locking = Turns(1, trio.Semaphore)
     for_apps = Dav(is_for_apps=True, locking=locking, checksums=checksums)
     chunks = Chunks(for_apps, spaces)

@@ -10,12 +10,12 @@ Reading order:
 2. ``frameclient``: the client, for calls between servers
 3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
    ``httpranges``, ``mediatypes``, ``linkcookie``, ``lastbyte``,
-   ``linkrules``:
+   ``linkrules``, ``routers``:
    around a FastAPI application; ``rights`` (who may call what), ``routerights``
 4. ``metrics``: for Prometheus; ``sharedfiles``: how servers name a file that is shared with a user
 5. ``database``, ``dsn``, ``arraytypes``,
    ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL
-6. ``process``, ``arguments``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
+6. ``process``, ``arguments``, ``apart``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
 7. ``publicurl``, ``relayed``: the one address
 8. ``serviceusers``, ``handover``, ``unprivileged``, ``reach``: how root starts a server as another user
 9. ``enrolment``: how a node on another machine gets and renews its certificate

@@ -41,6 +41,7 @@ from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
 from cloudverge_wire.rights import METASERVER, TICKETS, Role, Rule
 from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, public_paths, routes_of
+from cloudverge_wire.routers import add_routes
 from cloudverge_wire.tokencheck import RequireToken
 
 PUBLIC: Final = public_paths(METASERVER)
@@ -152,15 +153,15 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     """The routes and error handlers alone, for the OpenAPI description and for tests."""
     api = FastAPI(title="CloudVerge metaserver", redoc_url=None, swagger_ui_oauth2_redirect_url=None)
     answer_errors(api)
-    api.include_router(make_public_routes(cluster, people.gateway))
-    api.include_router(make_server_routes(cluster))
-    api.include_router(make_usage_routes(cluster))
-    api.include_router(make_trash_routes(cluster))
-    api.include_router(make_metaserver_routes(cluster.database, cluster.join_token, peers))
-    api.include_router(make_operator_routes(cluster))
-    api.include_router(make_people_routes(cluster, people.paths, people.log, people.health))
-    api.include_router(make_finding_routes(people.finding))
-    api.include_router(make_item_routes(people.holders))
+    add_routes(api, make_public_routes(cluster, people.gateway))
+    add_routes(api, make_server_routes(cluster))
+    add_routes(api, make_usage_routes(cluster))
+    add_routes(api, make_trash_routes(cluster))
+    add_routes(api, make_metaserver_routes(cluster.database, cluster.join_token, peers))
+    add_routes(api, make_operator_routes(cluster))
+    add_routes(api, make_people_routes(cluster, people.paths, people.log, people.health))
+    add_routes(api, make_finding_routes(people.finding))
+    add_routes(api, make_item_routes(people.holders))
     check_declared(routes_of(api), METASERVER)
     describe(
         api,
