@@ -40,6 +40,12 @@ _UV_NAMES: Final = {
     "trusted-host": "UV_INSECURE_HOST",
 }
 _SERVERS: Final = ("auth", "metaserver", "web", "chunkserver")
+# Libraries import these only when a server builds its routes, listens, or makes its first request.
+_LOADED_LATER: Final = (
+    "anyio._backends._asyncio",
+    "pydantic.v1",
+    "uvicorn.lifespan.off",
+)
 
 
 def project() -> dict[str, Any]:
@@ -208,8 +214,10 @@ def _compile_for_servers() -> None:
     """Importing compiles just the libraries' modules that are used. Otherwise all servers would do it, at once.
 
     Nothing waits for it: the steps of a first mount before the servers use only one core.
+    Servers that run as system users cannot save what they compile, and each would keep up to 7 MiB from doing it.
     """
-    code = "; ".join(f"import cloudverge_{name}.__main__" for name in _SERVERS)
+    modules = [*(f"cloudverge_{name}.__main__" for name in _SERVERS), *_LOADED_LATER]
+    code = "; ".join(f"import {module}" for module in modules)
     quiet = subprocess.DEVNULL
     subprocess.Popen([PYTHON, "-P", "-c", code], stdin=quiet, stdout=quiet, stderr=quiet, cwd="/")
 
