@@ -35,4 +35,17 @@ def load(module: str, without: Iterable[str] = _UNUSED) -> ModuleType:
 def load_server(module: str) -> ModuleType:
     """``load`` for a program that runs on asyncio alone, and makes no requests with HTTP/2."""
     load("httpcore", without=("trio", "h2"))
+    if "uvicorn" not in sys.modules:
+        _load_uvicorn_without_its_command()
     return load(module)
+
+
+def _load_uvicorn_without_its_command() -> None:
+    """The command brings click and multiprocessing. The package takes three names from it, so it cannot be hidden."""
+    command = sys.modules["uvicorn.main"] = ModuleType("uvicorn.main")
+    vars(command).update(Server=None, main=None, run=None)
+    try:
+        package = load("uvicorn")
+    finally:
+        del sys.modules["uvicorn.main"]
+    vars(package).update(Server=load("uvicorn.server").Server)

@@ -18,7 +18,7 @@ def test_a_server_loads_neither_rich_nor_trio_and_collects_garbage_afterwards(se
         "sys.argv[1:] = ['--help']",
         f"with contextlib.suppress(SystemExit): runpy.run_module('cloudverge_{server}', run_name='__main__')",
         "import httpcore",
-        "assert not {'rich', 'trio'} & sys.modules.keys()",
+        "assert not {'click', 'multiprocessing', 'rich', 'trio'} & sys.modules.keys()",
         "assert gc.isenabled() and gc.get_freeze_count()",
     )
 
