@@ -229,9 +229,15 @@ class Reaching:
         ]
 
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
-        """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other."""
+        """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other.
+
+        A released client cannot say which hard link it means, so the saves of each link stay.
+        """
         rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
-        purged = await self._chosen_in_trash(reach, rows)
+        linked = await self._numbers(_LINKED_IN_TRASH, reach.roots)
+        purged = await self._chosen_in_trash(reach, rows, linked)
+        if self._message.items is None:
+            rows = [row for row in rows if row["last_ino"] not in linked]
         reach.earlier = {row["ino"] for row in rows if row["item"] in purged and row["is_save"]} - reach.whole
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
@@ -242,7 +248,9 @@ class Reaching:
             reach.divide(ino, purged.intersection(items), standing.intersection(items))
         reach.spared.update(reach.partly)
 
-    async def _chosen_in_trash(self, reach: Reach, rows: list[asyncpg.Record]) -> set[int]:
+    async def _chosen_in_trash(
+        self, reach: Reach, rows: list[asyncpg.Record], linked: set[InodeId]
+    ) -> set[int]:
         """The items that the user means. The purge never guesses among hard links.
 
         It takes those that the request names. Without names, it takes the only one, or those that the trash lists.
@@ -257,7 +265,7 @@ class Reaching:
                 raise Refused(
                     Code.NOT_FOUND, "this name of the file has left the trash: list the trash again"
                 )
-        elif linked := await self._numbers(_LINKED_IN_TRASH, files):
+        elif linked & files and self._message.snapshots is not None:  # None: cv purge, which takes all names
             listed = await listed_items(self._connection, self._space)
             links = [row for row in links if row["last_ino"] not in linked or row["item"] in listed]
             if files - {row["last_ino"] for row in links}:

@@ -216,7 +216,7 @@ class Run:
             raise Impossible
         before, message = (
             await self.kept(),
-            Purge(self.space, self.mounts["ann"].opened.session, (entry.ino,), False),
+            Purge(self.space, self.mounts["ann"].opened.session, (entry.ino,), False, items=()),
         )
         others = {each.ino: each.entries for each in (await self.trash()).values() if each.ino != entry.ino}
         await Purging(self.world.database, ignore).purge(self.owner, message)
@@ -310,3 +310,17 @@ async def test_long_sequences_agree_with_the_model(world, seeds):
 )
 async def test_rare_sequences_agree_with_the_model(world, lines, cuts):
     await Run(world, 1, cuts).play(lines)
+
+
+@pytest.mark.parametrize(
+    ("snapshots", "then"), [(False, "wait"), (None, "wait"), (None, "wait; new f; ann; rm f")], ids=str
+)
+async def test_the_purge_of_a_hard_link_by_a_released_client_leaves_the_earlier_saves(world, snapshots, then):
+    run = Run(world, 1, cuts=1)
+    await run.play(f"new t; mv t f; ln f d/e/y; rm d/e; rm f; {then}")
+    *_, linked, earlier = dict.fromkeys(
+        present(each.inode.ino) for each in (await run.versions((1, b"f"))).versions
+    )
+    message = Purge(run.space, run.mounts["ann"].opened.session, (linked,), snapshots)
+    await Purging(world.database, ignore).purge(run.owner, message)
+    assert earlier in {ino for ino, _ in states((await run.versions((1, b"f"))).versions)}
