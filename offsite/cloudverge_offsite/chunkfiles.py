@@ -33,7 +33,7 @@ from cloudverge_offsite.identities import Identify
 from cloudverge_protocol.checksum import piece_crcs
 from cloudverge_protocol.digests import differ
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId
+from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES, ChunkId
 from cloudverge_protocol.messages import Digest
 from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
 from cloudverge_protocol.sidecar import (
@@ -67,8 +67,7 @@ class Replica:
             if (table := read_optional(self._path(Part.TABLE))) is not None:
                 self.held = SealedChunk(parse_table(table))
             elif (sidecar := read_optional(self._path(Part.LOG))) is not None:
-                with suppress(OSError):
-                    self._redone = list(redo.parse(self._path(Part.REDO).read_bytes()))
+                self._redone = list(redo.parse(_readable_part(self._path(Part.REDO))))
                 log = parse_log(redo.overlay(self._redone, Part.LOG, 0, sys.maxsize, sidecar))
                 self.held = OpenChunk.recovered(
                     log, recover(log, self._path(Part.DATA).stat().st_size, self._bytes)
@@ -231,3 +230,12 @@ def write_replicas(disks: Sequence[PosixDisk], header: Header, length: int, part
         disk.publish(chunk, Part.TABLE, table)
         disk.remove(chunk, Part.LOG)
     return written
+
+
+def _readable_part(path: Path) -> bytes:
+    """A file up to its first bad sector. Nothing if it is missing."""
+    pages = []
+    with suppress(OSError), path.open("rb", buffering=0) as file:
+        while page := file.read(PAGE_BYTES):
+            pages.append(page)
+    return b"".join(pages)
