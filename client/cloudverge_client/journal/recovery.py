@@ -140,17 +140,24 @@ class CatchUp:
         self._proposed_files: set[int] = set()
         self.first_seq: int | None = None  # from which this process has read the oplog
 
-    def resume(self, known: dict[int, int], verdicts: Verdicts) -> None:
-        """The mount has started without the servers, and knows these entries of its earlier incarnations.
+    def note_proposals(self, known: dict[int, int], verdicts: Verdicts) -> dict[int, int]:
+        """For each start. Returns ``known`` (see ``foreign``) with the proposals that a kill has left undecided.
 
-        After a power cut the servers can have later ones, which the rows lack. After a kill they can have a proposal.
-        Programs do not see its bytes meanwhile, so it counts as the change of another device.
+        Programs may have worked offline without the bytes of such a proposal, so it counts as the change of another
+        device. The files of withdrawn proposals are loaded again, too.
         """
         self._proposed_files = {ino for ino, _ in verdicts.proposed.values()}
         self._undecided = {
             (each, number) for each, number in verdicts.proposed if number > known.get(each, 0)
         }
-        self._resumed = known | dict(sorted(self._undecided)), self._rights.incarnation
+        return known | dict(sorted(self._undecided))
+
+    def resume(self, known: dict[int, int]) -> None:
+        """The mount has started without the servers, and knows these entries of its earlier incarnations.
+
+        After a power cut the servers can have later ones, which the rows lack.
+        """
+        self._resumed = known, self._rights.incarnation
 
     @property
     def is_resumed(self) -> bool:
@@ -159,7 +166,7 @@ class CatchUp:
 
     def caught_up(self) -> None:
         """The rows contain all changes that were read."""
-        self._resumed, self._has_lost_entries = None, False
+        self._resumed, self._has_lost_entries, self._undecided = None, False, set()
 
     def _is_lost(self, incarnation: int, number: int) -> bool:
         """Whether the journal has lost this committed entry of an earlier start."""
@@ -175,11 +182,12 @@ class CatchUp:
         running mount, which knows all its entries. ``seen``: changes by others up to this seq are left out.
         """
         others, count = Others(since), 0
+        if known is not None or self._resumed is not None:
+            others.touched.inodes.update(self._proposed_files)
         if self.first_seq is None:
             self.first_seq = since
         if self._resumed is not None:
             self.note_committed(others)
-            others.touched.inodes.update(self._proposed_files)
             if any(self._is_lost(*each) for each in self._rights.high_water.items()):
                 return None
         while True:
@@ -198,7 +206,7 @@ class CatchUp:
                         return None
                     if self._is_lost(entry.incarnation, entry.number):
                         return None
-                    if self._resumed is not None and (entry.incarnation, entry.number) in self._undecided:
+                    if (entry.incarnation, entry.number) in self._undecided:
                         others.add(entry)
                 elif entry.seq > seen:
                     others.add(entry)

@@ -116,7 +116,6 @@ class _Start:
         ledger = vfs.ledger
         replay = recovery.replay_into(ledger, vfs.content, self._verdicts, position)
         replay.doubtful.inodes.update(offlinestart.hidden_in(replica))
-        replay.doubtful.inodes.update(ino for ino, _ in self._verdicts.proposed.values())
         if not others.is_complete:
             await catch_up.compare(others, ledger, self._seen)
         recovery.forget_clean(ledger)
@@ -145,7 +144,7 @@ class _Start:
         if spare_ids and any(number for each, number in known.items() if each > spare):
             raise self._needs_servers("was last used by an earlier version of CloudVerge")
         catch_up, position = CatchUp(self._rights, self._setup.meta), int(replica.state("position"))
-        catch_up.resume(known, self._verdicts)
+        catch_up.resume(catch_up.note_proposals(known, self._verdicts))
         vfs = self._build(replica, catch_up)
         ledger = vfs.ledger
         ledger.entries.number = known.get(spare, 0)
@@ -186,10 +185,11 @@ class _Start:
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
             is_restored = replica.state("history") != self._rights.history
-            found = None if is_restored else await catch_up.foreign(self._seen, self._known())
+            numbers = catch_up.note_proposals(self._known(), self._verdicts)
+            found = None if is_restored else await catch_up.foreign(self._seen, numbers)
             if found is not None:
                 return replica, found
-            if self._has_own_versions():
+            if self._has_own_versions(numbers):
                 return replica, Others(self._rights.seq, is_complete=False)
         replica.close()
         known = max(self._seen, self._verdicts.seen)
@@ -198,9 +198,8 @@ class _Start:
         replica = self._replica = recovery.new_replica(self._path)
         return replica, found or Others(self._rights.seq, is_complete=False)
 
-    def _has_own_versions(self) -> bool:
+    def _has_own_versions(self, known: dict[int, int]) -> bool:
         """Whether the database may have the only rows of files with unsent changes, and lacks no own entry."""
-        known = self._known()
         is_whole = all(number <= known.get(key, 0) for key, number in self._rights.high_water.items())
         return is_whole and self._verdicts.may_have_unsent() and self._seen < self._rights.seq
 

@@ -269,7 +269,7 @@ async def a_full_journal_at_a_withdrawal_does_not_bring_cut_bytes_back(world):
     assert not laptop.space.vfs.ledger.entries._withdrawn
 
 
-async def _offline_after_a_kill_in_a_proposal(world, work, starts):
+async def _offline_after_a_kill_in_a_proposal(world, work, *, restarts_online):
     laptop, desktop = await _distant(world)
     for name in ("thesis", "secret"):
         await laptop.write(f"videos/{name}", b"old", syncs=True)
@@ -279,10 +279,10 @@ async def _offline_after_a_kill_in_a_proposal(world, work, starts):
     laptop.link.is_cut = True
     await world.mount(laptop)
     await work(laptop)
-    for _ in range(starts - 1):
-        await trio.sleep(30)
-        await laptop.kill()
-        await world.mount(laptop)
+    await trio.sleep(30)
+    await laptop.kill()
+    laptop.link.is_cut = not restarts_online
+    await world.mount(laptop)
     await trio.sleep(30)
     laptop.link.is_cut = False
     await trio.sleep(20)
@@ -295,21 +295,39 @@ async def _offline_after_a_kill_in_a_proposal(world, work, starts):
     return trees[0]
 
 
+async def _offline_work(laptop):
+    await laptop.write("videos/thesis", b"a day of work", syncs=True)
+    await laptop.unlink("videos/secret")
+
+
+async def _offline_edit(laptop):
+    async with laptop.open(PATH, os.O_RDWR) as file:
+        await file.write(b"c")
+
+
 @case
 async def offline_work_after_a_kill_in_a_proposal_returns_at_its_own_path(world):
-    async def work(laptop):
-        await laptop.write("videos/thesis", b"a day of work", syncs=True)
-        await laptop.unlink("videos/secret")
-
-    tree = await _offline_after_a_kill_in_a_proposal(world, work, starts=2)
+    tree = await _offline_after_a_kill_in_a_proposal(world, _offline_work, restarts_online=False)
     assert tree == {"notes": b"oNEW TEXT", "thesis": b"a day of work"}, tree
 
 
 @case
 async def an_offline_change_is_not_mixed_with_a_proposal_that_it_has_not_seen(world):
-    async def work(laptop):
-        async with laptop.open(PATH, os.O_RDWR) as file:
-            await file.write(b"c")
-
-    tree = await _offline_after_a_kill_in_a_proposal(world, work, starts=1)
+    tree = await _offline_after_a_kill_in_a_proposal(world, _offline_edit, restarts_online=False)
     assert sorted(tree.values()) == [b"cld", b"oNEW TEXT", b"old", b"old"], tree
+
+
+@case
+async def an_online_start_does_not_mix_an_offline_change_with_a_proposal(world):
+    tree = await _offline_after_a_kill_in_a_proposal(world, _offline_edit, restarts_online=True)
+    assert sorted(tree.values()) == [b"cld", b"oNEW TEXT", b"old", b"old"], tree
+
+
+@case
+async def a_kill_in_the_fsync_of_a_closed_file_makes_no_conflict_copy(world):
+    laptop, desktop = await _distant(world)
+    async with _during_an_fsync(world, laptop) as file:
+        await file._call("flush", file._fh)
+        await laptop.kill()
+    await world.mount(laptop)
+    await _both_read(laptop, desktop, b"oNEW TEXT")
