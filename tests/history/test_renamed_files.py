@@ -232,3 +232,9 @@ def test_a_file_in_a_deleted_folder_is_deleted_for_good_although_it_once_had_ano
     do(mount, "rmdir d")
     ask(mount, "purge", items=[item], paths=["/d/f"])
     assert sizes(mount, "d/f") == []
+
+
+def test_a_purge_without_paths_leaves_the_earlier_saves_of_a_hard_link(mount):
+    do(mount, "mkdir d; printf 1 > a; printf 22 > t; mv t a; ln a d/f; rm -r d; rm a")
+    delete_for_good(mount, "a")
+    assert (sizes(mount, "a"), sizes(mount, "d/f")) == ([1], [2])

@@ -574,7 +574,8 @@ class PastRequests:
         if request.paths and len(request.paths) != len(request.items or ()):
             raise Refused(Code.INVALID, "a purge needs one path for each entry of the trash, or none")
         chosen = list(zip(request.items or (), request.paths, strict=False))
-        links = await self._items_in_trash(chosen) if chosen else ()
+        unnamed = None if request.items else ()  # without paths, the request cannot tell hard links apart
+        links = await self._items_in_trash(chosen) if chosen else unnamed
         check_still_wanted()
         form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)
         purged, moved = await plan.run(send, form)

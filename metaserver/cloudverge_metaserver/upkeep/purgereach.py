@@ -265,13 +265,16 @@ class Reaching:
                 raise Refused(
                     Code.NOT_FOUND, "this name of the file has left the trash: list the trash again"
                 )
-        elif linked & files and self._message.snapshots is not None:  # None: cv purge, which takes all names
+        elif linked & files:
             listed = await listed_items(self._connection, self._space)
-            links = [row for row in links if row["last_ino"] not in linked or row["item"] in listed]
-            if files - {row["last_ino"] for row in links}:
+            unlisted = (linked & files) - {row["last_ino"] for row in links if row["item"] in listed}
+            if unlisted and self._message.snapshots is not None:  # None: an old ``cv purge`` names such files
                 raise Refused(
                     Code.NOT_SUPPORTED, "this file has several names in the trash: delete its whole folder"
                 )
+            links = [
+                row for row in links if row["item"] in listed or row["last_ino"] not in linked - unlisted
+            ]
         return inside.union(row["item"] for row in links)
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
