@@ -122,7 +122,8 @@ class Replica:
             needed.mkdir(mode=0o700, parents=True, exist_ok=True)
         sidecars = [path for part in (Part.TABLE, Part.LOG, Part.REDO) if (path := self._path(part)).exists()]
         for path in sidecars:
-            write_atomically(place / path.name, path.read_bytes())
+            is_redo = path == self._path(Part.REDO)
+            write_atomically(place / path.name, _readable_part(path) if is_redo else path.read_bytes())
         self._path(Part.DATA).rename(place / self._path(Part.DATA).name)
         for each in (place, *place.parents[:4]):
             sync_path(each)

@@ -140,15 +140,17 @@ class CatchUp:
         self._proposed_files: set[int] = set()
         self.first_seq: int | None = None  # from which this process has read the oplog
 
-    def note_proposals(self, known: dict[int, int], verdicts: Verdicts) -> dict[int, int]:
-        """For each start. Returns ``known`` (see ``foreign``) with the proposals that a kill has left undecided.
+    def note_proposals(self, known: dict[int, int], verdicts: Verdicts, newest: int) -> dict[int, int]:
+        """For each start. Returns ``known`` (see ``foreign``) with the proposals that count as changes of others.
 
-        Programs may have worked offline without the bytes of such a proposal, so it counts as the change of another
-        device. The files of withdrawn proposals are loaded again, too.
+        These are the undecided ones before the incarnation ``newest``, in which programs may have worked without their
+        bytes. The files of all other proposals are only loaded again.
         """
         self._proposed_files = {ino for ino, _ in verdicts.proposed.values()}
         self._undecided = {
-            (each, number) for each, number in verdicts.proposed if number > known.get(each, 0)
+            (each, number)
+            for each, number in verdicts.proposed
+            if each < newest and number > known.get(each, 0)
         }
         return known | dict(sorted(self._undecided))
 

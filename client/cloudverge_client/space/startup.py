@@ -144,7 +144,7 @@ class _Start:
         if spare_ids and any(number for each, number in known.items() if each > spare):
             raise self._needs_servers("was last used by an earlier version of CloudVerge")
         catch_up, position = CatchUp(self._rights, self._setup.meta), int(replica.state("position"))
-        catch_up.resume(catch_up.note_proposals(known, self._verdicts))
+        catch_up.resume(catch_up.note_proposals(known, self._verdicts, spare))
         vfs = self._build(replica, catch_up)
         ledger = vfs.ledger
         ledger.entries.number = known.get(spare, 0)
@@ -185,7 +185,7 @@ class _Start:
             self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
             self._seen = int(replica.state("seq") or 0)
             is_restored = replica.state("history") != self._rights.history
-            numbers = catch_up.note_proposals(self._known(), self._verdicts)
+            numbers = catch_up.note_proposals(self._known(), self._verdicts, max(self._known(), default=0))
             found = None if is_restored else await catch_up.foreign(self._seen, numbers)
             if found is not None:
                 return replica, found

@@ -324,10 +324,11 @@ async def an_online_start_does_not_mix_an_offline_change_with_a_proposal(world):
 
 
 @case
-async def a_kill_in_the_fsync_of_a_closed_file_makes_no_conflict_copy(world):
+async def a_save_that_is_closed_during_a_killed_fsync_makes_no_conflict_copy(world):
     laptop, desktop = await _distant(world)
-    async with _during_an_fsync(world, laptop) as file:
-        await file._call("flush", file._fh)
+    async with _during_an_fsync(world, laptop):
+        async with laptop.open(PATH, os.O_RDWR) as other:
+            await other.write(b"+more", 9)
         await laptop.kill()
     await world.mount(laptop)
-    await _both_read(laptop, desktop, b"oNEW TEXT")
+    await _both_read(laptop, desktop, b"oNEW TEXT+more")
