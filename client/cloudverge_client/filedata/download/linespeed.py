@@ -84,10 +84,12 @@ class LineSpeed:
         return self.of_request(int(min(most, max(UNTRIED_BYTES, self._best_bytes_per_s * FETCH_S))))
 
     def of_piece(self, most: int) -> int:
-        """``of_miss`` for read-ahead."""
-        return self.of_miss(
-            most if self.usable >= FAST_BYTES_PER_S else int(min(most, self.usable * PIECE_S))
-        )
+        """``of_miss`` for read-ahead. Pieces that were cut before the first measurement delay a later seek, too."""
+        if self.usable < FAST_BYTES_PER_S:
+            most = int(min(most, self.usable * PIECE_S))
+        elif self._best_bytes_per_s < FAST_BYTES_PER_S:
+            most = min(most, 2 * UNTRIED_BYTES)
+        return self.of_miss(most)
 
     def on_line(self, *, expects_seeks: bool = False) -> float:
         """How many bytes of read-ahead keep the line busy. The first measurement needs the long queue."""
