@@ -311,13 +311,7 @@ class Handlers:
         )
 
     async def _getxattr(self, request: Request, body: arguments.Getxattr) -> bytes:
-        try:
-            return _sized(request, await self._files.getxattr(request.node, body.name), body.size)
-        except CloudVergeError as error:
-            if error.code != Code.NO_ATTR:
-                raise
-            # This is the usual answer: the kernel asks for security.capability before a write and a chown.
-            return replies.error(request.unique, errno.ENODATA)
+        return _sized(request, await self._files.getxattr(request.node, body.name), body.size)
 
     async def _setxattr(self, request: Request, body: arguments.Setxattr) -> bytes:
         kills_sgid = bool(body.setxattr_flags & abi.SETXATTR_ACL_KILL_SGID)
