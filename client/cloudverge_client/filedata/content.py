@@ -91,13 +91,7 @@ class Content:
         first_number = time.time_ns() // 1000
         self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self.give_way)
         self._local = LocalChunks(data_folders, rights)
-        self._disk = DiskCache(
-            self._folders[1],
-            self._budgets.disk_cache_bytes,
-            is_tagged=blocks is not None,
-            must_keep=must_keep_cache,
-            is_third_copy=self._local.is_in_use,
-        )
+        self._disk = self._make_disk_cache(must_keep_cache, is_tagged=blocks is not None)
         self._tickets = TicketBook(meta, rights)
         self._seqs, self._seq = itertools.count(1), 0
         self._upload_pace, self._download_pace = Pace(), Pace()
@@ -116,6 +110,15 @@ class Content:
         )
         self._cache = BlockCache(self._budgets.cache_bytes)
         self._reader = self._make_reader(meta, rights)
+
+    def _make_disk_cache(self, must_keep: Callable[[], bool], *, is_tagged: bool) -> DiskCache:
+        return DiskCache(
+            self._folders[1],
+            self._budgets.disk_cache_bytes,
+            is_tagged=is_tagged,
+            must_keep=must_keep,
+            is_third_copy=self._local.is_in_use,
+        )
 
     def _offer_parts(self) -> None:
         keeper = self._keeper
