@@ -25,6 +25,8 @@ def wait_if_held() -> None:
 
 def parse_apart(kind: str) -> SimpleNamespace:
     """The fields and ``tls`` of the settings class ``kind`` ("module:Class"). Call it before threads start."""
+    if "--help" in sys.argv or "-h" in sys.argv:  # no server follows, and a caller may collect the text
+        raise SystemExit(_settings_or_exit_code(kind))
     reading, writing = os.pipe()
     if (child := os.fork()) == 0:
         os.close(reading)
