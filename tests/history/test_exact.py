@@ -400,6 +400,7 @@ def test_a_copy_and_a_restore_of_a_folder_say_that_the_trash_has_deleted_a_file_
 @pytest.mark.parametrize("where", ["trash", "snapshot"])
 def test_a_listed_file_of_the_past_that_has_expired_gives_an_error_and_no_zeroes(cluster, mount, where):
     (mount / "large").write_bytes(b"the start")
+    mount.sync()  # or a snapshot could have the long file in the middle of its upload, which cannot be opened
     os.truncate(mount / "large", 2 << 30)  # a listing does not bring the extents of such a file
     mount.sync()
     (mount / "large").unlink()
