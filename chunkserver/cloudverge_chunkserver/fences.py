@@ -2,6 +2,7 @@
 
 A fence lasts until all tickets from before it have expired. The seal of an empty chunk must outlast a restart: its
 writer may not know of it, and would get receipts for bytes that the metaserver refuses. A deleted chunk has no writer.
+The same list closes an open chunk whose log cannot take a fence.
 """
 
 import asyncio

@@ -12,7 +12,7 @@ import asyncio
 import time
 from array import array
 from collections.abc import AsyncIterator
-from contextlib import asynccontextmanager
+from contextlib import asynccontextmanager, suppress
 from typing import Final, NamedTuple
 
 from cloudverge_chunkserver.appendrules import no_chunk
@@ -158,6 +158,9 @@ class Replicas:
         number = chunk.header.chunk
         _check_epoch(chunk.epoch, epoch, number)
         self.store.fence(chunk, epoch, "the metaserver is sealing it")
+        if not chunk.loggable:
+            with suppress(CloudVergeError):  # the seal must go on, also on a failing disk
+                await self.store.fences.add_sealed(number, self._workers)
         try:
             await self._commits.durable(chunk, chunk.length, chunk.log_end)
         except CloudVergeError:

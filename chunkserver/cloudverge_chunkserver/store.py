@@ -162,6 +162,8 @@ class ChunkStore:
         opened = self._open[chunk] = OpenChunk.recovered(parsed, found)
         if Part.REDO in files:  # its records must still fit the other files at the next start
             opened.closed, opened.loggable = "its redo file cannot be read", False
+        elif chunk in self.fences:
+            opened.closed = opened.closed or "it was closed before a restart"
         if found.damaged:
             log.error("fsynced bytes of an open chunk are missing", chunk=chunk, length=found.length)
             self.damage.add(chunk, [data_bytes // BLOCK_BYTES])

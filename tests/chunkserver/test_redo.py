@@ -12,6 +12,7 @@ from cloudverge_chunkserver.capacity import Capacity
 from cloudverge_chunkserver.chunks import State
 from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.disk import Part
+from cloudverge_chunkserver.fences import Fences
 from cloudverge_chunkserver.groupcommit import Commits, Workers
 from cloudverge_chunkserver.memdisk import MemDisk
 from cloudverge_chunkserver.replicas import Replicas
@@ -28,10 +29,12 @@ CHUNK, SPACE = 1, 7
 class Server:
     def __init__(self):
         self.disk, self.workers, self.sent = MemDisk(), Workers(1), b""
+        self.fences_file = None
         self.start()
 
     def start(self):
-        self.store = ChunkStore(self.disk, Capacity(0, reserve_bytes=0), DamageList())
+        fences = Fences(self.fences_file)
+        self.store = ChunkStore(self.disk, Capacity(0, reserve_bytes=0), DamageList(), fences)
         self.store.load()
         self.commits = Commits(self.disk, self.workers)
         self.replicas = Replicas(self.store, self.commits, self.workers)
@@ -143,9 +146,9 @@ def test_a_start_on_a_full_disk_keeps_the_redo_file_for_the_next_start(server):
 
 @pytest.mark.parametrize(("bad_offset", "lost_appends"), [(0, 4), (8192, 3), (400 * 1024, 0)])
 def test_a_bad_sector_in_the_redo_file_costs_only_later_appends_and_only_while_it_lasts(
-    server, bad_offset, lost_appends
+    server, bad_offset, lost_appends, tmp_path
 ):
-    read = server.disk.read
+    read, server.fences_file = server.disk.read, tmp_path / "fences.json"
 
     def failing(chunk, part, offset, size):
         if part is Part.REDO and offset <= bad_offset < offset + size:
@@ -157,6 +160,8 @@ def test_a_bad_sector_in_the_redo_file_costs_only_later_appends_and_only_while_i
     asyncio.run(server.replicas.seal(CHUNK, 2, -1))
     server.disk.read = read
     assert server.after_power_cut() == server.sent
+    with pytest.raises(CloudVergeError, match="closed"):
+        server.append()
 
 
 def test_a_deleted_chunk_leaves_no_file(server):
