@@ -104,6 +104,19 @@ def test_the_cache_finds_bytes_by_block_and_stays_within_its_budget():
     assert cache.held_bytes == 64 * KIB
 
 
+def test_a_stream_leaves_few_bytes_behind_and_displaces_no_others():
+    cache = BlockCache(24 * MIB)
+    cache.put(run(0, KIB))
+    for number in range(1, 64):
+        cache.put(passed := run(number * MIB, MIB))
+        cache.passed(passed)
+        cache.passed(passed)
+    assert [number for number in range(64) if cache.has(1, number * MIB)] == [0, *range(56, 64)]
+    cache.resize(0)
+    cache.passed(passed)
+    assert cache.held_bytes == 0
+
+
 def test_a_short_last_block_is_replaced_by_a_longer_one():
     cache = BlockCache(MIB)
     cache.put(run(0, 100))

@@ -19,9 +19,12 @@ class FileReads:
     async def read(self, fd: int, position: int, length: int) -> memoryview:
         """The bytes at ``position``, and fewer at the end of the file. Raises OSError."""
         data = self._read_at_hand(fd, position, length)
-        if data is None:
-            data = await trio.to_thread.run_sync(os.pread, fd, length, position)
-        return memoryview(data)
+        if data is not None:
+            return memoryview(data)
+        buffer = buffer_of(
+            length
+        )  # a thread would allocate in another arena, which keeps free memory of its own
+        return buffer[: await trio.to_thread.run_sync(os.preadv, fd, [buffer], position)]
 
     def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:
         """The bytes if the kernel has them in memory; None if reading them would wait for the disk.

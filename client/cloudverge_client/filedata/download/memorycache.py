@@ -15,6 +15,7 @@ from cloudverge_protocol.messages import ReadReply
 
 BLOCKS = CHUNK_BYTES // BLOCK_BYTES
 LEAST_WEIGHT = 2048  # a shorter run counts as this many bytes, because its objects take memory, too
+PASSED_BYTES = 8 * 1024 * 1024  # for reads of the kernel that arrive out of order
 
 
 def key_of(chunk: int, offset: int) -> int:
@@ -90,13 +91,15 @@ class Run(ChunkRange):
 
 
 class BlockCache:
-    """Runs within ``limit_bytes``, least recently used out first."""
+    """Runs within ``limit_bytes``, least recently used out first. It keeps few that a stream has passed."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.held_bytes = 0
         self._index: RangeIndex[Run] = RangeIndex()
         self._runs: OrderedDict[int, Run] = OrderedDict()  # by id
+        self._passed: dict[int, Run] = {}  # by id, oldest first
+        self._passed_bytes = 0
 
     def get(self, chunk: int, offset: int) -> Run | None:
         """A run that holds the byte at ``offset``."""
@@ -118,6 +121,15 @@ class BlockCache:
         self.held_bytes += max(len(run.data), LEAST_WEIGHT)
         self.resize(self.limit_bytes)
 
+    def passed(self, run: Run) -> None:
+        """A stream has read ``run`` to its end. The kernel's page cache has these bytes now."""
+        if id(run) not in self._runs or id(run) in self._passed:
+            return
+        self._passed[id(run)] = run
+        self._passed_bytes += len(run.data)
+        while self._passed_bytes > PASSED_BYTES:
+            self._evict(self._runs.pop(next(iter(self._passed))))
+
     def resize(self, limit_bytes: int) -> None:
         """Set the limit, and evict runs above it."""
         self.limit_bytes = limit_bytes
@@ -133,8 +145,11 @@ class BlockCache:
         """Forget everything."""
         self._index = RangeIndex()
         self._runs.clear()
-        self.held_bytes = 0
+        self._passed.clear()
+        self.held_bytes = self._passed_bytes = 0
 
     def _evict(self, run: Run) -> None:
         self.held_bytes -= max(len(run.data), LEAST_WEIGHT)
         self._index.remove(run)
+        if self._passed.pop(id(run), None) is not None:
+            self._passed_bytes -= len(run.data)

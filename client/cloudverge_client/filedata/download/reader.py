@@ -183,6 +183,8 @@ class Reader:
                 run = await self._asked_again(Wanted(ino, extent, at, stop))
                 taken = min(stop, run.end, *(first for first, _ in run.unused if first > at))
             views.append(run.data[at - run.start : taken - run.start])
+            if pattern == "stream" and taken == run.end and extent.length >= LARGE_BYTES:
+                self._cache.passed(run)
             at = taken
         return views
 

@@ -1,0 +1,41 @@
+"""A mount stays under 200 MiB while its buffers for writing and for reading are full at the same time."""
+
+import os
+import re
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from cloudverge_mount.process.runningmounts import all_mounts
+from tests.fixtures.cluster import detach, program
+
+MIB = 1 << 20
+
+
+def peak_mib(mountpoint):
+    (pid,) = [each.pid for each in all_mounts() if each.mountpoint == str(mountpoint)]
+    return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("options", ["cache=2G", "defaults"])
+def test_a_copy_within_a_mount_stays_under_200_mib(cluster, options):
+    first = cluster.mount()
+    first.umount()
+    home, path, data = cluster.new_path("home"), cluster.new_path("m"), os.urandom(MIB)
+    env = os.environ | {"XDG_CACHE_HOME": f"{home}/cache", "XDG_STATE_HOME": f"{home}/state"}
+    program("cvmount", "--cluster", cluster.home, "--user", first.user, "-o", options, path, env=env)
+    try:
+        with (path / "film").open("wb", buffering=0) as file:
+            for _ in range(160):
+                file.write(data)
+            os.fsync(file.fileno())
+            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        subprocess.run(["dd", f"if={path}/film", f"of={path}/copy", "bs=1M", "conv=fsync"], check=True)
+        assert peak_mib(path) < 200
+        (path / "film").unlink()
+        (path / "copy").unlink()
+        program("cvumount", path, env=env)
+    finally:
+        detach(path)
