@@ -365,7 +365,8 @@ class Content:
     def extents_in_flight(self, ino: InodeId) -> Extents:
         """See ``FileData``."""
         file = self._files.get(ino)
-        return () if file is None else self._uploader.extents_in_flight(file)
+        extents = () if file is None else self._uploader.extents_in_flight(file)
+        return extents if extents and self._keeper.has_room_for(extents) else ()
 
     def hurry(self, ino: InodeId) -> None:
         """See ``FileData``."""

@@ -90,7 +90,10 @@ class FileData(Protocol):
     def dirty_ranges(self, ino: InodeId, start: int, end: int) -> list[tuple[int, int]]: ...
     async def upload(self, ino: InodeId, *, may_give_up: bool = False) -> None: ...
     def extents_in_flight(self, ino: InodeId) -> Extents:
-        """The extents of the next Write, if one small append has all dirty bytes of the file. Otherwise none."""
+        """The extents of the next Write, if one small append has all dirty bytes of the file. Otherwise none.
+
+        There are also none if the spill has no room for these bytes, which a withdrawn proposal would need.
+        """
 
     def committed(self, extents: Iterable[Extent]) -> None:
         """The metaserver has committed Writes with these extents."""

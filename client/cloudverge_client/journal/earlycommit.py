@@ -8,8 +8,8 @@ Otherwise the proposal is *withdrawn*, and the fsync takes the ordinary way. The
 nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the times,
 and the bytes are still dirty. They go to the spill, so that this also holds after a kill.
 
-A record of each proposal is in the journal before it is sent. If no entry follows that record, a start does not trust
-the row of this file, and of this file alone (``Verdicts.proposed``).
+A record of each proposal is in the journal before it is sent. If the proposal has not become an entry, a start
+loads the row of this file again, and of this file alone (``Verdicts.proposed``).
 """
 
 from collections.abc import Callable

@@ -80,6 +80,17 @@ async def an_fsync_takes_one_round_trip(world):
 
 
 @case
+async def a_mount_without_room_for_a_withdrawal_commits_after_the_receipts(world):
+    laptop, desktop = await _distant(world)
+    laptop.space.vfs.content._spill.limit_bytes = 0
+    async with laptop.open(PATH, os.O_RDWR) as file:
+        await file.write(b"NEW TEXT", 1)
+        with _takes(2 * ROUND_TRIP_S, 2.6 * ROUND_TRIP_S):
+            await file.fsync()
+    await _both_read(laptop, desktop, b"oNEW TEXT")
+
+
+@case
 async def an_fsync_is_committed_by_a_metaserver_that_knows_no_proposals(world):
     Proposals.resolve = staticmethod(without_proposal)
     laptop, desktop = await _distant(world)

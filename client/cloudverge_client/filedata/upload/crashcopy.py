@@ -21,7 +21,8 @@ from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_client.filedata.upload.spillroom import Claim, claim_of
 from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, Code
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
+from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extents
 
@@ -68,6 +69,14 @@ class Keeper:
             length += size
         if group:
             self._keep_group(file, group)
+
+    def has_room_for(self, extents: Extents) -> bool:
+        """Whether the spill would take the bytes of these extents now."""
+        try:
+            self._spill.check_room(bytes_in(extents), claim_of(max(extent.end for extent in extents)))
+        except CloudVergeError:
+            return False
+        return True
 
     def _keep_group(self, file: DirtyFile, group: list[Piece]) -> None:
         buffers: list[Buffer] = [piece.view(piece.start, piece.end) for piece in group]
