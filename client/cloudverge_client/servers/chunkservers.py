@@ -134,6 +134,10 @@ class Locations:
         self._known: OrderedDict[ChunkId, tuple[Place, ...]] = OrderedDict()
         self._asking: dict[ChunkId, trio.Event] = {}
 
+    def known(self, chunk: ChunkId) -> tuple[Place, ...]:
+        """The replicas of ``chunk`` that the metaserver has named already, or none."""
+        return self._known.get(chunk, ())
+
     async def of(self, chunk: ChunkId) -> tuple[Place, ...]:
         """The replicas of ``chunk``; raises ChunkFault(MOVED) if it does not exist (any more)."""
         known = self._known.get(chunk) or self._own(chunk)

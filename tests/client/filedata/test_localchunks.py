@@ -109,6 +109,14 @@ async def test_in_any_doubt_the_bytes_come_from_a_chunkserver(beside, folder, do
         assert asked(mount)
 
 
+@pytest.mark.parametrize("doubt", DOUBTS)
+async def test_a_doubt_after_an_earlier_read_of_the_chunk_gives_no_wrong_byte(beside, folder, doubt):
+    async with beside() as mount:
+        assert await mount.names.read(INO, 3 * MIB, 100) == DATA[3 * MIB : 3 * MIB + 100]
+        DOUBTS[doubt](folder)
+        assert await mount.names.read(INO, AT, 4096) == DATA[AT : AT + 4096]
+
+
 async def test_bytes_that_are_cleaned_between_two_reads_never_read_as_zeroes(beside, folder):
     async with beside() as mount:
         await mount.names.read(INO, 3 * MIB, 100)

@@ -167,6 +167,8 @@ class Reader:
             run = self._cache.get(chunk, at)
             if run is None and pattern == "random" and stop - at <= SHORT_READ:
                 part = await self._disk.part(chunk, at, stop)
+                if part is None:
+                    part = await self._sources.local_part(chunk, at, stop)
                 if part is not None:
                     views.append(part)
                     at += len(part)

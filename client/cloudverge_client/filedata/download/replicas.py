@@ -135,6 +135,13 @@ class Sources:
             await RETRY.pause(failures)
             places = await self._places_again(chunk, places)
 
+    async def local_part(self, chunk: ChunkId, start: int, end: int) -> memoryview | None:
+        """Exactly these bytes from the file of a replica on this machine, if no server must be asked for that."""
+        if not self._local.is_in_use():
+            return None
+        run = await self._local.read(self._locations.known(chunk), chunk, start, end, end)
+        return None if run is None else run.data
+
     async def _read_local(
         self, places: Sequence[Place], chunk: ChunkId, start: int, end: int, need: int
     ) -> Run | None:
