@@ -25,7 +25,8 @@ def test_a_copy_within_a_mount_stays_under_200_mib(cluster, options):
     first.umount()
     home, path, data = cluster.new_path("home"), cluster.new_path("m"), os.urandom(MIB)
     env = os.environ | {"XDG_CACHE_HOME": f"{home}/cache", "XDG_STATE_HOME": f"{home}/state"}
-    program("cvmount", "--cluster", cluster.home, "--user", first.user, "-o", options, path, env=env)
+    # With cwd, the mount is a new process. A fork of the prepared one would have the modules of all servers.
+    program("cvmount", "--cluster", cluster.home, "--user", first.user, "-o", options, path, env=env, cwd="/")
     try:
         with (path / "film").open("wb", buffering=0) as file:
             for _ in range(160):
