@@ -152,15 +152,19 @@ class Replicas:
                 await self._stop(found, epoch)
                 if 0 <= length <= found.length:
                     await self._publish_seal(found, length)
+            else:  # a later start may be able to open it
+                await self._fence_without_log(chunk)
             return self.status(chunk)
+
+    async def _fence_without_log(self, chunk: ChunkId) -> None:
+        with suppress(CloudVergeError):  # the seal must go on, also on a failing disk
+            await self.store.fences.add_sealed(chunk, self._workers)
 
     async def _stop(self, chunk: OpenChunk, epoch: Epoch) -> None:
         number = chunk.header.chunk
         _check_epoch(chunk.epoch, epoch, number)
-        self.store.fence(chunk, epoch, "the metaserver is sealing it")
-        if not chunk.loggable:
-            with suppress(CloudVergeError):  # the seal must go on, also on a failing disk
-                await self.store.fences.add_sealed(number, self._workers)
+        if not self.store.fence(chunk, epoch, "the metaserver is sealing it"):
+            await self._fence_without_log(number)
         try:
             await self._commits.durable(chunk, chunk.length, chunk.log_end)
         except CloudVergeError:

@@ -319,21 +319,22 @@ class ChunkStore:
         except OSError:
             pass  # the next append overwrites it
 
-    def fence(self, chunk: OpenChunk, epoch: Epoch, reason: str) -> None:
-        """Accept no more appends, also after a restart."""
+    def fence(self, chunk: OpenChunk, epoch: Epoch, reason: str) -> bool:
+        """Accept no more appends. False: the log cannot take this fence, so a restart would not know of it."""
         if chunk.closed and epoch <= chunk.epoch:
-            return
+            return chunk.loggable
         chunk.closed = chunk.closed or reason
         chunk.epoch = max(chunk.epoch, epoch)
         if not chunk.loggable:
-            return
+            return False
         record, crc = chunk.fence_record(chunk.epoch)
         try:
             self.disk.write(chunk.header.chunk, Part.LOG, chunk.log_end, record)
         except OSError as error:
             log.error("a fence could not be written", chunk=chunk.header.chunk, reason=str(error))
-            return
+            return False
         chunk.logged(record, crc)
+        return True
 
     # --- read -------------------------------------------------------------------------------------------
 

@@ -18,6 +18,14 @@ def peak_mib(mountpoint):
     return int(re.search(r"VmHWM:\s*(\d+)", Path(f"/proc/{pid}/status").read_text())[1]) >> 10
 
 
+def store(path, data, times):
+    with path.open("wb", buffering=0) as file:
+        for _ in range(times):
+            file.write(data)
+        os.fsync(file.fileno())
+        os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("options", ["cache=2G", "defaults"])
 def test_a_copy_within_a_mount_stays_under_200_mib(cluster, options):
@@ -28,15 +36,16 @@ def test_a_copy_within_a_mount_stays_under_200_mib(cluster, options):
     # With cwd, the mount is a new process. A fork of the prepared one would have the modules of all servers.
     program("cvmount", "--cluster", cluster.home, "--user", first.user, "-o", options, path, env=env, cwd="/")
     try:
-        with (path / "film").open("wb", buffering=0) as file:
-            for _ in range(160):
-                file.write(data)
-            os.fsync(file.fileno())
-            os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
+        small = [path / f"small-{number}" for number in range(300)]
+        for each in small:
+            store(each, data[: 200 * 1024], 1)
+        store(path / "film", data, 160)
+        assert all(each.read_bytes() == data[: 200 * 1024] for each in small)  # fills the memory cache
         subprocess.run(["dd", f"if={path}/film", f"of={path}/copy", "bs=1M", "conv=fsync"], check=True)
         assert peak_mib(path) < 200
-        (path / "film").unlink()
-        (path / "copy").unlink()
+        assert (path / "copy").read_bytes() == data * 160
+        for each in path.iterdir():
+            each.unlink()
         program("cvumount", path, env=env)
     finally:
         detach(path)

@@ -164,6 +164,21 @@ def test_a_bad_sector_in_the_redo_file_costs_only_later_appends_and_only_while_i
         server.append()
 
 
+@pytest.mark.parametrize("part", [Part.LOG, Part.DATA], ids=["the fence fails", "the replay fails"])
+def test_a_seal_that_cannot_write_to_the_log_closes_the_chunk_across_a_restart(server, part, tmp_path):
+    server.fences_file = tmp_path / "fences.json"
+    server.disk.crash()
+    if part is Part.DATA:
+        server.fail("write", Part.DATA, number=errno.ENOSPC)
+    server.start()
+    server.fail("write", Part.LOG)
+    asyncio.run(server.replicas.seal(CHUNK, 2, -1))
+    server.fail("write", Part.LOG, times=0)
+    assert server.after_power_cut() == server.sent
+    with pytest.raises(CloudVergeError, match="closed"):
+        server.append()
+
+
 def test_a_deleted_chunk_leaves_no_file(server):
     asyncio.run(server.replicas.delete(CHUNK))
     assert not server.disk.files

@@ -69,6 +69,14 @@ async def test_reads_need_no_chunkserver_and_leave_nothing_in_the_disk_cache_or_
     assert open_files_in(folder) == []
 
 
+async def test_a_short_random_read_of_a_known_chunk_leaves_nothing_in_memory(beside):
+    async with beside() as mount:
+        await mount.names.read(INO, 3 * MIB, 100)
+        before = mount.content._cache.held_bytes
+        assert await mount.names.read(INO, 5000, 4096) == DATA[5000 : 5000 + 4096]
+        assert mount.content._cache.held_bytes == before
+
+
 def flip_a_byte(folder):
     part(folder, "data").write_bytes(DATA[:AT] + bytes([DATA[AT] ^ 1]) + DATA[AT + 1 :])
 
