@@ -117,6 +117,7 @@ class OpenChunk:
     log_durable: int = 0
     closed: str = ""
     loggable: bool = True
+    lacks_fence: bool = False  # it is closed, but its log does not say so
     named: bool = False  # the folder with its files has been fsynced
     verified: bool = True  # every byte passed its checksum in this process
     sync_fault: OSError | None = None  # a sync failed: bytes above ``durable`` can never become durable

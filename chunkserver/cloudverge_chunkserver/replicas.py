@@ -157,19 +157,20 @@ class Replicas:
             return self.status(chunk)
 
     async def _fence_without_log(self, chunk: ChunkId) -> None:
-        with suppress(CloudVergeError):  # the seal must go on, also on a failing disk
+        with suppress(CloudVergeError):  # a refusal would keep repairs from a last copy on a failing disk
             await self.store.fences.add_sealed(chunk, self._workers)
 
     async def _stop(self, chunk: OpenChunk, epoch: Epoch) -> None:
         number = chunk.header.chunk
         _check_epoch(chunk.epoch, epoch, number)
-        if not self.store.fence(chunk, epoch, "the metaserver is sealing it"):
-            await self._fence_without_log(number)
-        try:
+        self.store.fence(chunk, epoch, "the metaserver is sealing it")
+        is_synced = False  # without a sync, ``status`` reports the bytes that were durable before
+        with suppress(CloudVergeError):
             await self._commits.durable(chunk, chunk.length, chunk.log_end)
-        except CloudVergeError:
-            return  # no more bytes will become durable; ``status`` reports those that are
-        if not chunk.verified:
+            is_synced = True
+        if not is_synced or chunk.lacks_fence:
+            await self._fence_without_log(number)
+        if is_synced and not chunk.verified:
             chunk.verified = not (await self.verify(number))[1]
 
     async def _publish_seal(self, chunk: OpenChunk, length: int) -> None:

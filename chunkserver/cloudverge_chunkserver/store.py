@@ -319,22 +319,23 @@ class ChunkStore:
         except OSError:
             pass  # the next append overwrites it
 
-    def fence(self, chunk: OpenChunk, epoch: Epoch, reason: str) -> bool:
-        """Accept no more appends. False: the log cannot take this fence, so a restart would not know of it."""
+    def fence(self, chunk: OpenChunk, epoch: Epoch, reason: str) -> None:
+        """Accept no more appends. If the log does not take this fence, ``chunk.lacks_fence`` says so."""
+        chunk.lacks_fence |= not chunk.loggable
         if chunk.closed and epoch <= chunk.epoch:
-            return chunk.loggable
+            return
         chunk.closed = chunk.closed or reason
         chunk.epoch = max(chunk.epoch, epoch)
         if not chunk.loggable:
-            return False
+            return
         record, crc = chunk.fence_record(chunk.epoch)
         try:
             self.disk.write(chunk.header.chunk, Part.LOG, chunk.log_end, record)
         except OSError as error:
             log.error("a fence could not be written", chunk=chunk.header.chunk, reason=str(error))
-            return False
+            chunk.lacks_fence = True
+            return
         chunk.logged(record, crc)
-        return True
 
     # --- read -------------------------------------------------------------------------------------------
 

@@ -164,18 +164,24 @@ def test_a_bad_sector_in_the_redo_file_costs_only_later_appends_and_only_while_i
         server.append()
 
 
-@pytest.mark.parametrize("part", [Part.LOG, Part.DATA], ids=["the fence fails", "the replay fails"])
-def test_a_seal_that_cannot_write_to_the_log_closes_the_chunk_across_a_restart(server, part, tmp_path):
-    server.fences_file = tmp_path / "fences.json"
-    server.disk.crash()
-    if part is Part.DATA:
-        server.fail("write", Part.DATA, number=errno.ENOSPC)
-    server.start()
-    server.fail("write", Part.LOG)
+@pytest.mark.parametrize("call", ["read", "write", "sync"])
+@pytest.mark.parametrize("part", [Part.DATA, Part.LOG, Part.REDO])
+@pytest.mark.parametrize("times", [1, 100])
+@pytest.mark.parametrize("first", ["nothing", "a start", "an earlier fence"])
+def test_an_answered_seal_closes_the_chunk_across_a_power_cut_whatever_has_failed(
+    server, call, part, times, first, tmp_path
+):
+    server.fences_file = server.store.fences._path = tmp_path / "fences.json"
+    server.fail(call, part, times)
+    if first == "a start":
+        server.disk.crash()
+        server.start()
+    elif first == "an earlier fence":
+        server.store.fence(server.store.find(CHUNK), 2, "a fetch")
     asyncio.run(server.replicas.seal(CHUNK, 2, -1))
-    server.fail("write", Part.LOG, times=0)
+    server.fail(call, part, times=0)
     assert server.after_power_cut() == server.sent
-    with pytest.raises(CloudVergeError, match="closed"):
+    with pytest.raises(CloudVergeError, match=r"closed|is at epoch 2"):
         server.append()
 
 
