@@ -185,6 +185,23 @@ def test_an_answered_seal_closes_the_chunk_across_a_power_cut_whatever_has_faile
         server.append()
 
 
+def test_a_seal_on_a_healthy_disk_writes_no_list_of_fences(server, tmp_path):
+    server.fences_file = tmp_path / "fences.json"
+    server.start()
+    assert server.seal() is State.SEALED
+    assert not server.fences_file.exists()
+
+
+def test_a_seal_is_answered_if_the_disk_takes_no_fence_at_all(server, tmp_path):
+    server.fences_file = tmp_path / "missing/fences.json"
+    server.start()
+    (tmp_path / "missing").touch()
+    server.fail("write", Part.LOG, 100)
+    assert asyncio.run(server.replicas.seal(CHUNK, 2, -1)).length == len(server.sent)
+    with pytest.raises(CloudVergeError):
+        server.append()
+
+
 def test_a_deleted_chunk_leaves_no_file(server):
     asyncio.run(server.replicas.delete(CHUNK))
     assert not server.disk.files
