@@ -206,7 +206,7 @@ def parser():
         "command", choices=["list", "bench", "network", *PEER_COMMANDS, "crowd", "report", "chart"]
     )
     ap.add_argument("names", nargs="*")
-    ap.add_argument("--rounds", type=int, default=3)
+    ap.add_argument("--rounds", type=int, default=3, help="how often each system runs; default: 3")
     ap.add_argument("--scale", choices=SCALES, help="default: full, and tiny on a network")
     ap.add_argument("--first-round", type=int, default=1)
     ap.add_argument("--repeats", type=int, default=1, help="of each group in a round, if it takes under 12 s")
@@ -215,7 +215,7 @@ def parser():
     ap.add_argument("--mbit", type=float, help="the rate in each direction; default: 1000")
     ap.add_argument("--socket-limit", type=int, help="imitate this rmem_max and wmem_max for CloudVerge")
     ap.add_argument("--conditions", type=json.loads, help=argparse.SUPPRESS)  # from a run to its own commands
-    ap.add_argument("--only")
+    ap.add_argument("--only", metavar="GROUPS", help="for example seq,fsync; the command list names all")
     ap.add_argument(
         "--settle",
         type=float,
@@ -226,7 +226,7 @@ def parser():
     ap.add_argument(
         "--lock", default="/tmp/bench.lock", help="measured runs take turns on this flock; empty: no lock"
     )
-    ap.add_argument("--out", type=Path)
+    ap.add_argument("--out", type=Path, help="the folder for the results; default: in bench/results")
     return ap
 
 

@@ -11,7 +11,7 @@ class Budgets:
     """``dirty_bytes`` and ``cache_bytes`` limit memory. ``disk_cache_bytes`` and ``spill_bytes`` limit the disk."""
 
     dirty_bytes: int = 48 * MIB
-    cache_bytes: int = 40 * MIB
+    cache_bytes: int = 32 * MIB
     disk_cache_bytes: int = 2048 * MIB
     spill_bytes: int = 256 * 1024 * MIB  # each MiB has a record in memory; see also ``upload/spillroom``
     dirty_files: int = 100_000
