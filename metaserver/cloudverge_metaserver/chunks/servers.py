@@ -24,7 +24,7 @@ from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.chunks.idleservers import IdleServers
 from cloudverge_metaserver.chunks.placement import ServerState
-from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
+from cloudverge_metaserver.chunks.shortage import Disk, Shortage, disks_of, shortage_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.witnesses import HAS_WITNESS
@@ -485,11 +485,4 @@ def _room(record: asyncpg.Record, unheard_s: float, steady_s: float) -> Room:
 
 def _disks(rows: Sequence[ServerRow]) -> list[Disk]:
     """The disks of the servers that answer."""
-    sharing: dict[str, list[ServerRow]] = {}
-    for row in rows:
-        if not row.state.silent:
-            sharing.setdefault(row.state.disk or row.uuid, []).append(row)
-    return [
-        Disk(tuple(row.state for row in group), max(row.capacity_bytes for row in group))
-        for group in sharing.values()
-    ]
+    return disks_of([(row.state, row.capacity_bytes) for row in rows])

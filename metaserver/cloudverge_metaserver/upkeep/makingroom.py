@@ -15,7 +15,7 @@ from cloudverge_metaserver.database.keptstates import cluster_time_s
 from cloudverge_metaserver.upkeep.exclusive import Selection, find_exclusive, select_oldest
 from cloudverge_metaserver.upkeep.freeable import Measuring
 from cloudverge_metaserver.upkeep.roomplan import Plan, Wait, plan_room
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import ServerId, SpaceId
 from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -36,12 +36,13 @@ class MakingRoom:
     ) -> None:
         self._database, self._servers, self._delete = database, servers, delete
         self._measuring = Measuring(database)
+        self._measuring_alone: dict[tuple[ServerId, ...], Measuring] = {}  # for each disk that refuses chunks
         self._wait = Wait()
 
     async def run(self) -> bool:
         """Take one step; returns whether anything was deleted, because then more may be needed."""
         now_s = time.monotonic()
-        may_delete, shortage = await self._servers.must_give_way(), await self._servers.shortage()
+        may_delete, shortage = await self._servers.must_give_way(), await self._curable_shortage()
         if shortage is None:
             self._wait = Wait()
             await set_warning(self._database, is_due=False)
@@ -58,6 +59,18 @@ class MakingRoom:
         after = await self._measuring.everything(shortage.servers)
         self._wait = Wait().after_seeing(before.total_bytes - after.total_bytes, shortage, time.monotonic())
         return True
+
+    async def _curable_shortage(self) -> Shortage | None:
+        shortage = await self._servers.shortage()
+        self._measuring_alone = {
+            disk.ids: self._measuring_alone.get(disk.ids) or Measuring(self._database)
+            for disk in (shortage.refusing if shortage else ())
+        }
+        freeable = {}
+        for servers, measuring in self._measuring_alone.items():
+            found = await measuring.everything(servers)
+            freeable[servers] = found.total_bytes + found.released_bytes
+        return shortage.where_freeing_helps(freeable) if shortage else None
 
     async def _end_hold(self, name: str) -> bool:
         async with self._database.transaction() as connection:
@@ -77,7 +90,8 @@ class MakingRoom:
                     chosen = await self._select(shortage, space, wanted, age_s)
                     if not chosen.size_bytes or not await self._delete(space, chosen):
                         break
-                    self._measuring.forget(space)
+                    for measuring in (self._measuring, *self._measuring_alone.values()):
+                        measuring.forget(space)
                     wanted, has_deleted = wanted - chosen.size_bytes, True
                     if wanted <= 0:
                         return True

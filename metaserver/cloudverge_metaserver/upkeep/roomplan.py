@@ -65,9 +65,9 @@ class Wait(NamedTuple):
 
 
 def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
-    """The next step, which is taken when no ``Wait`` lasts."""
+    """The next step, which is taken when no ``Wait`` lasts. ``shortage`` comes from ``where_freeing_helps``."""
     noticeable = max(CHUNK_AT_LEAST_BYTES, int(NOTICEABLE * shortage.free_bytes))
-    if freeable.total_bytes < max(noticeable, shortage.least_bytes):
+    if freeable.total_bytes < noticeable:
         return Plan()
     if not shortage.lacking_bytes:
         return Plan(warns=True)

@@ -23,6 +23,7 @@ pytestmark = pytest.mark.anyio
 MIB = 1 << 20
 LARGE = 60 * MIB
 NEEDED = 2 * GIB
+FULL = 40 * MIB  # too little for a chunk, but not after a large file is freed
 
 
 async def open_space(world, space=1):
@@ -92,6 +93,15 @@ async def test_the_trash_the_states_and_the_holds_stay_unless_they_make_needed_r
     assert (await trash(world), await holds(world), await problems(world)) == ([b"notes"], ["daily"], [])
 
 
+@pytest.mark.parametrize(("free", "left"), [(0, [b"notes"]), (30 * MIB, [])])
+async def test_the_copies_of_history_on_several_full_servers_are_not_added_up(world, free, left):
+    await delete_a_file(await open_space(world), b"notes", 40 * MIB)
+    assert await world.value("select count(*) from meta.replicas") >= 2
+    await let_pass(world, 3)
+    await thin(world, free)
+    assert await trash(world) == left
+
+
 async def test_a_warning_comes_first_and_ends_when_there_is_room_again(world):
     mount = await open_space(world)
     for name in (b"a", b"b"):
@@ -117,7 +127,7 @@ async def test_a_full_disk_takes_the_last_day_but_not_a_small_history_and_says_s
     await delete_a_file(await open_space(world, 1), b"notes", 13)
     await let_pass(world, 10)
     await delete_a_file(await open_space(world, 2), b"film", LARGE)
-    await thin(world, 0)
+    await thin(world, FULL)
     assert await trash(world) == [b"notes"]
     await let_pass(world, 2)
     await thin(world, 50 * GIB)
@@ -136,7 +146,7 @@ async def test_history_stays_if_something_else_keeps_its_bytes_anyway(world, kee
     await delete_a_file(await open_space(world), b"film", LARGE, snapshot=keeper == "snapshot")
     await back_up(world, "backup", automatic=keeper == "snapshot")
     await let_pass(world, 3)
-    await thin(world, 0)
+    await thin(world, FULL)
     assert (await trash(world), await holds(world), await problems(world)) == ([b"film"], ["backup"], [])
 
 
@@ -176,7 +186,7 @@ async def test_a_full_disk_takes_only_the_history_that_frees_bytes(world, keeper
     await let_pass(world, days)
     await delete_a_file(mount, b"film", LARGE)
     states = await states_with(world, b"kept")
-    await thin(world, 0)
+    await thin(world, FULL)
     assert await trash(world) == [b"kept"]
     assert await states_with(world, b"kept") == states > 0
     assert await world.value("select count(*) from meta.chunks where live_bytes = 0") == 1
@@ -199,7 +209,7 @@ async def test_a_deleted_folder_tells_how_many_of_its_files_went_and_shows_no_ol
     await mount.do(Rmdir(1, b"d", folder.ino, False, NOW_NS))
     past, below = PastFiles(world.database, "all=1y"), Trash(1, folder.ino, links=True)
     assert (await past.trash(mount.who, below)).is_complete
-    await thin(world, 0)
+    await thin(world, FULL)
     assert [each.name for each in (await past.trash(mount.who, Trash(1))).deleted] == [b"d"]
     tree = await world.reading.tree(mount.who, Tree(1, at_moment(folder.ino, DELETED)))
     assert [each.name for each in tree.folders[0].dentries] == [b"notes"]
@@ -242,7 +252,7 @@ async def test_history_gives_way_once_its_snapshot_is_deleted(world):
     thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
     for left in ([b"kept"], []):
         for server in world.keys:
-            await world.servers.beat(server, Heartbeat(0, 100 * GIB, 0, 0, False))
+            await world.servers.beat(server, Heartbeat(FULL, 100 * GIB, 0, 0, False))
         await thinning.run()
         assert await trash(world) == left
         await world.sql("delete from meta.snapshots")
@@ -270,7 +280,7 @@ async def test_more_files_give_way_than_one_query_reads(world):
         *(CloneRange(whole.ino, n * size, size, each.ino, 0, NOW_NS) for n, each in enumerate(files))
     )
     await mount.do(*(Unlink(1, each.name, each.ino, False, NOW_NS) for each in (whole, *files[1:])))
-    await thin(world, 0)
+    await thin(world, FULL)
     assert await trash(world) == []
     assert await world.value("select live_bytes from meta.chunks") == size
 
@@ -279,7 +289,7 @@ async def test_only_the_daily_backups_that_hold_the_deleted_history_lose_their_h
     await back_up(world, "before", automatic=True)
     await delete_a_file(await open_space(world), b"film", LARGE)
     await back_up(world, "after", automatic=True)
-    await thin(world, 0)
+    await thin(world, FULL)
     assert (await trash(world), await holds(world)) == ([], ["before"])
     (problem,) = await problems(world)
     assert "the contents of deleted files in 1 metadata backup" in problem

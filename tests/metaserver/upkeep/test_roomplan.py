@@ -6,7 +6,7 @@ import math
 import pytest
 
 from cloudverge_metaserver.chunks.placement import ServerState
-from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
+from cloudverge_metaserver.chunks.shortage import Disk, Shortage, disks_of, shortage_of
 from cloudverge_metaserver.upkeep.roomplan import (
     REPORTED_AFTER_S,
     WAIT_MAX_S,
@@ -26,7 +26,12 @@ def disk(free, size, server=1, open_chunks=0):
 def plan(free, history=None, holds=None, size=100 * GIB):
     holds = holds or {}
     freeable = Freeable(max(holds.values(), default=0), holds, history or {})
-    return plan_room(shortage_of([disk(free, size)], 1), freeable)
+    return plan_for(disk(free, size), freeable)
+
+
+def plan_for(found, freeable):
+    shortage = shortage_of([found], 1).where_freeing_helps({found.ids: freeable.total_bytes})
+    return plan_room(shortage, freeable) if shortage else Plan()
 
 
 @pytest.mark.parametrize(("free", "size"), [(13 * GIB, 100 * GIB), (40 * GIB, 4000 * GIB), (GIB, 2 * GIB)])
@@ -37,7 +42,7 @@ def test_a_disk_with_enough_free_bytes_has_no_shortage_at_any_percentage(free, s
 def test_the_disk_for_the_last_copy_decides():
     disks = [disk(GIB, 100 * GIB, 1), disk(50 * GIB, 100 * GIB, 2), disk(5 * GIB, 100 * GIB, 3)]
     assert shortage_of(disks, 1) is None
-    assert shortage_of(disks, 2) == Shortage(5 * GIB, 2 * GIB, 0, (1, 3))
+    assert shortage_of(disks, 2) == Shortage(5 * GIB, 2 * GIB, (1, 3), (), 1)
     assert shortage_of(disks, 3).lacking_bytes == GIB
 
 
@@ -56,10 +61,52 @@ def test_history_that_would_make_no_room_stays_without_a_warning(free, size):
 def test_a_disk_that_refuses_chunks_loses_history_exactly_if_it_then_takes_one_again(size, open_chunks):
     for free, history in itertools.product(range(0, 64 * MIB, 3 * MIB), range(5 * MIB, 100 * MIB, 5 * MIB)):
         found = disk(free, size, open_chunks=open_chunks)
-        decided = plan_room(shortage_of([found], 1), Freeable(0, {}, {1: history}))
+        decided = plan_for(found, Freeable(0, {}, {1: history}))
         assert bool(decided.spaces) == (free + history >= 64 * MIB)
         assert not decided.spaces or free + decided.wanted_bytes > 64 * MIB
         assert found.is_tight, "or cleaning would not free what was deleted"
+
+
+def make_room(free, history, copies, size, shared_disk):
+    """A model of servers with a limit of ``size`` each. Steps are taken until none is left; returns the free bytes."""
+    free, history = dict(enumerate(free)), dict(enumerate(history))
+    while True:
+        states = [
+            ServerState(server, "host", 1, "", left, full=left < 64 * MIB, disk=shared_disk)
+            for server, left in free.items()
+        ]
+        found = shortage_of(disks_of([(each, size) for each in states]), copies)
+        if found:
+            found = found.where_freeing_helps(
+                {each.ids: sum(history[server] for server in each.ids) for each in found.refusing}
+            )
+        if not found:
+            return list(free.values())
+        step = plan_room(found, Freeable(0, {}, {1: sum(history[server] for server in found.servers)}))
+        if not step.spaces:
+            return list(free.values())
+        holders = [server for server in found.servers if history[server]]
+        for server in holders:
+            freed = min(history[server], -(-step.wanted_bytes // len(holders)))
+            free[server], history[server] = free[server] + freed, history[server] - freed
+
+
+@pytest.mark.parametrize("size", [256 * MIB, 100 * GIB])
+@pytest.mark.parametrize("shared_disk", ["", "sda"])
+@pytest.mark.parametrize("copies", [1, 2, 3])
+def test_servers_that_refuse_a_chunk_lose_history_exactly_if_enough_of_them_then_take_one(
+    copies, shared_disk, size
+):
+    servers = itertools.product([0, 40 * MIB, 70 * MIB], [0, 30 * MIB, 200 * MIB])
+    for three in itertools.combinations_with_replacement(list(servers), 3):
+        free, history = zip(*three, strict=True)
+        if sum(each >= 64 * MIB for each in free) >= copies:
+            continue
+        after = make_room(free, history, copies, size, shared_disk)
+        if sum(sum(each) >= 64 * MIB for each in three) >= copies:
+            assert sum(each >= 64 * MIB for each in after) >= copies, three
+        else:
+            assert after == list(free), three
 
 
 def test_small_histories_stay_beside_large_ones_unless_they_are_many():
