@@ -358,7 +358,7 @@ class Servers:
                 return None
         # Each of them may have room for one copy. A lost server may never return, and must not keep the others full.
         away = sum(row.state.silent and not row.lost for row in rows)
-        return shortage_of(disks, max(0, await self.most_copies() - away))
+        return shortage_of(disks, *(max(0, copies - away) for copies in await self._copy_counts()))
 
     async def is_full(self) -> bool:
         """Whether so many servers are full that new contents will soon have no place."""
@@ -367,8 +367,12 @@ class Servers:
 
     async def most_copies(self) -> int:
         """The most copies that a space keeps."""
+        return max(await self._copy_counts())
+
+    async def _copy_counts(self) -> list[int]:
         async with self._database.connection() as connection:
-            return max(self.copies, await connection.fetchval("select max(replicas) from meta.spaces") or 0)
+            rows = await connection.fetch("select distinct replicas from meta.spaces")
+        return [self.copies, *(row["replicas"] for row in rows)]
 
     async def must_give_way(self) -> bool:
         """Whether history and daily backups must give way to new contents now, if that makes room."""

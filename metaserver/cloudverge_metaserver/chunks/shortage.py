@@ -5,7 +5,7 @@ disk, where these numbers would be most of it, are the limits shares of its size
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, replace
+from dataclasses import dataclass, field
 from typing import Final
 
 from cloudverge_metaserver.chunks.placement import ServerState
@@ -70,52 +70,48 @@ def disks_of(servers: Sequence[tuple[ServerState, int]]) -> list[Disk]:
 class Shortage:
     """The disk that limits new contents has little room. ``servers``: all that are on disks with little room.
 
-    ``refusing``: the disks without room for a chunk, if there are so many that no new chunk can be placed.
-    ``spare_servers``: how many servers a new chunk can do without.
+    ``disks`` and ``copy_counts`` are the arguments of ``shortage_of``.
     """
 
     free_bytes: int
     needed_bytes: int
     servers: tuple[ServerId, ...] = ()
-    refusing: tuple[Disk, ...] = ()
-    spare_servers: int = 0
+    disks: Sequence[Disk] = field(default=(), compare=False)
+    copy_counts: Sequence[int] = field(default=(), compare=False)
 
     @property
     def lacking_bytes(self) -> int:
         """0: there is still time for a warning."""
         return max(0, self.needed_bytes - self.free_bytes)
 
-    def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> "Shortage | None":
-        """Leave out the disks that would still refuse chunks; None if no new chunk could be placed without them.
+    @property
+    def refusing(self) -> list[Disk]:
+        """The disks without room for a chunk, once history is to give way. The claims of open chunks count as used."""
+        return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
 
+    def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> "Shortage | None":
+        """The shortage without the disks that would take no chunk even after all their history is gone.
+
+        Spaces that need more servers than are left do not count, because no deletion lets them write.
         ``freeable``: the bytes that could be freed on each of ``refusing``, by its ``ids``.
         """
-        hopeless = {
-            server
-            for disk in self.refusing
-            if disk.free_bytes + freeable[disk.ids] < CHUNK_BYTES
-            for server in disk.ids
-        }
-        if len(hopeless) > self.spare_servers:
-            return None
-        return replace(self, servers=tuple(each for each in self.servers if each not in hopeless))
+        usable = [
+            disk
+            for disk in self.disks
+            if disk.free_bytes + freeable.get(disk.ids, CHUNK_BYTES) >= CHUNK_BYTES
+            and not all(each.draining for each in disk.servers)
+        ]
+        total, left = (sum(len(disk.servers) for disk in some) for some in (self.disks, usable))
+        return shortage_of(usable, *(copies for copies in self.copy_counts if min(copies, total) <= left))
 
 
-def shortage_of(disks: Sequence[Disk], copies: int) -> Shortage | None:
-    """None if enough servers have room for ``copies`` copies, so one full server among many causes no shortage."""
+def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
+    """None if enough servers have room for each number of copies, so one full server among many causes no shortage."""
     ranked = sorted(
         (disk for disk in disks for _ in disk.servers),
         key=lambda disk: (disk.is_low, disk.needed_bytes - disk.free_bytes),
-    )[:copies]
+    )[: max(copy_counts, default=0)]
     if not ranked or not (limiting := ranked[-1]).is_low:
         return None
-    # When open chunks end, their claims are free, and count.
-    refusing = tuple(disk for disk in disks if disk.free_bytes < CHUNK_BYTES)
-    spare_servers = sum(len(disk.servers) for disk in disks) - len(ranked)
-    return Shortage(
-        limiting.free_bytes,
-        limiting.needed_bytes,
-        tuple(server for disk in disks if disk.is_low for server in disk.ids),
-        refusing if sum(len(disk.servers) for disk in refusing) > spare_servers else (),
-        spare_servers,
-    )
+    low = tuple(server for disk in disks if disk.is_low for server in disk.ids)
+    return Shortage(limiting.free_bytes, limiting.needed_bytes, low, disks, copy_counts)

@@ -2,6 +2,7 @@
 
 import itertools
 import math
+from typing import NamedTuple
 
 import pytest
 
@@ -42,7 +43,7 @@ def test_a_disk_with_enough_free_bytes_has_no_shortage_at_any_percentage(free, s
 def test_the_disk_for_the_last_copy_decides():
     disks = [disk(GIB, 100 * GIB, 1), disk(50 * GIB, 100 * GIB, 2), disk(5 * GIB, 100 * GIB, 3)]
     assert shortage_of(disks, 1) is None
-    assert shortage_of(disks, 2) == Shortage(5 * GIB, 2 * GIB, (1, 3), (), 1)
+    assert shortage_of(disks, 2) == Shortage(5 * GIB, 2 * GIB, (1, 3))
     assert shortage_of(disks, 3).lacking_bytes == GIB
 
 
@@ -67,46 +68,53 @@ def test_a_disk_that_refuses_chunks_loses_history_exactly_if_it_then_takes_one_a
         assert found.is_tight, "or cleaning would not free what was deleted"
 
 
-def make_room(free, history, copies, size, shared_disk):
-    """A model of servers with a limit of ``size`` each. Steps are taken until none is left; returns the free bytes."""
-    free, history = dict(enumerate(free)), dict(enumerate(history))
+class Server(NamedTuple):
+    free: int
+    history: int
+    size: int = 100 * GIB
+    is_draining: bool = False
+
+    def could_take_a_chunk(self):
+        return self.free + self.history >= 64 * MIB and not self.is_draining
+
+
+def make_room(servers, copy_counts, shared_disk=""):
+    """A model of servers that each have a limit of their own. Returns them when no step is left."""
+    servers = list(servers)
     while True:
         states = [
-            ServerState(server, "host", 1, "", left, full=left < 64 * MIB, disk=shared_disk)
-            for server, left in free.items()
-        ]
-        found = shortage_of(disks_of([(each, size) for each in states]), copies)
-        if found:
-            found = found.where_freeing_helps(
-                {each.ids: sum(history[server] for server in each.ids) for each in found.refusing}
+            ServerState(
+                n, "host", 1, "", each.free, 0, each.free < 64 * MIB, each.is_draining, disk=shared_disk
             )
-        if not found:
-            return list(free.values())
-        step = plan_room(found, Freeable(0, {}, {1: sum(history[server] for server in found.servers)}))
-        if not step.spaces:
-            return list(free.values())
-        holders = [server for server in found.servers if history[server]]
-        for server in holders:
-            freed = min(history[server], -(-step.wanted_bytes // len(holders)))
-            free[server], history[server] = free[server] + freed, history[server] - freed
+            for n, each in enumerate(servers)
+        ]
+        found = shortage_of(disks_of([(each, servers[each.server].size) for each in states]), *copy_counts)
+        found = found and found.where_freeing_helps(
+            {each.ids: sum(servers[n].history for n in each.ids) for each in found.refusing}
+        )
+        holders = {n: servers[n] for n in found.servers if servers[n].history} if found else {}
+        total = sum(each.history for each in holders.values())
+        if not holders or not (step := plan_room(found, Freeable(0, {}, {1: total}))).spaces:
+            return servers
+        for n, each in holders.items():
+            freed = min(each.history, -(-step.wanted_bytes // len(holders)))
+            servers[n] = each._replace(free=each.free + freed, history=each.history - freed)
 
 
-@pytest.mark.parametrize("size", [256 * MIB, 100 * GIB])
+@pytest.mark.parametrize("copy_counts", [(1,), (2,), (3,), (2, 3)])
 @pytest.mark.parametrize("shared_disk", ["", "sda"])
-@pytest.mark.parametrize("copies", [1, 2, 3])
-def test_servers_that_refuse_a_chunk_lose_history_exactly_if_enough_of_them_then_take_one(
-    copies, shared_disk, size
+def test_only_servers_that_then_take_chunks_lose_history_and_every_space_writes_again_if_that_is_possible(
+    copy_counts, shared_disk
 ):
-    servers = itertools.product([0, 40 * MIB, 70 * MIB], [0, 30 * MIB, 200 * MIB])
-    for three in itertools.combinations_with_replacement(list(servers), 3):
-        free, history = zip(*three, strict=True)
-        if sum(each >= 64 * MIB for each in free) >= copies:
-            continue
-        after = make_room(free, history, copies, size, shared_disk)
-        if sum(sum(each) >= 64 * MIB for each in three) >= copies:
-            assert sum(each >= 64 * MIB for each in after) >= copies, three
-        else:
-            assert after == list(free), three
+    amounts = itertools.product([0, 40 * MIB, 70 * MIB], [0, 30 * MIB, 200 * MIB], [256 * MIB, 100 * GIB])
+    kinds = [*itertools.starmap(Server, amounts), Server(50 * GIB, 0), Server(0, GIB, is_draining=True)]
+    for before in itertools.combinations_with_replacement(kinds, 3):
+        after = make_room(before, copy_counts, shared_disk)
+        able = sum(each.could_take_a_chunk() for each in before)
+        possible = max((copies for copies in copy_counts if copies <= able), default=0)
+        assert sum(each.free >= 64 * MIB and not each.is_draining for each in after) >= possible, before
+        for old, new in zip(before, after, strict=True):
+            assert old == new or (possible and old.could_take_a_chunk()), before
 
 
 def test_small_histories_stay_beside_large_ones_unless_they_are_many():
