@@ -31,6 +31,11 @@ class Disk:
         return tuple(each.server for each in self.servers)
 
     @property
+    def copies(self) -> int:
+        """How many copies of a new chunk its servers would take, if they had room."""
+        return sum(not each.draining for each in self.servers)
+
+    @property
     def free_bytes(self) -> int:
         return sum(each.free_bytes for each in self.servers)
 
@@ -99,19 +104,18 @@ class Shortage:
             disk
             for disk in self.disks
             if disk.free_bytes + freeable.get(disk.ids, CHUNK_BYTES) >= CHUNK_BYTES
-            and not all(each.draining for each in disk.servers)
         ]
-        total, left = (sum(len(disk.servers) for disk in some) for some in (self.disks, usable))
-        return shortage_of(usable, *(copies for copies in self.copy_counts if min(copies, total) <= left))
+        most = sum(disk.copies for disk in usable)
+        return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
 
 
 def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
     """None if enough servers have room for each number of copies, so one full server among many causes no shortage."""
     ranked = sorted(
-        (disk for disk in disks for _ in disk.servers),
-        key=lambda disk: (disk.is_low, disk.needed_bytes - disk.free_bytes),
+        (disk for disk in disks for _ in range(disk.copies)),
+        key=lambda disk: (disk.is_low, disk.free_bytes < CHUNK_BYTES, disk.needed_bytes - disk.free_bytes),
     )[: max(copy_counts, default=0)]
     if not ranked or not (limiting := ranked[-1]).is_low:
         return None
-    low = tuple(server for disk in disks if disk.is_low for server in disk.ids)
+    low = tuple(server for disk in disks if disk.is_low and disk.copies for server in disk.ids)
     return Shortage(limiting.free_bytes, limiting.needed_bytes, low, disks, copy_counts)

@@ -101,13 +101,14 @@ def make_room(servers, copy_counts, shared_disk=""):
             servers[n] = each._replace(free=each.free + freed, history=each.history - freed)
 
 
-@pytest.mark.parametrize("copy_counts", [(1,), (2,), (3,), (2, 3)])
+@pytest.mark.parametrize("copy_counts", [(1,), (2,), (3,), (2, 3), (4,)])
 @pytest.mark.parametrize("shared_disk", ["", "sda"])
 def test_only_servers_that_then_take_chunks_lose_history_and_every_space_writes_again_if_that_is_possible(
     copy_counts, shared_disk
 ):
     amounts = itertools.product([0, 40 * MIB, 70 * MIB], [0, 30 * MIB, 200 * MIB], [256 * MIB, 100 * GIB])
-    kinds = [*itertools.starmap(Server, amounts), Server(50 * GIB, 0), Server(0, GIB, is_draining=True)]
+    kinds = [*itertools.starmap(Server, amounts), Server(50 * GIB, 0), Server(1500 * MIB, 0)]
+    kinds += [Server(0, GIB, is_draining=True), Server(50 * GIB, 0, is_draining=True)]
     for before in itertools.combinations_with_replacement(kinds, 3):
         after = make_room(before, copy_counts, shared_disk)
         able = sum(each.could_take_a_chunk() for each in before)
