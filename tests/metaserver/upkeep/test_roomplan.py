@@ -113,9 +113,14 @@ def test_only_servers_that_then_take_chunks_lose_history_and_every_space_writes_
         after = make_room(before, copy_counts, shared_disk)
         able = sum(each.could_take_a_chunk() for each in before)
         possible = max((copies for copies in copy_counts if copies <= able), default=0)
-        assert sum(each.free >= 64 * MIB and not each.is_draining for each in after) >= possible, before
+        assert sum(each.free >= 64 * MIB for each in after) >= possible, before
         for old, new in zip(before, after, strict=True):
             assert old == new or (possible and old.could_take_a_chunk()), before
+
+
+def test_a_drain_that_fills_the_other_server_costs_no_history():
+    before = [Server(50 * GIB, 0, is_draining=True), Server(GIB, 30 * GIB)]
+    assert make_room(before, [1]) == before
 
 
 def test_small_histories_stay_beside_large_ones_unless_they_are_many():
