@@ -10,7 +10,7 @@ from pathlib import Path
 
 # The keys are beginnings of paths after ``tests/``. The empty key holds for every run.
 DEBIAN = {
-    "": "chromium-headless-shell dbus-daemon e2fsprogs",
+    "": "chromium-headless-shell dbus-daemon e2fsprogs gocryptfs",
     "cli/nautilus/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
     "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",

@@ -2,8 +2,9 @@
 
 A verb is an entry point of the group ``cloudverge.verbs``: a plain function with typer annotations. Only the module of
 the chosen verb is imported. So ``cv --help`` answers at once, and a storage node has its verbs without FUSE. Outside
-``commands``, this package imports no other package except ``protocol``.
+``commands`` and ``vaults``, this package imports no other package except ``protocol``.
 
 Reading order: ``catalog``, ``exits``, ``running``, ``tasks``, ``main``, ``programs``; for the manual ``commandtree``,
-``manpages``, ``reference``, ``installing`` and ``nautilusfiles``; then the sub-packages ``commands`` and ``nautilus``.
+``manpages``, ``reference``, ``installing`` and ``nautilusfiles``; then the sub-packages ``commands``, ``vaults``
+and ``nautilus``.
 """

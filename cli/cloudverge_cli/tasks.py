@@ -6,7 +6,7 @@ from typing import Any, Final
 from typer.core import TyperGroup
 
 TASKS: Final = {
-    "Daily use": "status sync conflicts search web thumbnails",
+    "Daily use": "status sync conflicts search web thumbnails vault",
     "Working offline": "pin unpin evict limit",
     "Earlier versions and deleted files": "restore history trash undo snapshot snapshots retention purge",
     "Sharing": "grant grants link links revoke who why log space member",

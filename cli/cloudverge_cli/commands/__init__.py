@@ -6,6 +6,7 @@ Reading order:
 - starting with the machine: systemdunits, unitfolder, needrestart, autostart, adopt;
 - status: status, verdict (chooses the first line of ``cv status``), localcluster, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
+- folders that the servers cannot read: vault, vaultclosing;
 - accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin, adminmail;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
 """

@@ -149,9 +149,12 @@ def cvumount(
         ),
     ] = False,
 ) -> None:  # fmt: skip
-    """Wait until everything is uploaded, then unmount."""
+    """Close the vaults of a mount, wait until everything is uploaded, then unmount."""
     load("cloudverge_cli.commands.cvumount")
     from cloudverge_cli.commands.cvumount import unmount_and_wait
+    from cloudverge_cli.commands.vaultclosing import close_vaults_in
     from cloudverge_mount.kernel.mounttable import resolve
 
-    unmount_and_wait(resolve(mountpoint), force=force)
+    mountpoint = resolve(mountpoint)
+    close_vaults_in(mountpoint, force=force)
+    unmount_and_wait(mountpoint, force=force)

@@ -55,7 +55,7 @@ Target = Annotated[
 Folder = Annotated[Path, typer.Argument(metavar="PATH", readable=False, help="A folder in a mount.")]
 
 
-def _state(text: str, key: str) -> dict[str, object]:
+def state_arguments(text: str, key: str) -> dict[str, object]:
     """The arguments for WHEN. Times are in the zone of this command. Only the mount knows names, which come first."""
     try:
         at_s = parse_past(text, time.time(), SKEW_S)
@@ -131,7 +131,7 @@ def restore(
     files that were deleted from it come back. What was created since stays, unless --at needs its name. What a
     restore replaces stays in the history.
     """
-    arguments = _state(at, "at") if at else {}
+    arguments = state_arguments(at, "at") if at else {}
     if to is not None:
         record = located(path)[0]
         if not resolve(to).is_relative_to(record.mountpoint) or located(to)[0] != record:
@@ -225,7 +225,7 @@ def undo(
     if not since:
         raise Refused(Code.INVALID, "a time is missing: add --since 2h, or --since 2027-01-01T18:00")
     place = path or _only_mount()
-    plan, device = _plan(place, _state(since, "since"), device)
+    plan, device = _plan(place, state_arguments(since, "since"), device)
     _show_plan(plan)
     if not plan["count"]:
         _fail_if_left(plan.get("failed", []))

@@ -10,6 +10,7 @@ from pathlib import Path
 from typing import Annotated, Any, Final, cast
 
 import typer
+from msgspec.structs import asdict
 
 from cloudverge_cli.commands.cvumount import synced
 from cloudverge_cli.commands.inmount import located, not_mounted, through_link
@@ -23,6 +24,7 @@ from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_word
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_host.clusterfolder import REPORT
 from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.openvaults import all_vaults
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
 from cloudverge_mount.process.statefolders import unmounted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
@@ -60,15 +62,21 @@ def status(
             clusters = [each._asdict() for each in named_but_missing(by_environment=check and not mounts)]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
+        vaults = [
+            each
+            for each in all_vaults()
+            if not path or Path(each.vault).is_relative_to(records[0].mountpoint)
+        ]
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
             told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
             told |= {"unmounted": [each._asdict() for each in left], "clusters": clusters}
-            typer.echo(json.dumps(told))
+            typer.echo(json.dumps(told | {"vaults": [asdict(each) for each in vaults]}))
         else:
             rest = [clean(line) for line in lines if line != found.text]
             shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
+            shown += (clean(each.in_words()) for each in vaults)
             shown += (_cluster_in_words(each, with_backup=not mounts) for each in clusters)
             typer.echo("\n\n".join([clean(found.text), *shown, *rest, *map(clean, as_root)]))
         if check and not found.well:

@@ -17,6 +17,7 @@ from typing import Final, NoReturn
 
 from cloudverge_cli.commands.cvumount import ends_within
 from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.openvaults import close_at_shutdown
 from cloudverge_mount.process.runningmounts import MountRecord, mount_at, with_shares
 from cloudverge_protocol.errors import CloudVergeError
 
@@ -44,6 +45,8 @@ def main() -> NoReturn:
     parser.add_argument("-N", dest="namespace")
     given, _ = parser.parse_known_args()
     record = None if given.is_urgent or given.namespace else mount_at(Path(os.path.abspath(given.mountpoint)))
+    if not given.namespace:
+        close_at_shutdown(Path(os.path.abspath(given.mountpoint)))
     is_uploaded = record is None or upload(record)
     code = subprocess.run(["umount", "-i", "--no-canonicalize", *sys.argv[1:]], check=False).returncode
     if record is not None and not record.share_of and code == 0:

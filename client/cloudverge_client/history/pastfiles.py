@@ -10,7 +10,14 @@ from msgspec.structs import replace
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import database_of
-from cloudverge_client.metadata.momentnames import distinct, is_listed, just_before, micros, moment_called
+from cloudverge_client.metadata.momentnames import (
+    distinct,
+    is_listed,
+    just_before,
+    micros,
+    moment_called,
+    names_of,
+)
 from cloudverge_client.metadata.virtualfolders import PastSource, is_snapshots
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
@@ -206,6 +213,12 @@ class PastFiles:
                 f"several folders have a snapshot {os.fsdecode(name)}: give a PATH in one of them",
             )
         return found[0] if found else None
+
+    async def listed_states(self, path: Sequence[bytes]) -> dict[bytes, Moment]:
+        """What the folder ``.snapshots`` of this folder lists; nothing if there is no such folder now."""
+        if (folder := await self.now(path)) is None or not folder.is_dir:
+            return {}
+        return names_of(await self._moments(folder.ino), await self._moments(ROOT_INODE))
 
     async def _moments(self, folder: InodeId) -> tuple[Moment, ...]:
         if self._ledger.rights.confined:  # guests have only versions and the trash

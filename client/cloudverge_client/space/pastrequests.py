@@ -20,7 +20,7 @@ from cloudverge_client.history.restorejob import Job
 from cloudverge_client.history.undo import Undo
 from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
-from cloudverge_client.metadata.momentnames import exact_time, just_before
+from cloudverge_client.metadata.momentnames import exact_time, just_before, micros
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import CutShort
@@ -31,6 +31,7 @@ from cloudverge_client.space.requests import (
     Handler,
     HistoryAnswer,
     HistoryRequest,
+    ListedStateRequest,
     PathRequest,
     PurgeRequest,
     R,
@@ -98,6 +99,7 @@ class PastRequests:
         self.handlers: dict[str, Handler] = {
             "history": handler(HistoryRequest, self.history),
             "restore": handler(RestoreRequest, self.restore),
+            "state": handler(ListedStateRequest, self._state),
             "trash": handler(PathRequest, self.trash),
             "undo": handler(UndoRequest, self._undo_or_preview),
             "snapshot": handler(SnapshotRequest, self._snapshot),
@@ -220,6 +222,28 @@ class PastRequests:
                     }
                 )
         return {"deleted": found, "is_complete": reply.is_complete}
+
+    async def _state(self, request: ListedStateRequest) -> Answer:
+        if not self.may_use("state"):
+            raise Refused(
+                Code.NOT_FOUND, "a folder that was shared with you shows no earlier states: ask its owner"
+            )
+        called = await self._called(request, request.at)
+        states = await self._files.listed_states(_names(request.path))
+        at_s = request.at if called is None else called.at_s
+        earlier = [
+            name
+            for name, moment in states.items()
+            if at_s is not None and micros(moment.at_s) <= micros(at_s)
+        ]
+        if not earlier:
+            raise Refused(
+                Code.NOT_FOUND, f"no state of /{request.path} from that time is kept: see its .snapshots"
+            )
+        asked = os.fsencode(request.name or "")
+        return {
+            "name": os.fsdecode(asked if asked in states else max(earlier, key=lambda name: states[name].seq))
+        }
 
     # --- restore -----------------------------------------------------------------------------------------
 

@@ -35,6 +35,12 @@ class StateRequest(PathRequest, frozen=True):
     no_time: str = ""
 
 
+class ListedStateRequest(StateRequest, frozen=True):
+    """Asks for the name in a folder's ``.snapshots`` that is ``name``, or shows the folder at the time ``at``."""
+
+    at: float | None = None
+
+
 class RestoreRequest(StateRequest, frozen=True):
     """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
 

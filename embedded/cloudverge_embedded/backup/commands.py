@@ -81,6 +81,11 @@ def backup(
         "their disks are lost, this backup brings back no file. cv offsite set makes complete backups",
         err=True,
     )
+    typer.echo(
+        "its keys are not encrypted: whoever can read the backup can read all files outside vaults. Keep it as safe as "
+        "this machine, or use cv offsite, which encrypts",
+        err=True,
+    )
 
 
 def backups(

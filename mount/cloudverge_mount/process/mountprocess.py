@@ -29,6 +29,7 @@ from cloudverge_mount.kernel.mount import KernelMount, fuse_options
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.identify import locate, record_of
+from cloudverge_mount.process.openvaults import close_at_shutdown
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
     is_listed,
@@ -204,6 +205,7 @@ class MountProcess:
         self._kernel.end_if_unmounted()
 
     async def _stop(self) -> None:
+        await trio.to_thread.run_sync(close_at_shutdown, self._config.mountpoint, abandon_on_cancel=True)
         async with trio.open_nursery() as nursery:
             for space in [self._own] if self._shares is None else self._shares.open_spaces():
                 nursery.start_soon(space.ship, DRAIN_ON_SIGNAL_S)

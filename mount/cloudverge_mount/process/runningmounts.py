@@ -117,17 +117,20 @@ def is_listed(record: MountRecord) -> bool:
     return control.exists() and control.with_suffix(".json").exists()
 
 
-def all_mounts() -> list[MountRecord]:
-    """The running mounts of this user, sorted by mountpoint, without their shares."""
-    found = {}
-    for folder in _candidates():
+def record_files(pattern: str) -> list[Path]:
+    """The files with such a name in all private folders of records."""
+    found = []
+    for folder in dict.fromkeys(_candidates()):
         try:
-            files = sorted(folder.glob("*.json")) if folder.is_dir() and _is_private(folder) else []
+            found += sorted(folder.glob(pattern)) if folder.is_dir() and _is_private(folder) else []
         except OSError:
             continue
-        for file in files:
-            if (record := _read(file)) is not None:
-                found[record.pid] = record
+    return found
+
+
+def all_mounts() -> list[MountRecord]:
+    """The running mounts of this user, sorted by mountpoint, without their shares."""
+    found = {record.pid: record for file in record_files("*.json") if (record := _read(file)) is not None}
     return sorted(found.values(), key=lambda record: record.mountpoint)
 
 

@@ -1,0 +1,275 @@
+"""``cv vault``: checks the arguments, asks the questions, and leaves the work to the package ``vaults``."""
+
+import os
+import socket
+from pathlib import Path
+from typing import Annotated, Any, Final
+
+import typer
+
+from cloudverge_cli.commands import prompts
+from cloudverge_cli.commands.cvumount import synced
+from cloudverge_cli.commands.flags import Yes
+from cloudverge_cli.commands.inmount import ask_about, located
+from cloudverge_cli.commands.past import state_arguments
+from cloudverge_cli.commands.tables import say
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_cli.commands.vaultclosing import close_vault
+from cloudverge_cli.vaults import gocryptfs, keys
+from cloudverge_cli.vaults.keeper import Keeper, Opening
+from cloudverge_cli.vaults.lock import VaultLock
+from cloudverge_host.files import write_atomically
+from cloudverge_host.mounts import filesystem_of
+from cloudverge_mount.kernel.mounttable import prepare, resolve, unmount, unmount_if_dead
+from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.daemon import in_background
+from cloudverge_mount.process.openvaults import all_vaults, is_vault_at
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
+from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.vaultlayout import ENCRYPTED, SUFFIX
+
+ANSWER_WITHIN_S: Final = 10.0
+NOBODY_CAN_RESET: Final = (
+    "Nobody can reset the passphrase, not even the operator. Without the passphrase and the recovery key, the files "
+    "in the vault are lost."
+)
+OFFLINE_QUESTION: Final = (
+    "This device is offline, so it cannot know whether another one writes to the vault. If both change a file, you "
+    "get two versions of it.\nWrite anyway?"
+)
+
+Vault = Annotated[
+    Path, typer.Argument(metavar="VAULT", help=f"A folder in a mount, with a name that ends in {SUFFIX}.")
+]
+FromStdin = Annotated[
+    bool, typer.Option("--password-stdin", help="Read each passphrase or key from a line of standard input.")
+]
+Recover = Annotated[
+    bool, typer.Option("--recover", help="Ask for the recovery key instead of the passphrase.")
+]
+
+vault = typer.Typer(help="Keep folders that the servers cannot read. Needs gocryptfs.", no_args_is_help=True)
+
+
+@vault.command("create")
+def create_vault(
+    path: Vault,
+    key_file: Annotated[
+        Path | None,
+        typer.Option(metavar="FILE", help="Write the recovery key to this new file instead of showing it."),
+    ] = None,
+    from_stdin: FromStdin = False,
+    yes: Yes = False,
+) -> None:
+    """Create an empty vault with a passphrase and a recovery key. Nobody can reset them."""
+    gocryptfs.require()
+    path, mount = _in_mount(path)
+    if not path.name.endswith(SUFFIX):
+        raise Refused(Code.INVALID, f"the name of a vault ends in {SUFFIX}: use {path}{SUFFIX}")
+    if not path.parent.is_dir():
+        raise Refused(Code.NOT_FOUND, f"{path.parent} is not a folder: create it first")
+    if path.exists() and (not path.is_dir() or os.listdir(path)):
+        raise Refused(
+            Code.EXISTS, f"{path} exists already: choose a new name, and then copy files into the open vault"
+        )
+    _require_servers(mount, "created")
+    if key_file is None and (from_stdin or not prompts.at_terminal()):
+        raise Refused(Code.INVALID, "the recovery key needs a place: add --key-file FILE")
+    if key_file is not None:
+        key_file = _outside_mounts(key_file, "the recovery key")
+        if os.path.lexists(key_file):
+            raise Refused(
+                Code.EXISTS,
+                f"{key_file} exists already, and may be the key of another vault: choose a new file",
+            )
+        prompts.approve(f"{NOBODY_CAN_RESET} Keep a copy of {key_file} away from this machine.", yes=yes)
+    passphrase, key = _new_passphrase("passphrase", from_stdin=from_stdin), keys.new_recovery_key()
+    if key_file is None:
+        _have_key_copied(key)
+    else:
+        write_atomically(key_file, f"{key}\n".encode())
+        say(f"the recovery key is in {key_file}")
+    keys.create(path, passphrase, key)
+    synced(mount)
+    typer.echo(
+        clean(f"the vault {path} is created: cv vault open shows its files in a folder of your choice")
+    )
+
+
+def _have_key_copied(key: str) -> None:
+    typer.echo(
+        f"The recovery key:\n\n    {key}\n\n{NOBODY_CAN_RESET} Keep the key away from this machine.", err=True
+    )
+    while keys.recovery_key_in(typer.prompt("Type it from your copy", err=True)) != key:
+        say("that is not the same key")
+
+
+@vault.command("open")
+def open_vault(
+    path: Vault,
+    folder: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR",
+            readable=False,
+            help="An empty folder outside your mounts. It is created if necessary.",
+        ),
+    ],
+    at: Annotated[
+        str,
+        typer.Option(
+            metavar="WHEN",
+            help="Read an earlier state: a name in VAULT/.snapshots, or a time such as 2h (ago) or 2027-01-01T18:00.",
+            show_default=False,
+        ),
+    ] = "",
+    read_only: Annotated[
+        bool, typer.Option("--read-only", help="Only read, so that another device can write.")
+    ] = False,
+    offline: Annotated[
+        bool,
+        typer.Option(
+            "--offline",
+            help="Write also while this device is offline. If two devices change a file, you get two versions of it.",
+        ),
+    ] = False,
+    recover: Recover = False,
+    from_stdin: FromStdin = False,
+) -> None:
+    """Show the decrypted files of a vault in DIR.
+
+    One device writes at a time. While another one has the vault open for writing, it opens for reading.
+    """
+    gocryptfs.require()
+    path, mount = _in_mount(path)
+    source = _existing(_earlier_state(path, at) if at else path)
+    config = keys.read_config(path if keys.has_same_key(path, source) else source, recover=recover)
+    unmount_if_dead(resolve(folder))
+    folder = _outside_mounts(folder, "the decrypted files")
+    _prepare(folder)
+    why_read_only = f"it shows the state {source.name}" if at else "" if read_only else None
+    if why_read_only is None:
+        progress = _progress(mount)
+        if progress["fuse"]["binding"] != "direct":
+            raise Refused(
+                Code.INVALID,
+                f"{mount.mountpoint} uses pyfuse3, whose locks do not reach other devices: mount it with "
+                "-o fuse=direct, or use --read-only",
+            )
+        offline = offline or (progress["is_away"] and prompts.confirm(OFFLINE_QUESTION))
+    secret = _secret(recover=recover, from_stdin=from_stdin)
+    opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
+    lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])
+    in_background(lambda announcer: Keeper(opening, lock).run(announcer.mounted))
+    for record in all_vaults():
+        if record.folder == str(folder):
+            typer.echo(clean(record.in_words()))
+
+
+@vault.command("close")
+def close(
+    folder: Annotated[
+        Path,
+        typer.Argument(
+            metavar="DIR", readable=False, help="The folder with the decrypted files, or the vault."
+        ),
+    ],
+    force: Annotated[bool, typer.Option("--force", "-f", help="Close it even if programs use it.")] = False,
+) -> None:
+    """Hide the decrypted files again, and let another device write."""
+    folder, known = resolve(folder), all_vaults()
+    if not is_vault_at(folder):
+        folder = Path(os.path.realpath(folder))
+    records = [record for record in known if str(folder) in (record.folder, record.vault)]
+    for record in records:
+        close_vault(record, force=force)
+    if not records and is_vault_at(folder):  # a logout removes the records
+        unmount(folder, lazy=force)
+    elif not records:
+        names = ", ".join(record.folder for record in known) or "none"
+        raise Refused(Code.NOT_FOUND, f"no vault is open at {folder}; open are: {names}")
+
+
+@vault.command("passwd")
+def passwd(path: Vault, recover: Recover = False, from_stdin: FromStdin = False) -> None:
+    """Change the passphrase of a vault. The recovery key stays the same.
+
+    The old passphrase still opens the vault with an earlier state or a backup of it. If somebody else knows the old
+    passphrase, copy the files into a new vault instead.
+    """
+    gocryptfs.require()
+    path, mount = _in_mount(path)
+    config = keys.read_config(_existing(path), recover=recover)
+    _require_servers(mount, "changed")
+    old = _secret(recover=recover, from_stdin=from_stdin)
+    new = _new_passphrase("new passphrase", from_stdin=from_stdin)
+    keys.write_config(path, gocryptfs.with_secret(config, old, new))
+    synced(mount)
+    typer.echo(clean(f"the passphrase of {path} is changed"))
+
+
+def _secret(*, recover: bool, from_stdin: bool) -> str:
+    typed = prompts.password("recovery key" if recover else "passphrase", from_stdin=from_stdin)
+    return keys.recovery_key_in(typed) if recover else typed
+
+
+def _new_passphrase(what: str, *, from_stdin: bool) -> str:
+    keys.check_passphrase(typed := prompts.password(what, from_stdin=from_stdin, twice=True))
+    return typed
+
+
+def _in_mount(path: Path) -> tuple[Path, MountRecord]:
+    real = Path(os.path.realpath(path.expanduser()))
+    return real, located(real)[0]
+
+
+def _existing(path: Path) -> Path:
+    if not (path / ENCRYPTED).is_dir() or (path / ENCRYPTED).is_symlink():
+        raise Refused(Code.NOT_FOUND, f"{path} is not a vault: cv vault create makes one")
+    return path
+
+
+def _earlier_state(path: Path, at: str) -> Path:
+    name: str = ask_about(path, "state", **state_arguments(at, "at"))["name"]
+    other = path / ".cv-snapshots"  # it exists if a real folder is called .snapshots
+    return (other if other.is_dir() else path / ".snapshots") / name
+
+
+def _outside_mounts(path: Path, what: str) -> Path:
+    """The real path. Another filesystem inside a mount does not help, because the kernel can detach it."""
+    real = resolve(path)
+    if is_vault_at(real):  # it may be paused, and then must not be accessed
+        raise Refused(
+            Code.BUSY, f"a vault is open at {real} already: close it first, or choose another folder"
+        )
+    real = Path(os.path.realpath(real))
+    kinds = (filesystem_of(each) for each in (real, *real.parents) if each.exists())
+    if mount_above(real, all_mounts()) is not None or "fuse.cloudverge" in kinds:
+        raise Refused(
+            Code.INVALID,
+            f"{path} is in a CloudVerge mount, so the servers could get {what}: choose a place outside",
+        )
+    return real
+
+
+def _prepare(folder: Path) -> None:
+    try:
+        prepare(folder)
+    except Refused as error:
+        if error.code != Code.NOT_EMPTY:
+            raise
+        raise Refused(
+            error.code, f"{folder} is not empty, and the vault would hide its files: choose another folder"
+        ) from None
+
+
+def _progress(mount: MountRecord) -> dict[str, Any]:
+    return next(ask(Path(mount.socket), "progress", ANSWER_WITHIN_S))
+
+
+def _require_servers(mount: MountRecord, done: str) -> None:
+    """Two offline devices could each make a configuration, and files of one vault would then have two keys."""
+    if _progress(mount)["is_away"]:
+        raise Unavailable(
+            Code.UNREACHABLE, f"a vault cannot be {done} while this device is offline: see cv status"
+        )

@@ -1,0 +1,149 @@
+"""Runs gocryptfs.
+
+Secrets go through a pipe. gocryptfs reads its configuration from a private copy, so the servers cannot change the
+configuration after it was checked. Its messages can contain decrypted names, so they reach no log.
+"""
+
+import os
+import shutil
+import signal
+import subprocess
+import tempfile
+import threading
+import time
+from collections import deque
+from collections.abc import Iterator
+from contextlib import contextmanager, suppress
+from pathlib import Path
+from typing import Final
+
+from cloudverge_host.mounts import is_mounted, mounted_at
+from cloudverge_mount.kernel.emptymountpoint import guarded
+from cloudverge_mount.kernel.mounttable import unmount
+from cloudverge_mount.process.openvaults import is_vault_at
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+
+NAME_BYTES_MAX: Final = 175  # longer encrypted names are hashed, so that a conflict copy's name still fits
+WRONG_SECRET: Final = 12  # an exit code of gocryptfs
+ANSWER_WITHIN_S: Final = 60.0
+STOP_WITHIN_S: Final = 4.0
+POLL_S: Final = 0.02
+
+
+def require() -> None:
+    """Raise Refused if a program is missing."""
+    for program, package in (("gocryptfs", "gocryptfs"), ("setpriv", "util-linux")):
+        if shutil.which(program) is None:
+            raise Refused(
+                Code.NOT_FOUND, f"vaults need {program}, which is not installed: apt install {package}"
+            )
+
+
+@contextmanager
+def _private_copy(config: bytes) -> Iterator[Path]:
+    with tempfile.TemporaryDirectory(prefix="cloudverge-vault-") as folder:
+        file = Path(folder, "gocryptfs.conf")
+        if config:
+            file.write_bytes(config)
+        yield file
+
+
+def _lines(*secrets: str) -> bytes:
+    return b"".join(each.encode(errors="surrogateescape") + b"\n" for each in secrets)
+
+
+def _failure(code: int, said: bytes) -> CloudVergeError:
+    if code == WRONG_SECRET:
+        return Denied(Code.NOT_PERMITTED, "the passphrase or recovery key does not open this vault")
+    return Refused(
+        Code.INVALID, f"gocryptfs failed with exit code {code}: {said.decode(errors='replace').strip()}"
+    )
+
+
+def _changed(config: bytes, options: list[str], *secrets: str) -> bytes:
+    with _private_copy(config) as file:
+        command = ["gocryptfs", "-q", *options, str(file.parent)]
+        try:
+            ended = subprocess.run(
+                command, input=_lines(*secrets), capture_output=True, timeout=ANSWER_WITHIN_S, check=False
+            )
+        except subprocess.TimeoutExpired:
+            raise _too_slow() from None
+        if ended.returncode:
+            raise _failure(ended.returncode, ended.stderr)
+        return file.read_bytes()
+
+
+def _too_slow() -> Unavailable:
+    return Unavailable(Code.TIMEOUT, f"gocryptfs did not answer within {ANSWER_WITHIN_S:g} s: try again")
+
+
+def new_config(secret: str) -> bytes:
+    """A configuration with a new master key. Equal names are encrypted alike, so that folders merge."""
+    return _changed(b"", ["-init", "-deterministic-names", "-longnamemax", str(NAME_BYTES_MAX)], secret)
+
+
+def with_secret(config: bytes, old: str, new: str) -> bytes:
+    """The same master key, encrypted with ``new``. Raises Denied if ``old`` is wrong."""
+    return _changed(config, ["-passwd"], old, new)
+
+
+class Decrypting:
+    """A running gocryptfs that shows ``encrypted`` at ``folder``. It dies with the thread that has started it."""
+
+    def __init__(self, encrypted: Path, folder: Path, config: bytes, secret: str, *, read_only: bool) -> None:
+        """Returns when the folder is mounted. Raises CloudVergeError."""
+        self._folder, self._device = folder, ""
+        options = ["-q", "-fg", "-sharedstorage", "-badname", "*", "-fsname", "vault", *["-ro"] * read_only]
+        with _private_copy(config) as file, guarded(folder):
+            self._process = subprocess.Popen(
+                ["setpriv", "--pdeathsig", "KILL", "gocryptfs", *options, "-config", file, encrypted, folder],
+                stdin=subprocess.PIPE,
+                stdout=subprocess.DEVNULL,
+                stderr=subprocess.PIPE,
+            )
+            assert self._process.stdin is not None
+            with suppress(BrokenPipeError), self._process.stdin:
+                self._process.stdin.write(_lines(secret))
+            self._await_mount()
+
+    def _await_mount(self) -> None:
+        said: deque[bytes] = deque(maxlen=3)
+        reader = threading.Thread(target=said.extend, args=(self._process.stderr,), daemon=True)
+        reader.start()
+        give_up_at = time.monotonic() + ANSWER_WITHIN_S
+        while not is_vault_at(self._folder) or (there := mounted_at(self._folder)) is None:
+            if (code := self._process.poll()) is not None:
+                reader.join(STOP_WITHIN_S)
+                raise _failure(code, b" ".join(line.strip() for line in said))
+            if time.monotonic() > give_up_at:
+                raise _too_slow()
+            time.sleep(POLL_S)
+        self._device = there.device
+
+    def exit_code(self) -> int | None:
+        """None while gocryptfs runs. It ends by itself after an unmount."""
+        return self._process.poll()
+
+    def pause(self) -> None:
+        """Programs that use the vault wait from now on."""
+        self._process.send_signal(signal.SIGSTOP)
+
+    def resume(self) -> None:
+        """Undo ``pause``."""
+        self._process.send_signal(signal.SIGCONT)
+
+    def end(self) -> None:
+        """End at once, and unmount. A kill could cut a write within a block; a stop lets the write finish first."""
+        self.pause()
+        give_up_at = time.monotonic() + STOP_WITHIN_S
+        while self._process.poll() is None and time.monotonic() < give_up_at:
+            if os.waitid(os.P_PID, self._process.pid, os.WSTOPPED | os.WEXITED | os.WNOHANG | os.WNOWAIT):
+                break
+            time.sleep(POLL_S)
+        self._process.kill()
+        with suppress(subprocess.TimeoutExpired):
+            self._process.wait(STOP_WITHIN_S)
+        if is_mounted(self._folder, self._device):
+            with suppress(CloudVergeError):  # the next open or close tries again
+                unmount(self._folder, lazy=True)

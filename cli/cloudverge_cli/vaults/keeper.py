@@ -1,0 +1,156 @@
+"""The background process that stays with an open vault, and stops gocryptfs when it may not write any more.
+
+A check of the lock can block for a long time, so a thread makes the checks, and a finding counts only while it is
+fresh. The clock includes the time of a suspend.
+"""
+
+import os
+import signal
+import threading
+import time
+from collections.abc import Callable
+from contextlib import suppress
+from dataclasses import dataclass, field
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final
+
+from msgspec.structs import replace
+
+from cloudverge_cli.vaults.gocryptfs import Decrypting
+from cloudverge_cli.vaults.lock import Finding, Hold, VaultLock
+from cloudverge_mount.process.openvaults import VaultRecord, VaultState, publish, withdraw
+from cloudverge_mount.process.runningmounts import MountRecord, is_alive, start_time
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.vaultlayout import ENCRYPTED
+
+CHECK_EVERY_S: Final = 1.0
+FRESH_S: Final = 4.0  # well below the 12 s after which the servers give the lock to another device
+PAUSE_MAX_S: Final = 60.0
+TICK_S: Final = 0.1
+SIGNALLED: Final = 15  # the exit code of gocryptfs after SIGTERM, which it gets at a logout
+
+
+class Step(Enum):
+    """What to do with gocryptfs."""
+
+    RUN = auto()
+    PAUSE = auto()
+    CLOSE = auto()
+
+
+def next_step(hold: Hold, age_s: float, paused_s: float, *, offline: bool) -> Step:
+    """``age_s``: since the check began. ``offline``: the user has allowed writing without the servers. Pure."""
+    if age_s < FRESH_S and (hold is Hold.HELD or (offline and hold is Hold.OFFLINE)):
+        return Step.RUN
+    return Step.CLOSE if hold is Hold.LOST or paused_s > PAUSE_MAX_S else Step.PAUSE
+
+
+@dataclass(frozen=True)
+class Opening:
+    """``source`` is ``vault`` or an earlier state of it. ``read_only``: why no lock is wanted; None: one is."""
+
+    mount: MountRecord
+    vault: Path
+    source: Path
+    folder: Path
+    config: bytes
+    secret: str = field(repr=False)
+    read_only: str | None
+    offline: bool
+
+
+def _now_s() -> float:
+    return time.clock_gettime(time.CLOCK_BOOTTIME)
+
+
+class Keeper:
+    """``run`` returns when the vault is closed."""
+
+    def __init__(self, opening: Opening, lock: VaultLock) -> None:
+        self._opening, self._lock = opening, lock
+        self._latest = Finding(Hold.HELD), _now_s()
+        self._is_writer = self._must_end = False
+        self._record: VaultRecord
+
+    def run(self, opened: Callable[[], None]) -> None:
+        """Raises CloudVergeError or OSError if the vault cannot be opened."""
+        opening = self._opening
+        os.open(opening.vault, os.O_RDONLY | os.O_DIRECTORY)  # keeps the mount busy until this process ends
+        reason = self._lock.take(offline=opening.offline) if opening.read_only is None else opening.read_only
+        self._is_writer = opening.read_only is None and not reason
+        threading.Thread(target=self._check_all_the_time, daemon=True).start()
+        try:
+            self._keep(reason, opened)
+        finally:
+            self._must_end = True
+            if self._is_writer:
+                self._lock.release()
+
+    def _keep(self, reason: str, opened: Callable[[], None]) -> None:
+        opening, pid = self._opening, os.getpid()
+        self._record = VaultRecord(
+            str(opening.vault), str(opening.folder), opening.mount.share_of or opening.mount.mountpoint,
+            pid, start_time(pid), VaultState.WRITABLE if self._is_writer else VaultState.READ_ONLY, reason,
+        )  # fmt: skip
+        gocryptfs = Decrypting(
+            opening.source / ENCRYPTED,
+            opening.folder,
+            opening.config,
+            opening.secret,
+            read_only=not self._is_writer,
+        )
+        try:
+            for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
+                signal.signal(number, self._heed_signal)
+            publish(self._record)
+            opened()
+            ended = self._watch(gocryptfs)
+        finally:
+            gocryptfs.end()
+        if ended:
+            self._tell(VaultState.CLOSED, f"at {time.strftime('%H:%M')}, {ended}. Open the vault again")
+        else:
+            withdraw(self._record.folder)
+
+    def _heed_signal(self, *_: object) -> None:
+        self._must_end = True
+
+    def _check_all_the_time(self) -> None:
+        while not self._must_end:
+            began_s = _now_s()
+            if not is_alive(self._opening.mount):
+                self._latest = Finding(Hold.LOST, "its mount has ended"), began_s
+            else:
+                self._latest = self._lock.check() if self._is_writer else Finding(Hold.HELD), began_s
+            if self._latest[0].hold is Hold.LOST:  # for good, although the lock may become free again
+                return
+            time.sleep(max(0.0, began_s + CHECK_EVERY_S - _now_s()))
+
+    def _watch(self, gocryptfs: Decrypting) -> str:
+        """Returns why the vault must be closed; empty if the user wants that."""
+        paused_since_s = None
+        while not self._must_end:
+            if (code := gocryptfs.exit_code()) is not None:
+                return "" if code in (0, SIGNALLED) else f"gocryptfs ended with exit code {code}"
+            (finding, began_s), now_s = self._latest, _now_s()
+            paused_s = 0.0 if paused_since_s is None else now_s - paused_since_s
+            age_s = now_s - began_s if self._is_writer else 0.0
+            step = next_step(finding.hold, age_s, paused_s, offline=self._opening.offline)
+            reason = finding.reason or "the servers do not confirm its lock"
+            if step is Step.CLOSE:
+                return reason
+            if step is Step.PAUSE and paused_since_s is None:
+                gocryptfs.pause()
+                paused_since_s = now_s
+                self._tell(VaultState.WAITING, reason)
+            elif step is Step.RUN and paused_since_s is not None:
+                gocryptfs.resume()
+                paused_since_s = None
+                self._tell(VaultState.WRITABLE, "")
+            time.sleep(TICK_S)
+        return ""
+
+    def _tell(self, state: VaultState, reason: str) -> None:
+        with suppress(OSError, CloudVergeError):
+            publish(replace(self._record, state=state, reason=reason))

@@ -1,0 +1,117 @@
+"""The right to write to a vault: a ``flock`` in the mount, and an empty file that names the writer.
+
+The ``flock`` alone is not enough. A mount that reaches no server grants it by itself, and another device may have taken
+and returned it meanwhile. gocryptfs would then write with what it remembers of open files, which damages them. So each
+writer replaces the writer's file by one with a new name, and has lost the vault when these files change. That also
+tells a writer when the changes of an offline device arrive.
+"""
+
+import errno
+import fcntl
+import os
+import secrets
+from collections.abc import Callable
+from contextlib import suppress
+from enum import Enum, auto
+from pathlib import Path
+from typing import Final, NamedTuple
+
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.vaultlayout import LOCK, WRITER
+
+NAME_CHARS_MAX: Final = 50  # so that the name of the writer's file fits in any encoding
+_GONE: Final = (errno.ENOENT, errno.ENOTDIR, errno.ESTALE, errno.ENOTCONN)
+
+
+class Hold(Enum):
+    """What is known about the right to write."""
+
+    HELD = auto()
+    OFFLINE = auto()
+    UNSURE = auto()
+    LOST = auto()
+
+
+class Finding(NamedTuple):
+    """``reason`` is for the user."""
+
+    hold: Hold
+    reason: str = ""
+
+
+OFFLINE: Final = Finding(Hold.OFFLINE, "this device is offline, so another one may write")
+
+
+class VaultLock:
+    """``is_offline`` asks the mount, and raises CloudVergeError if it does not answer. Each call can block."""
+
+    def __init__(self, vault: Path, writer: str, is_offline: Callable[[], bool]) -> None:
+        self._vault, self._is_offline = vault, is_offline
+        self._name = f"{WRITER}{writer.replace('/', '_')[:NAME_CHARS_MAX]} {secrets.token_hex(4)}"
+        self._fd = -1
+        self._expected: list[str] = []
+
+    def take(self, *, offline: bool) -> str:
+        """Returns why the vault may only be read; empty: it may be written. ``offline``: the user has allowed that."""
+        if not offline and self._is_offline():
+            return OFFLINE.reason
+        try:
+            self._fd = os.open(self._vault / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+        except BlockingIOError:
+            return f"{self._writer()} has it open for writing"
+        except OSError as error:
+            if error.errno not in (errno.EROFS, errno.EACCES, errno.EPERM):
+                raise
+            return "you may not change it through this mount"
+        if not offline and self._is_offline():
+            self.release()
+            return OFFLINE.reason
+        self._sign()
+        return ""
+
+    def _sign(self) -> None:
+        earlier = self._writer_files()
+        try:
+            (self._vault / self._name).touch()
+        except OSError as error:
+            if error.errno not in (errno.EDQUOT, errno.ENOSPC):  # users must be able to delete files then
+                raise
+        for name in earlier:
+            (self._vault / name).unlink(missing_ok=True)
+        self._expected = self._writer_files()
+
+    def check(self) -> Finding:
+        """Whether this device is still the only writer since ``take``."""
+        try:
+            if self._is_offline():
+                return OFFLINE
+            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not os.path.samestat(os.fstat(self._fd), (self._vault / LOCK).stat()):
+                return Finding(Hold.LOST, "it was moved or replaced")
+            if self._writer_files() != self._expected:
+                raise BlockingIOError
+        except BlockingIOError:
+            return Finding(Hold.LOST, f"{self._writer()} has opened it for writing")
+        except OSError as error:
+            if error.errno in _GONE:
+                return Finding(Hold.LOST, "it was moved or deleted, or its mount has ended")
+            return Finding(Hold.UNSURE, f"its lock cannot be confirmed ({error.strerror})")
+        except CloudVergeError as error:
+            return Finding(Hold.UNSURE, error.message)
+        return Finding(Hold.HELD)
+
+    def release(self) -> None:
+        """Closing the file would do this only some time later."""
+        with suppress(OSError, ValueError):
+            fcntl.flock(self._fd, fcntl.LOCK_UN)
+
+    def _writer_files(self) -> list[str]:
+        return sorted(name for name in os.listdir(self._vault) if name.startswith(WRITER))
+
+    def _writer(self) -> str:
+        with suppress(OSError):
+            for name in self._writer_files():
+                if name != self._name:
+                    return name.removeprefix(WRITER).rpartition(" ")[0]
+        return "another device"
