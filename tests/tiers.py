@@ -30,7 +30,7 @@ SLOW = (
     "posix/test_binding.py::test_a_large_folder",
     "offsite/", "oneaddress/", "operating/", "packaging/",
     "posix/test_lifecycle", "posix/test_listings", "posix/test_tools",
-    "releases/", "simulation/test_rights",
+    "releases/", "simulation/test_rights", "vaults/test_crashes", "vaults/test_offline", "vaults/test_secrecy",
     "web/test_accessibility", "web/test_app_features", "web/test_app_requests", "web/test_apps",
     "web/test_deleted_user", "web/test_signin",
     "web/test_hostile_visitors", "web/test_page_script", "web/test_random_devices", "web/test_saving",

@@ -23,7 +23,7 @@ from cloudverge_host.mounts import filesystem_of
 from cloudverge_mount.kernel.mounttable import prepare, resolve, unmount, unmount_if_dead
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.daemon import in_background
-from cloudverge_mount.process.openvaults import all_vaults, is_vault_at
+from cloudverge_mount.process.openvaults import VaultState, all_vaults, is_vault_at
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.vaultlayout import ENCRYPTED, SUFFIX
@@ -147,7 +147,7 @@ def open_vault(
     unmount_if_dead(resolve(folder))
     folder = _outside_mounts(folder, "the decrypted files")
     _prepare(folder)
-    why_read_only = f"it shows the state {source.name}" if at else "" if read_only else None
+    why_read_only = f"it shows the state {source.name}" if at else "" if read_only else _other_writer(path)
     if why_read_only is None:
         progress = _progress(mount)
         if progress["fuse"]["binding"] != "direct":
@@ -168,16 +168,14 @@ def open_vault(
 
 @vault.command("close")
 def close(
-    folder: Annotated[
-        Path,
-        typer.Argument(
-            metavar="DIR", readable=False, help="The folder with the decrypted files, or the vault."
-        ),
+    # Not a Path, because typer would access it, and so wait for a vault that is paused.
+    place: Annotated[
+        str, typer.Argument(metavar="DIR", help="The folder with the decrypted files, or the vault.")
     ],
     force: Annotated[bool, typer.Option("--force", "-f", help="Close it even if programs use it.")] = False,
 ) -> None:
     """Hide the decrypted files again, and let another device write."""
-    folder, known = resolve(folder), all_vaults()
+    folder, known = resolve(Path(place)), all_vaults()
     if not is_vault_at(folder):
         folder = Path(os.path.realpath(folder))
     records = [record for record in known if str(folder) in (record.folder, record.vault)]
@@ -227,6 +225,14 @@ def _existing(path: Path) -> Path:
     if not (path / ENCRYPTED).is_dir() or (path / ENCRYPTED).is_symlink():
         raise Refused(Code.NOT_FOUND, f"{path} is not a vault: cv vault create makes one")
     return path
+
+
+def _other_writer(path: Path) -> str | None:
+    """An offline device has no lock, so it must look at its own vaults."""
+    writing = (each for each in all_vaults() if each.state in (VaultState.WRITABLE, VaultState.WAITING))
+    return next(
+        (f"it is open for writing at {each.folder}" for each in writing if each.vault == str(path)), None
+    )
 
 
 def _earlier_state(path: Path, at: str) -> Path:

@@ -53,11 +53,13 @@ class VaultLock:
 
     def take(self, *, offline: bool) -> str:
         """Returns why the vault may only be read; empty: it may be written. ``offline``: the user has allowed that."""
-        if not offline and self._is_offline():
+        is_offline = self._is_offline()
+        if is_offline and not offline:
             return OFFLINE.reason
         try:
             self._fd = os.open(self._vault / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not is_offline:  # else the call would wait for the metaserver, or mean nothing
+                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
         except BlockingIOError:
             return f"{self._writer()} has it open for writing"
         except OSError as error:
@@ -84,9 +86,8 @@ class VaultLock:
     def check(self) -> Finding:
         """Whether this device is still the only writer since ``take``."""
         try:
-            if self._is_offline():
-                return OFFLINE
-            fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            if not (is_offline := self._is_offline()):
+                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
             if not os.path.samestat(os.fstat(self._fd), (self._vault / LOCK).stat()):
                 return Finding(Hold.LOST, "it was moved or replaced")
             if self._writer_files() != self._expected:
@@ -99,7 +100,7 @@ class VaultLock:
             return Finding(Hold.UNSURE, f"its lock cannot be confirmed ({error.strerror})")
         except CloudVergeError as error:
             return Finding(Hold.UNSURE, error.message)
-        return Finding(Hold.HELD)
+        return OFFLINE if is_offline else Finding(Hold.HELD)
 
     def release(self) -> None:
         """Closing the file would do this only some time later."""

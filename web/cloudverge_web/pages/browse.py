@@ -22,6 +22,7 @@ from cloudverge_web.pages.past import item_number
 from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
 from cloudverge_web.pages.sharing import path_for_auth, sharing_of, way_back
+from cloudverge_web.pages.vaultmarks import is_in_vault, vaults_among
 from cloudverge_web.sharemarks import marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import (
@@ -110,9 +111,10 @@ class Browser:
         async def part(offset: int, limit: int) -> Listed:
             return await visit.device.people.page(await visit.ticket(place), inode.ino, offset, limit)
 
+        listing = await listing_of(request, files, inode, common["here"], part)
         page = await self._pages.page(
-            visit, "folder.html", status, place=place, **common,
-            **await listing_of(request, files, inode, common["here"], part),
+            visit, "folder.html", status, place=place, **common, **listing,
+            vaults=await vaults_among(files, listing["rows"]), is_in_vault=await is_in_vault(files, path),
             upload=url_of("upload", place, path), thumbs=url_of("thumb", place, path), raw=url_of("raw", place, path),
             usage="" if place.grant else _usage(files), edit=url_of("edit", place, path),
             marks=await marks_in(visit, place),

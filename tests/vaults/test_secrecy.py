@@ -1,0 +1,68 @@
+"""Nothing outside the open vault has its names, contents or secrets, and gocryptfs alone opens an export."""
+
+import os
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+
+from cloudverge_mount.kernel.mounttable import unmount
+from tests.fixtures.cluster import program
+from tests.vaults.conftest import NAME, PASSPHRASE
+
+SECRET_NAME, SECRET_TEXT = "marker-name-7d1f", b"marker text 93ab\n"
+OPEN_NAME, OPEN_TEXT = "control-name-5c2e", b"control text 41fe\n"
+
+
+def files_with(needle, *folders):
+    found = []
+    for path in (path for folder in folders for path in folder.rglob("*")):
+        with suppress(FileNotFoundError):
+            if needle in os.fsencode(path.name) or (path.is_file() and needle in path.read_bytes()):
+                found.append(path)
+    return found
+
+
+def commands_and_environments():
+    text = b""
+    for path in (*Path("/proc").glob("[0-9]*/cmdline"), *Path("/proc").glob("[0-9]*/environ")):
+        with suppress(OSError):
+            text += path.read_bytes()
+    return text
+
+
+def test_markers_are_nowhere_on_the_servers_or_in_caches_and_stock_gocryptfs_opens_an_export(
+    make_cluster, vaults
+):
+    cluster = make_cluster(1, 1)
+    cluster.up()
+    mount, key_file, out = cluster.mount(), vaults.key_file, vaults.folder / "out"
+    vaults.create(mount)
+    plain = vaults.open(mount)
+    for folder, name, text in ((plain, SECRET_NAME, SECRET_TEXT), (mount.path, OPEN_NAME, OPEN_TEXT)):
+        (folder / name).mkdir()
+        (folder / name / name).write_bytes(text * 10_000)
+        (folder / name / "small").write_bytes(text)
+        (folder / name / "link").symlink_to(name)
+        os.setxattr(folder / name / "small", f"user.{name}", text)
+    mount.sync()
+    secrets = [PASSPHRASE.encode(), key_file.read_bytes().strip(), SECRET_NAME.encode(), SECRET_TEXT]
+    assert not [each for each in secrets if each in commands_and_environments()]
+    backup = Path(
+        program("cv", "backup", "--dir", cluster.home, "--to", vaults.folder / "backups").split()[-1]
+    )
+    program("cv", "export", backup, "--chunks", cluster.home, "--to", out)
+    cluster.sql("checkpoint")
+    places = (cluster.home, mount.cache, backup, out)
+    assert [files_with(each, *places) for each in secrets] == [[]] * len(secrets)
+    assert files_with(OPEN_TEXT, cluster.home / "chunkserver-1"), "the search finds what is not encrypted"
+    assert files_with(OPEN_NAME.encode(), cluster.home)
+
+    exported, stock = out / mount.user / NAME, vaults.folder / "stock"
+    stock.mkdir()
+    for options in ([], ["-config", exported / "recovery.conf", "-passfile", key_file]):
+        command = ["gocryptfs", "-q", "-ro", "-nosyslog", *options, exported / "encrypted", stock]
+        subprocess.run(command, input=PASSPHRASE.encode(), check=True, timeout=60)
+        try:
+            assert (stock / SECRET_NAME / "link").read_bytes() == SECRET_TEXT * 10_000
+        finally:
+            unmount(stock, lazy=True)

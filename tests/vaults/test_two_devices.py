@@ -1,0 +1,71 @@
+"""One device writes to a vault at a time."""
+
+import errno
+import os
+import signal
+import socket
+
+import pytest
+
+from cloudverge_host.mounts import mounted_at
+from tests.fixtures.cluster import SHORT_LEASE, wait_until
+
+
+def append(path, text):
+    with path.open("a") as file:
+        file.write(text)
+
+
+def test_a_second_device_is_told_who_writes_and_reads_each_append(pair, vaults):
+    vaults.create(pair.ann)
+    writer, reader = vaults.open(pair.ann), vaults.open(pair.bob, expect="read-only")
+    assert (
+        vaults.record(reader).reason == f"{pair.ann.user} on {socket.gethostname()} has it open for writing"
+    )
+    for number in range(30):
+        append(writer / "log", f"{number}\n")
+        assert (reader / "log").read_text().split() == [*map(str, range(number + 1))]
+    with pytest.raises(OSError) as refusal:
+        append(reader / "log", "at once\n")
+    assert refusal.value.errno == errno.EROFS
+
+
+def test_devices_that_take_turns_keep_all_lines(pair, vaults):
+    vaults.create(pair.ann)
+    for number, mount in enumerate(pair * 6):
+        plain = vaults.open(mount)
+        append(plain / "log", f"{number}\n")
+        vaults.close(plain)
+    assert (vaults.open(pair.ann) / "log").read_text().split() == [*map(str, range(12))]
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_returned", [False, True])
+def test_a_frozen_device_writes_no_more_once_another_one_has_had_the_lock(make_cluster, vaults, is_returned):
+    cluster = make_cluster(1, 1, SHORT_LEASE)
+    cluster.up()
+    ann, bob = cluster.mount(user="ann"), cluster.mount(user="ann")
+    vaults.create(ann)
+    first = vaults.open(ann)
+    file = os.open(first / "log", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"ann\n")
+    ann.sync()
+    os.kill(ann.pid, signal.SIGSTOP)
+    try:
+        vaults.await_state(first, "waiting")
+        wait_until(lambda: not cluster.sql("select 1 from meta.leases where expires_at > meta.now()"), 30)
+        second = vaults.open(bob)
+        (second / "log").write_text(
+            "bob\n"
+        )  # the file gets a new header, which ann's gocryptfs does not know
+        if is_returned:
+            vaults.close(second)
+    finally:
+        os.kill(ann.pid, signal.SIGCONT)
+    with pytest.raises(OSError):
+        os.write(file, b"ann again\n")
+    with pytest.raises(OSError):
+        os.close(file)
+    assert "has opened it for writing" in vaults.await_state(first, "closed")
+    assert mounted_at(first) is None
+    assert (vaults.open(ann, "--read-only", expect="read-only") / "log").read_text() == "bob\n"
