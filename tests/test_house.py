@@ -153,6 +153,7 @@ def test_the_client_sleeps_only_in_the_listed_modules():
 
 
 RENAMERS = {
+    "cli/vaults/hiddenfiles.py": "gives conflict copies in a vault new names",
     "host/files.py": "the one function for small files",
     "chunkserver/posixdisk.py": "chunks",
     "cli/installing.py": "a link",

@@ -4,10 +4,13 @@ import json
 
 import pytest
 
+from cloudverge_cli.vaults.hiddenfiles import Copy, copy_in
 from cloudverge_cli.vaults.keeper import FRESH_S, PAUSE_MAX_S, Step, next_step
 from cloudverge_cli.vaults.keys import FEATURES, has_our_settings, new_recovery_key, recovery_key_in
 from cloudverge_cli.vaults.lock import Hold
+from cloudverge_client.journal.reconcile import conflict_name
 
+LONG = "gocryptfs.longname." + "h" * 43
 SCRYPT = {"Salt": "", "N": 65536, "R": 8, "P": 1, "KeyLen": 32}
 CONFIG = {"Creator": "", "EncryptedKey": "", "ScryptObject": SCRYPT, "Version": 2}
 CONFIG |= {"FeatureFlags": FEATURES, "LongNameMax": 175}
@@ -58,3 +61,19 @@ def test_a_recovery_key_may_be_typed_in_any_case_and_with_similar_digits():
     key = new_recovery_key()
     assert (len(key), recovery_key_in(f" {key.lower()}\n")) == (39, key)
     assert recovery_key_in("b01 8abcd") == "BOIB-ABCD"
+
+
+@pytest.mark.parametrize("name", ["a-_Z" * 6, "b" * 175, LONG, f"{LONG}.name"])
+@pytest.mark.parametrize("device", ["pc", "Zoë's (old) pc.example.org", "d" * 40])
+@pytest.mark.parametrize(("number", "suffix"), [(1, ""), (12, " 12")])
+def test_each_conflict_name_that_the_mount_gives_is_recognised(name, device, number, suffix):
+    label = f"{device}, 2026-12-01"
+    copy = conflict_name(name.encode(), label.encode(), number, 247).decode()
+    assert copy_in(copy) == Copy(name, f" ({label}){suffix}")
+
+
+@pytest.mark.parametrize(
+    "name", ["a" * 22, LONG, "notes (pc, 2026-12-01).txt", "gocryptfs (pc, 2026-12-01).conf"]
+)
+def test_other_files_are_no_conflict_copies_of_encrypted_ones(name):
+    assert copy_in(name) is None

@@ -7,9 +7,11 @@ import pty
 import re
 import signal
 import subprocess
+import time
 
 import pytest
 
+from cloudverge_client.metadata.momentnames import exact_time
 from cloudverge_host.mounts import mounted_at
 from tests.fixtures.cluster import PROGRAMS, is_running, kill_process, program, try_program, wait_until
 from tests.vaults.conftest import NAME, PASSPHRASE
@@ -119,28 +121,28 @@ def test_mounts_without_shared_locks_or_the_right_to_write_only_read(cluster, mo
     assert "may not change" in vaults.record(plain).reason
 
 
-def test_cvumount_closes_vaults_first_unless_a_program_uses_one(cluster, mount, vaults):
+@pytest.mark.parametrize("command", ["cvumount", "umount.fuse.cloudverge"])
+def test_an_unmount_closes_vaults_first_unless_a_program_uses_one(cluster, mount, vaults, command):
     plain = vaults.open(mount)
     assert [(each["folder"], each["state"]) for each in vaults.listed(mount)] == [(str(plain), "writable")]
     assert f"the vault {mount / NAME} is open at {plain}" in program("cv", "status", mount.path)
     with (plain / "notes").open("w") as file:
-        done = try_program("cvumount", mount.path)
-        assert (done.returncode, f"the vault at {plain} is in use" in done.stderr) == (1, True)
+        done = try_program(command, mount.path)
+        assert done.returncode
+        assert f"the vault at {plain} is in use" in done.stderr
         file.write("written last")
-    mount = cluster.remount_cold(mount)
+    program(command, mount.path)
+    wait_until(lambda: not is_running(mount.pid), 60, "the mount ends")
+    mount = cluster.mount_again(mount, cold=True)
     assert (mounted_at(plain), vaults.listed(mount), plain.stat().st_mode & 0o222) == (None, [], 0)
     assert (vaults.open(mount) / "notes").read_text() == "written last"
 
 
-@pytest.mark.parametrize("how", ["signal", "umount"])
-def test_a_shutdown_closes_a_vault_that_is_in_use_and_uploads_its_changes(cluster, mount, vaults, how):
+def test_a_shutdown_closes_a_vault_that_is_in_use_and_uploads_its_changes(cluster, mount, vaults):
     plain = vaults.open(mount)
     file = os.open(plain / "notes", os.O_WRONLY | os.O_CREAT)
     os.write(file, b"written last")
-    if how == "signal":
-        os.kill(mount.pid, signal.SIGTERM)
-    else:
-        program("umount.fuse.cloudverge", mount.path)
+    os.kill(mount.pid, signal.SIGTERM)
     wait_until(lambda: not is_running(mount.pid), 60, "the mount ends")
     with pytest.raises(OSError, match="not connected"):
         os.close(file)
@@ -162,6 +164,27 @@ def test_nothing_is_written_without_the_keeper_and_the_vault_opens_again(mount, 
     wait_until(is_refused, 30, "gocryptfs has ended")
     assert vaults.attempt("open", mount / NAME, plain).returncode == 0
     assert vaults.record(plain).state == "writable"
+
+
+def test_a_time_after_the_last_change_opens_that_change(mount, vaults):
+    plain = vaults.open(mount)
+    (plain / "notes").write_text("the latest")
+    mount.sync()
+    past = vaults.open(mount, "--at", exact_time(time.time()), expect="read-only")
+    assert (past / "notes").read_text() == "the latest"
+
+
+def test_a_restore_of_an_open_file_closes_the_vault(mount, vaults):
+    plain = vaults.open(mount)
+    (plain / "notes").write_text("first")
+    program("cv", "snapshot", mount / NAME, "first")
+    (plain / "notes").write_text("second")
+    file = os.open(plain / "notes", os.O_RDWR)
+    program("cv", "restore", mount / NAME / "encrypted", "--at", "first")
+    assert "a restore has changed" in vaults.await_state(plain, "closed")
+    with pytest.raises(OSError, match="not connected"):
+        os.close(file)
+    assert (vaults.open(mount) / "notes").read_text() == "first"
 
 
 def test_a_vault_that_is_moved_is_closed_and_the_status_says_why(mount, vaults):

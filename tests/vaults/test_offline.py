@@ -1,9 +1,15 @@
 """A device without servers writes to a vault only if its user has agreed, and no version is lost."""
 
 import os
+import re
+import shutil
+import signal
 from concurrent.futures import ThreadPoolExecutor
 
+import pytest
+
 from tests.devices.test_offline import come_back, go_offline
+from tests.fixtures.cluster import wait_until
 from tests.vaults.conftest import NAME, PASSPHRASE
 
 # Encrypted names of more than 175 bytes are hashed: 127 letters are just below that limit.
@@ -54,9 +60,40 @@ def test_both_versions_stay_readable_after_two_offline_devices_have_written(clus
     plain = vaults.open(cluster.mount(user=pair.ann.user))
     assert contents(plain / "new") == sorted([b"ann", b"bob"] * len(NAMES))
     assert contents(plain / "edited") == sorted([changed(b"ann"), changed(b"bob")] * len(NAMES))
-    for number, copy in enumerate(sorted((plain / "edited").iterdir())):
-        copy.rename(plain / str(number))
-        assert (plain / str(number)).read_bytes() in (changed(b"ann"), changed(b"bob"))
+    labelled = [name for name in os.listdir(plain / "edited") if re.search(r", [\d-]{10}\)", name)]
+    assert sorted(name.partition(" (")[0][:5] for name in labelled) == sorted(name[:5] for name in NAMES)
+    for folder in ("new", "edited"):
+        shutil.rmtree(plain / folder)  # so no hidden file is left
+
+
+def test_late_changes_of_an_earlier_writer_damage_no_open_file_and_none_stays_hidden(cluster, vaults):
+    ann, long = cluster.mount(), NAMES[-1]
+    vaults.create(ann)
+    first = vaults.open(ann, "--offline")
+    for name in ("open", long):
+        (first / name).write_bytes(BASE)
+    ann.sync()
+    go_offline(cluster, ann)
+    for name in ("open", long):
+        (first / name).write_bytes(changed(name.encode()))
+    vaults.close(first)
+    os.kill(ann.pid, signal.SIGSTOP)
+    try:
+        cluster.up()
+        wait_until(lambda: not cluster.sql("select 1 from meta.leases where expires_at > meta.now()"), 60)
+        bob = cluster.mount(user=ann.user)
+        second = vaults.open(bob)
+        file = os.open(second / "open", os.O_RDWR)
+        assert os.read(file, 100) == BASE[:100]
+        (second / long).unlink()
+        bob.sync()
+    finally:
+        os.kill(ann.pid, signal.SIGCONT)
+    come_back(cluster, ann)
+    assert "has changed one of its open files" in vaults.await_state(second, "closed")
+    with pytest.raises(OSError):
+        os.close(file)
+    assert contents(vaults.open(bob)) == sorted([changed(b"open"), changed(long.encode())])
 
 
 def test_programs_wait_during_a_short_absence_of_the_servers_and_then_go_on(cluster, vaults):

@@ -22,9 +22,11 @@ def test_a_second_device_is_told_who_writes_and_reads_each_append(pair, vaults):
     assert (
         vaults.record(reader).reason == f"{pair.ann.user} on {socket.gethostname()} has it open for writing"
     )
-    for number in range(30):
-        append(writer / "log", f"{number}\n")
-        assert (reader / "log").read_text().split() == [*map(str, range(number + 1))]
+    with (writer / "log").open("a", buffering=1) as log:
+        for number in range(30):
+            log.write(f"{number}\n")
+            assert (reader / "log").read_text().split() == [*map(str, range(number + 1))]
+        assert pair.ann.status()["changed_open_files"] == [], "or the reader would close the writer's vault"
     with pytest.raises(OSError) as refusal:
         append(reader / "log", "at once\n")
     assert refusal.value.errno == errno.EROFS

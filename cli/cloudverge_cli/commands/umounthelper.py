@@ -16,8 +16,9 @@ from pathlib import Path
 from typing import Final, NoReturn
 
 from cloudverge_cli.commands.cvumount import ends_within
+from cloudverge_cli.commands.terminal import clean
+from cloudverge_cli.commands.vaultclosing import close_vaults_in
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.openvaults import close_at_shutdown
 from cloudverge_mount.process.runningmounts import MountRecord, mount_at, with_shares
 from cloudverge_protocol.errors import CloudVergeError
 
@@ -46,7 +47,10 @@ def main() -> NoReturn:
     given, _ = parser.parse_known_args()
     record = None if given.is_urgent or given.namespace else mount_at(Path(os.path.abspath(given.mountpoint)))
     if not given.namespace:
-        close_at_shutdown(Path(os.path.abspath(given.mountpoint)))
+        try:
+            close_vaults_in(Path(os.path.abspath(given.mountpoint)), force=given.is_urgent)
+        except CloudVergeError as error:  # the vault keeps the mount busy, so the unmount fails, too
+            print(f"umount: {clean(error.message)}", file=sys.stderr)
     is_uploaded = record is None or upload(record)
     code = subprocess.run(["umount", "-i", "--no-canonicalize", *sys.argv[1:]], check=False).returncode
     if record is not None and not record.share_of and code == 0:

@@ -47,6 +47,28 @@ FromStdin = Annotated[
 Recover = Annotated[
     bool, typer.Option("--recover", help="Ask for the recovery key instead of the passphrase.")
 ]
+Folder = Annotated[
+    Path,
+    typer.Argument(
+        metavar="DIR", readable=False, help="An empty folder outside your mounts. It is created if necessary."
+    ),
+]
+At = Annotated[
+    str,
+    typer.Option(
+        metavar="WHEN",
+        help="Read an earlier state: a name in VAULT/.snapshots, or a time such as 2h (ago) or 2027-01-01T18:00.",
+        show_default=False,
+    ),
+]
+ReadOnly = Annotated[bool, typer.Option("--read-only", help="Only read, so that another device can write.")]
+Offline = Annotated[
+    bool,
+    typer.Option(
+        "--offline",
+        help="Write also while this device is offline. If two devices change a file, you get two versions of it.",
+    ),
+]
 
 vault = typer.Typer(help="Keep folders that the servers cannot read. Needs gocryptfs.", no_args_is_help=True)
 
@@ -107,32 +129,10 @@ def _have_key_copied(key: str) -> None:
 @vault.command("open")
 def open_vault(
     path: Vault,
-    folder: Annotated[
-        Path,
-        typer.Argument(
-            metavar="DIR",
-            readable=False,
-            help="An empty folder outside your mounts. It is created if necessary.",
-        ),
-    ],
-    at: Annotated[
-        str,
-        typer.Option(
-            metavar="WHEN",
-            help="Read an earlier state: a name in VAULT/.snapshots, or a time such as 2h (ago) or 2027-01-01T18:00.",
-            show_default=False,
-        ),
-    ] = "",
-    read_only: Annotated[
-        bool, typer.Option("--read-only", help="Only read, so that another device can write.")
-    ] = False,
-    offline: Annotated[
-        bool,
-        typer.Option(
-            "--offline",
-            help="Write also while this device is offline. If two devices change a file, you get two versions of it.",
-        ),
-    ] = False,
+    folder: Folder,
+    at: At = "",
+    read_only: ReadOnly = False,
+    offline: Offline = False,
     recover: Recover = False,
     from_stdin: FromStdin = False,
 ) -> None:
@@ -160,7 +160,8 @@ def open_vault(
     secret = _secret(recover=recover, from_stdin=from_stdin)
     opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
     lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])
-    in_background(lambda announcer: Keeper(opening, lock).run(announcer.mounted))
+    keeper = Keeper(opening, lock, lambda: _progress(mount).get("changed_open_files", []))
+    in_background(lambda announcer: keeper.run(announcer.mounted))
     for record in all_vaults():
         if record.folder == str(folder):
             typer.echo(clean(record.in_words()))

@@ -2,6 +2,7 @@
 
 import os
 import time
+from contextlib import suppress
 from pathlib import Path
 
 from cloudverge_cli.commands.cvumount import PAUSE_S, TRIES
@@ -12,7 +13,9 @@ from cloudverge_protocol.errors import Code, Refused
 
 def close_vault(record: openvaults.VaultRecord, *, force: bool) -> None:
     """Try several times, because a program may use the vault for a moment only. Raises CloudVergeError."""
-    os.chdir("/")  # or this process would keep the vault busy
+    with suppress(OSError):
+        if Path.cwd().is_relative_to(record.folder):
+            os.chdir("/")  # or this process would keep the vault busy
     for _ in range(TRIES):
         try:
             return openvaults.close(record, force=force)

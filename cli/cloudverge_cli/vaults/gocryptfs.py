@@ -4,15 +4,17 @@ Secrets go through a pipe. gocryptfs reads its configuration from a private copy
 configuration after it was checked. Its messages can contain decrypted names, so they reach no log.
 """
 
+import json
 import os
 import shutil
 import signal
+import socket
 import subprocess
 import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Iterator
+from collections.abc import Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -21,10 +23,12 @@ from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.emptymountpoint import guarded
 from cloudverge_mount.kernel.mounttable import unmount
 from cloudverge_mount.process.openvaults import is_vault_at
+from cloudverge_mount.process.runningmounts import runtime_folder
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
 NAME_BYTES_MAX: Final = 175  # longer encrypted names are hashed, so that a conflict copy's name still fits
 WRONG_SECRET: Final = 12  # an exit code of gocryptfs
+REQUEST_BYTES_MAX: Final = 5000  # gocryptfs closes its control socket after a longer one
 ANSWER_WITHIN_S: Final = 60.0
 STOP_WITHIN_S: Final = 4.0
 POLL_S: Final = 0.02
@@ -41,7 +45,8 @@ def require() -> None:
 
 @contextmanager
 def _private_copy(config: bytes) -> Iterator[Path]:
-    with tempfile.TemporaryDirectory(prefix="cloudverge-vault-") as folder:
+    """The path of its folder is short enough for a socket beside it."""
+    with tempfile.TemporaryDirectory(prefix="v", dir=runtime_folder()) as folder:
         file = Path(folder, "gocryptfs.conf")
         if config:
             file.write_bytes(config)
@@ -94,8 +99,10 @@ class Decrypting:
     def __init__(self, encrypted: Path, folder: Path, config: bytes, secret: str, *, read_only: bool) -> None:
         """Returns when the folder is mounted. Raises CloudVergeError."""
         self._folder, self._device = folder, ""
-        options = ["-q", "-fg", "-sharedstorage", "-badname", "*", "-fsname", "vault", *["-ro"] * read_only]
+        # No -badname: with that option, gocryptfs looks decrypted names up in the mount, which asks the servers.
+        options = ["-q", "-fg", "-sharedstorage", "-fsname", "vault", *["-ro"] * read_only]
         with _private_copy(config) as file, guarded(folder):
+            options += ["-ctlsock", control := str(file.with_name("s"))]
             self._process = subprocess.Popen(
                 ["setpriv", "--pdeathsig", "KILL", "gocryptfs", *options, "-config", file, encrypted, folder],
                 stdin=subprocess.PIPE,
@@ -106,6 +113,9 @@ class Decrypting:
             with suppress(BrokenPipeError), self._process.stdin:
                 self._process.stdin.write(_lines(secret))
             self._await_mount()
+            self._control = socket.socket(socket.AF_UNIX)
+            self._control.connect(control)
+            self._answers = self._control.makefile("rb")
 
     def _await_mount(self) -> None:
         said: deque[bytes] = deque(maxlen=3)
@@ -120,6 +130,28 @@ class Decrypting:
                 raise _too_slow()
             time.sleep(POLL_S)
         self._device = there.device
+
+    def encrypt(self, path: str) -> str:
+        """See ``hiddenfiles.Names``. Waits during a pause. Raises OSError."""
+        return self._ask(EncryptPath=path)
+
+    def decrypt(self, path: str) -> str:
+        """The inverse of ``encrypt``."""
+        return self._ask(DecryptPath=path)
+
+    def _ask(self, **request: str) -> str:
+        if len(text := json.dumps(request).encode()) >= REQUEST_BYTES_MAX:
+            return ""
+        self._control.sendall(text)
+        return str(json.loads(self._answers.readline() or "{}").get("Result", ""))
+
+    def has_open(self, device: int, inodes: Collection[int]) -> bool:
+        """Whether one of these encrypted files is open in gocryptfs."""
+        for descriptor in Path(f"/proc/{self._process.pid}/fd").glob("*") if inodes else ():
+            with suppress(OSError):
+                if (found := descriptor.stat()).st_dev == device and found.st_ino in inodes:
+                    return True
+        return False
 
     def exit_code(self) -> int | None:
         """None while gocryptfs runs. It ends by itself after an unmount."""

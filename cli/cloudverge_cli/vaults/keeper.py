@@ -18,15 +18,17 @@ from typing import Final
 from msgspec.structs import replace
 
 from cloudverge_cli.vaults.gocryptfs import Decrypting
+from cloudverge_cli.vaults.hiddenfiles import HiddenFiles
 from cloudverge_cli.vaults.lock import Finding, Hold, VaultLock
 from cloudverge_mount.process.openvaults import VaultRecord, VaultState, publish, withdraw
 from cloudverge_mount.process.runningmounts import MountRecord, is_alive, start_time
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.vaultlayout import ENCRYPTED
 
 CHECK_EVERY_S: Final = 1.0
 FRESH_S: Final = 4.0  # well below the 12 s after which the servers give the lock to another device
 PAUSE_MAX_S: Final = 60.0
+REVEALING_WAIT_S: Final = 5.0
 TICK_S: Final = 0.1
 SIGNALLED: Final = 15  # the exit code of gocryptfs after SIGTERM, which it gets at a logout
 
@@ -64,22 +66,33 @@ def _now_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-class Keeper:
-    """``run`` returns when the vault is closed."""
+def _in_thread(work: Callable[[], None]) -> threading.Thread:
+    thread = threading.Thread(target=work, daemon=True)
+    thread.start()
+    return thread
 
-    def __init__(self, opening: Opening, lock: VaultLock) -> None:
-        self._opening, self._lock = opening, lock
-        self._latest = Finding(Hold.HELD), _now_s()
-        self._is_writer = self._must_end = False
+
+class Keeper:
+    """``run`` returns when the vault is closed. ``changed_open_files`` asks the mount for that key of its status."""
+
+    def __init__(
+        self, opening: Opening, lock: VaultLock, changed_open_files: Callable[[], list[int]]
+    ) -> None:
+        self._opening, self._lock, self._changed_open_files = opening, lock, changed_open_files
+        self._latest = Finding(Hold.UNSURE), _now_s()
+        self._is_writer = self._is_open = self._must_end = False
+        self._device = 0
         self._record: VaultRecord
 
     def run(self, opened: Callable[[], None]) -> None:
         """Raises CloudVergeError or OSError if the vault cannot be opened."""
         opening = self._opening
-        os.open(opening.vault, os.O_RDONLY | os.O_DIRECTORY)  # keeps the mount busy until this process ends
+        busy = os.open(
+            opening.vault, os.O_RDONLY | os.O_DIRECTORY
+        )  # prevents an unmount until this process ends
+        self._device = os.fstat(busy).st_dev
         reason = self._lock.take(offline=opening.offline) if opening.read_only is None else opening.read_only
         self._is_writer = opening.read_only is None and not reason
-        threading.Thread(target=self._check_all_the_time, daemon=True).start()
         try:
             self._keep(reason, opened)
         finally:
@@ -104,7 +117,9 @@ class Keeper:
             for number in (signal.SIGTERM, signal.SIGINT, signal.SIGHUP):
                 signal.signal(number, self._heed_signal)
             publish(self._record)
-            opened()
+            self._check(gocryptfs)
+            _in_thread(lambda: self._check_all_the_time(gocryptfs))
+            _in_thread(lambda: self._finish_opening(gocryptfs, opened))
             ended = self._watch(gocryptfs)
         finally:
             gocryptfs.end()
@@ -112,20 +127,46 @@ class Keeper:
             self._tell(VaultState.CLOSED, f"at {time.strftime('%H:%M')}, {ended}. Open the vault again")
         else:
             withdraw(self._record.folder)
+        if ended and not self._is_open:
+            raise Refused(Code.BUSY, f"the vault was closed again at once: {ended}")
+
+    def _finish_opening(self, gocryptfs: Decrypting, opened: Callable[[], None]) -> None:
+        """In a large vault, the search for hidden files goes on after the command has returned."""
+        if self._is_writer:
+            hidden = HiddenFiles(self._opening.vault / ENCRYPTED, self._opening.folder, gocryptfs)
+            _in_thread(hidden.reveal_all).join(REVEALING_WAIT_S)
+        self._is_open = True
+        opened()
 
     def _heed_signal(self, *_: object) -> None:
         self._must_end = True
 
-    def _check_all_the_time(self) -> None:
-        while not self._must_end:
-            began_s = _now_s()
-            if not is_alive(self._opening.mount):
-                self._latest = Finding(Hold.LOST, "its mount has ended"), began_s
-            else:
-                self._latest = self._lock.check() if self._is_writer else Finding(Hold.HELD), began_s
-            if self._latest[0].hold is Hold.LOST:  # for good, although the lock may become free again
+    def _check_all_the_time(self, gocryptfs: Decrypting) -> None:
+        """A lost vault is lost for good, although its lock may become free again."""
+        while self._latest[0].hold is not Hold.LOST:
+            time.sleep(max(0.0, self._latest[1] + CHECK_EVERY_S - _now_s()))
+            if self._must_end:
                 return
-            time.sleep(max(0.0, began_s + CHECK_EVERY_S - _now_s()))
+            self._check(gocryptfs)
+
+    def _check(self, gocryptfs: Decrypting) -> None:
+        began_s = _now_s()
+        self._latest = self._finding(gocryptfs), began_s
+
+    def _finding(self, gocryptfs: Decrypting) -> Finding:
+        if not is_alive(self._opening.mount):
+            return Finding(Hold.LOST, "its mount has ended")
+        if not self._is_writer:
+            return Finding(Hold.HELD)
+        if (finding := self._lock.check()).hold in (Hold.LOST, Hold.UNSURE):
+            return finding
+        try:
+            # gocryptfs remembers the header of an open file, and would write blocks that do not fit a new one.
+            if gocryptfs.has_open(self._device, self._changed_open_files()):
+                return Finding(Hold.LOST, "another device or a restore has changed one of its open files")
+        except (CloudVergeError, OSError) as error:
+            return Finding(Hold.UNSURE, str(error))
+        return finding
 
     def _watch(self, gocryptfs: Decrypting) -> str:
         """Returns why the vault must be closed; empty if the user wants that."""

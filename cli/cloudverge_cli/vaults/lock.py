@@ -2,12 +2,11 @@
 
 The ``flock`` alone is not enough. A mount that reaches no server grants it by itself, and another device may have taken
 and returned it meanwhile. gocryptfs would then write with what it remembers of open files, which damages them. So each
-writer replaces the writer's file by one with a new name, and has lost the vault when these files change. That also
-tells a writer when the changes of an offline device arrive.
+writer replaces the writer's file by one with a new name, and has lost the vault when these files change.
+Changes that arrive late from an earlier writer leave these files alone; ``keeper`` asks the mount about those.
 """
 
 import errno
-import fcntl
 import os
 import secrets
 from collections.abc import Callable
@@ -16,6 +15,7 @@ from enum import Enum, auto
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cloudverge_host import locks
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.vaultlayout import LOCK, WRITER
 
@@ -58,10 +58,9 @@ class VaultLock:
             return OFFLINE.reason
         try:
             self._fd = os.open(self._vault / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)
-            if not is_offline:  # else the call would wait for the metaserver, or mean nothing
-                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
-        except BlockingIOError:
-            return f"{self._writer()} has it open for writing"
+            # Offline, the call would wait for the metaserver, or mean nothing.
+            if not is_offline and not locks.acquire(self._fd):
+                return f"{self._writer()} has it open for writing"
         except OSError as error:
             if error.errno not in (errno.EROFS, errno.EACCES, errno.EPERM):
                 raise
@@ -86,14 +85,12 @@ class VaultLock:
     def check(self) -> Finding:
         """Whether this device is still the only writer since ``take``."""
         try:
-            if not (is_offline := self._is_offline()):
-                fcntl.flock(self._fd, fcntl.LOCK_EX | fcntl.LOCK_NB)
+            is_offline = self._is_offline()
+            is_taken = not is_offline and not locks.acquire(self._fd)
             if not os.path.samestat(os.fstat(self._fd), (self._vault / LOCK).stat()):
                 return Finding(Hold.LOST, "it was moved or replaced")
-            if self._writer_files() != self._expected:
-                raise BlockingIOError
-        except BlockingIOError:
-            return Finding(Hold.LOST, f"{self._writer()} has opened it for writing")
+            if is_taken or self._writer_files() != self._expected:
+                return Finding(Hold.LOST, f"{self._writer()} has opened it for writing")
         except OSError as error:
             if error.errno in _GONE:
                 return Finding(Hold.LOST, "it was moved or deleted, or its mount has ended")
@@ -105,7 +102,7 @@ class VaultLock:
     def release(self) -> None:
         """Closing the file would do this only some time later."""
         with suppress(OSError, ValueError):
-            fcntl.flock(self._fd, fcntl.LOCK_UN)
+            locks.release(self._fd)
 
     def _writer_files(self) -> list[str]:
         return sorted(name for name in os.listdir(self._vault) if name.startswith(WRITER))

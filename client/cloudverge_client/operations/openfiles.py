@@ -47,6 +47,7 @@ class FileHandle:
         "direct",
         "failure",
         "ino",
+        "is_changed_elsewhere",
         "is_fenced",
         "is_wal_index",
         "is_written",
@@ -68,6 +69,7 @@ class FileHandle:
         self.uid = uid
         self.keeps_setgid = keeps_setgid
         self.is_written = self.is_fenced = self.locks_ranges = self.is_wal_index = False
+        self.is_changed_elsewhere = False
         self.failure: CloudVergeError | None = None
         self.opened_ctime_ns = 0  # of a file that was opened for writing, and had no unfinished save then
         self.append = bool(flags & os.O_APPEND)
@@ -179,6 +181,16 @@ class Handles:
         for handle in self._files.values():
             if handle.ino in inodes:
                 handle.failure = error
+
+    def mark_changed(self, inodes: Collection[int]) -> None:
+        """Another device or a restore changes these inodes."""
+        for handle in self._files.values():
+            if handle.ino in inodes:
+                handle.is_changed_elsewhere = True
+
+    def changed_elsewhere(self) -> list[int]:
+        """The files that were marked since a program, which still has them open, has opened them."""
+        return sorted({handle.ino for handle in self._files.values() if handle.is_changed_elsewhere})
 
     def open_files(self) -> dict[int, bool]:
         """The files that programs have open, and whether one of them can write."""

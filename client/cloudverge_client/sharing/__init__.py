@@ -4,5 +4,6 @@ Reading order:
 
 - recalls, lentfolders, remotechanges, sharedlocks, securing;
 - conflicts: reconciling, mergefacts, conflictcopies, successors, realsnapshots, kernelfiles;
-- for programs that watch files: foreignevents, postponedwrites, ownchanges, formerlistings, foreignchanges.
+- for programs that watch files: foreignevents, postponedwrites, ownchanges, formerlistings, foreignchanges;
+- for vaults: changedopenfiles.
 """

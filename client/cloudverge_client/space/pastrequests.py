@@ -229,6 +229,10 @@ class PastRequests:
                 Code.NOT_FOUND, "a folder that was shared with you shows no earlier states: ask its owner"
             )
         called = await self._called(request, request.at)
+        if (
+            called is None and not self._vfs.ledger.rights.read_only
+        ):  # the last changes may be in no state yet
+            await self._keep_present(ROOT_INODE, await self._uploads_beside(request.path))
         states = await self._files.listed_states(_names(request.path))
         at_s = request.at if called is None else called.at_s
         earlier = [

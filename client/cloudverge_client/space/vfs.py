@@ -60,6 +60,7 @@ from cloudverge_client.pins.walking import Walker
 from cloudverge_client.servers.leases import Leases, LeaseSource
 from cloudverge_client.servers.sessioninfo import Standing
 from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_client.sharing.changedopenfiles import ChangedOpenFiles
 from cloudverge_client.sharing.conflictcopies import ConflictCopies
 from cloudverge_client.sharing.foreignchanges import ForeignChanges
 from cloudverge_client.sharing.kernelfiles import KernelFiles
@@ -434,6 +435,7 @@ class Vfs:
         self.acls.is_enforced, self.orphans.kernel_forgets = has_acls, True
         self._trash_policy.mounted.set()
         self.subscribe(self.successors)
+        self.subscribe(ChangedOpenFiles(self.handles))
         self.subscribe(caches)
         if self.recalls is not None:
             self.recalls.use_kernel(caches)
@@ -537,6 +539,7 @@ class Vfs:
             "pending_entries": len(self.ledger.outbox) + len(self.ledger.holding),
             "journal_bytes": self.ledger.journal.size_bytes,
             "open_handles": len(self.handles),
+            "changed_open_files": self.handles.changed_elsewhere(),
             "set_aside": self.aside.count,
             "conflicts": [conflict.in_words() for conflict in self.changes.conflicts.read()],
             **listed(found),

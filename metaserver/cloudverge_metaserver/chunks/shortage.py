@@ -112,10 +112,14 @@ class Shortage:
 def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
     """None if enough servers have room for each number of copies, so one full server among many causes no shortage.
 
-    A draining server with room counts. Its drain would take all space that history frees, and can be cancelled.
+    A draining server with room counts. Cancelling its drain lets writers go on without a loss.
     """
     ranked = sorted(
-        (disk for disk in disks for _ in range(disk.copies if disk.is_low else len(disk.servers))),
+        (
+            disk
+            for disk in disks
+            for _ in range(disk.copies if disk.free_bytes < disk.needed_bytes else len(disk.servers))
+        ),
         key=lambda disk: (disk.is_low, disk.free_bytes < CHUNK_BYTES, disk.needed_bytes - disk.free_bytes),
     )[: max(copy_counts, default=0)]
     if not ranked or not (limiting := ranked[-1]).is_low:

@@ -305,7 +305,7 @@ def test_a_grant_is_named_by_its_number_or_its_name(cv):
 # --- no option takes a secret -----------------------------------------------------------------------------------
 
 HARMLESS = {"--token": "a label", "--password": "a flag", "--no-password": "a flag", "--invite-file": "a path",
-    "--secret-file": "a path", "--token-file": "a path",
+    "--secret-file": "a path", "--token-file": "a path", "key_file": "a path",
             "--password-stdin": "a flag"}  # fmt: skip
 SUSPICIOUS = ("password", "token", "secret", "invite", "key")
 

@@ -118,8 +118,9 @@ def test_only_servers_that_then_take_chunks_lose_history_and_every_space_writes_
             assert old == new or (possible and old.could_take_a_chunk()), before
 
 
-def test_a_drain_that_fills_the_other_server_costs_no_history():
-    before = [Server(50 * GIB, 0, is_draining=True), Server(GIB, 30 * GIB)]
+@pytest.mark.parametrize("free", [8 * GIB, 50 * GIB])
+def test_no_history_goes_while_cancelling_a_drain_would_give_room(free):
+    before = [Server(free, 0, is_draining=True), Server(GIB, 30 * GIB)]
     assert make_room(before, [1]) == before
 
 
