@@ -4,11 +4,13 @@ import errno
 import os
 import signal
 import socket
+from contextlib import suppress
 
 import pytest
 
 from cloudverge_host.mounts import mounted_at
 from tests.fixtures.cluster import SHORT_LEASE, wait_until
+from tests.vaults.conftest import NAME
 
 
 def append(path, text):
@@ -71,3 +73,38 @@ def test_a_frozen_device_writes_no_more_once_another_one_has_had_the_lock(make_c
     assert "has opened it for writing" in vaults.await_state(first, "closed")
     assert mounted_at(first) is None
     assert (vaults.open(ann, "--read-only", expect="read-only") / "log").read_text() == "bob\n"
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_changed", [False, True])
+def test_after_a_gap_in_the_log_of_changes_only_a_changed_open_file_closes_the_vault(
+    make_cluster, vaults, is_changed
+):
+    cluster = make_cluster(1, 1, SHORT_LEASE)
+    cluster.up()
+    ann, bob = cluster.mount(user="ann"), cluster.mount(user="ann")
+    vaults.create(ann)
+    plain = vaults.open(ann)
+    file = os.open(plain / "log", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"ann\n")
+    ann.sync()
+    os.kill(ann.pid, signal.SIGSTOP)
+    try:
+        wait_until(lambda: not cluster.sql("select 1 from meta.leases where expires_at > meta.now()"), 30)
+        (encrypted,) = (each for each in (bob / NAME / "encrypted").iterdir() if not each.suffix)
+        (encrypted if is_changed else bob / "elsewhere").write_bytes(b"")
+        for number in range(3):
+            (bob / str(number)).touch()
+            bob.sync()
+        cluster.sql("update meta.spaces set feed_from = seq + 1")  # as after pruning
+    finally:
+        os.kill(ann.pid, signal.SIGCONT)
+    wait_until(lambda: "does not contain all changes" in ann.log, 30, "ann finds the gap")
+    assert "2" in os.listdir(ann.path)
+    if is_changed:
+        assert "has changed one of its open files" in vaults.await_state(plain, "closed")
+    else:
+        os.write(file, b"more\n")
+        assert (ann.status()["changed_open_files"], (plain / "log").read_text()) == ([], "ann\nmore\n")
+    with suppress(OSError):
+        os.close(file)

@@ -77,9 +77,14 @@ class HiddenFiles:
                 else ""
             )
         if copy.original.endswith(NAME_FILE):  # equal names are encrypted alike, so it has nothing of its own
-            if path.read_bytes() == path.with_name(copy.original).read_bytes():
+            if _is_missing(first := path.with_name(copy.original)) or path.read_bytes() == first.read_bytes():
                 path.unlink()
             return ""
+        if copy.original.startswith(LONG):
+            with suppress(
+                FileNotFoundError
+            ):  # another error, as offline, may pass: then the name is not lost
+                path.with_name(copy.original + NAME_FILE).read_bytes()
         original = self._names.decrypt(str(path.with_name(copy.original).relative_to(self._encrypted)))
         return self._rename(path, original and labelled(os.path.basename(original), copy.label))
 

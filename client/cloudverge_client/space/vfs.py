@@ -435,7 +435,7 @@ class Vfs:
         self.acls.is_enforced, self.orphans.kernel_forgets = has_acls, True
         self._trash_policy.mounted.set()
         self.subscribe(self.successors)
-        self.subscribe(ChangedOpenFiles(self.handles))
+        self.subscribe(ChangedOpenFiles(self.ledger, self.handles))
         self.subscribe(caches)
         if self.recalls is not None:
             self.recalls.use_kernel(caches)
