@@ -1,8 +1,8 @@
-"""``./dev deb``: builds the Debian packages cloudverge-client and cloudverge-server, for the system that runs it.
+"""``./dev deb``: builds the Debian packages cloudverge-client, -server and -csi, for the system that runs it.
 
-Both fill one virtual environment on the system's Python. The client has all of our code and the libraries of a mount.
-The server adds the other libraries, the servers' programs and the units. Files that are not generated are in
-``debian``, as they are installed.
+They fill one virtual environment on the system's Python. The client has all of our code and the libraries of a mount.
+The server adds the other libraries, the servers' programs and the units. The driver for Kubernetes adds its program and
+grpcio. Files that are not generated are in ``debian``, as they are installed.
 """
 
 import email.utils
@@ -25,6 +25,7 @@ PYTHON: Final = Path("/usr/bin/python3").resolve()
 LIBRARIES: Final = PREFIX / "lib" / PYTHON.name / "site-packages"
 MAINTAINER: Final = "The CloudVerge authors <packages@cloudverge.invalid>"
 SERVER_PROGRAMS: Final = "cloudverge-*"
+DRIVER_PROGRAM: Final = "cloudverge-csi"
 WRITE_UNITS: Final = (
     "import sys; from cloudverge_cli.commands.unitfolder import write_packaged; write_packaged(sys.argv[1])"
 )
@@ -137,40 +138,48 @@ def pack(tree: Path, version: str, target: Path) -> Path:
 
 
 def build(uv: str, scratch: Path) -> list[Path]:
-    """Build both packages in an empty folder."""
-    client, server = scratch / "client", scratch / "server"
+    """Build all packages in an empty folder."""
+    client, server, csi = scratch / "client", scratch / "server", scratch / "csi"
     output(uv, "build", "-q", "--wheel", "--python", PYTHON, "-b", LOCK, "-o", scratch, ROOT)
     (wheel,) = scratch.glob("*.whl")
     create_environment(client)
     install(uv, client, f"{wheel}[mount]")
     of_client = files_in(client / LIBRARIES)
+    install(uv, client, f"{wheel}[csi]")
+    with_driver = files_in(client / LIBRARIES)
     install(uv, client, f"{wheel}[embedded]")
     add_generated(client, scratch)
     publish_programs(client)
     remove_traces(client)
+    of_driver = {LIBRARIES / path for path in (files_in(client / LIBRARIES) & with_driver) - of_client}
+    for path in of_driver | {path for path in files_in(client) if path.name == DRIVER_PROGRAM}:
+        os.renames(client / path, csi / path)
     of_server = {LIBRARIES / path for path in files_in(client / LIBRARIES) - of_client}
     of_server |= {
         path for path in files_in(client) if path.match(SERVER_PROGRAMS) or path.suffix == ".service"
     }
     for path in of_server:
         os.renames(client / path, server / path)
-    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server)]
+    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server, csi)]
 
 
 def main(uv: str, folder: str) -> None:
-    """Replace the packages in ``folder``, so that cloudverge-*.deb names one version."""
+    """Replace the packages in ``folder``, so that cloudverge-*.deb names one version.
+
+    The driver is in the folder ``kubernetes`` there, because that pattern installs a server.
+    """
     if not (shutil.which("dpkg-deb") and PYTHON.exists()):
         sys.exit("dev: the packages can be built only on Debian or Ubuntu, with the package python3")
     os.umask(0o022)
     os.environ.pop("PYTHONPYCACHEPREFIX", None)
-    target = Path(folder)
-    target.mkdir(parents=True, exist_ok=True)
     with tempfile.TemporaryDirectory() as scratch:
         try:
             packages = build(uv, Path(scratch))
         except subprocess.CalledProcessError as error:
             sys.exit(f"{error.stdout}dev: {error.cmd[0]} failed, so no package was built")
         for package in packages:
+            target = Path(folder, "kubernetes" if package.name.startswith(DRIVER_PROGRAM) else "")
+            target.mkdir(parents=True, exist_ok=True)
             for old in target.glob(f"{package.name.partition('_')[0]}_*.deb"):
                 old.unlink()
             print(shutil.move(package, target))

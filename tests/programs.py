@@ -12,6 +12,8 @@ from pathlib import Path
 DEBIAN = {
     "": "chromium-headless-shell dbus-daemon e2fsprogs gocryptfs",
     "cli/nautilus/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
+    "csi/test_kubernetes": "containerd runc busybox-static",
+    "csi/test_podman": "podman runc busybox-static",
     "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",
     "oneaddress/": "nginx caddy nftables",
@@ -32,17 +34,20 @@ CONDA = (
     ("CLOUDVERGE_TEST_GARAGE", "garage", "/opt/garage", "bin/garage"),
     ("CLOUDVERGE_TEST_TRAEFIK", "traefik", "/opt/traefik", "bin/traefik"),
 )
+# The same for large packages, which only the tests at this place get.
+LARGE_CONDA = {
+    "csi/test_kubernetes": ("CLOUDVERGE_TEST_KUBERNETES", "kubernetes=1.34 etcd", "/opt/kubernetes", "bin"),
+}
 USE_OIDC = ("tests/auth/test_sso", "tests/web/test_signin")
 
 
-def debian_packages(files):
+def is_chosen(place, files):
     """``files`` is None for all tests."""
-    places = [
-        place
-        for place in DEBIAN
-        if not place or files is None or any(file.startswith(f"tests/{place}") for file in files)
-    ]
-    return sorted({package for place in places for package in DEBIAN[place].split()})
+    return not place or files is None or any(file.startswith(f"tests/{place}") for file in files)
+
+
+def debian_packages(files):
+    return sorted({package for place in DEBIAN if is_chosen(place, files) for package in DEBIAN[place].split()})
 
 
 def is_installed(package):
@@ -56,7 +61,8 @@ def commands(files):
         apt = [*(["sudo"] if os.geteuid() else []), "env", "DEBIAN_FRONTEND=noninteractive", "apt-get", "-qq"]
         yield [*apt, "update"]
         yield [*apt, "-y", "--no-install-recommends", "install", *missing]
-    for variable, package, folder, inside in CONDA:
+    large = [row for place, row in LARGE_CONDA.items() if is_chosen(place, files)]
+    for variable, package, folder, inside in (*CONDA, *large):
         if not Path(os.environ.get(variable) or f"{folder}/{inside}").exists():
             yield [
                 "micromamba",
@@ -67,7 +73,7 @@ def commands(files):
                 "--override-channels",
                 "-c",
                 "conda-forge",
-                package,
+                *package.split(),
             ]
     provider = os.environ.get("CLOUDVERGE_TEST_OIDC", "/opt/oidc-provider")
     needs_provider = files is None or any(file.startswith(USE_OIDC) for file in files)

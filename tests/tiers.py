@@ -20,6 +20,7 @@ SLOW = (
     "chunkserver/test_join", "chunkserver/test_process",
     "cli/test_programs",
     "client/operations/test_ranges_against_linux",
+    "csi/test_calls", "csi/test_kubernetes", "csi/test_podman",
     "devices/",
     "embedded/test_postgres", "embedded/test_real_cluster", "embedded/test_up_down",
     "faults/", "history/", "life/",

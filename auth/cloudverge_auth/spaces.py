@@ -35,6 +35,15 @@ class Quota(msgspec.Struct, frozen=True):
     bytes: int = 0
     inodes: int = 0
 
+    def lowered_to(self, wanted_bytes: int) -> "Quota":
+        """The quota that a user has chosen; 0: this one. Raises NoRoom(QUOTA), because only administrators raise it."""
+        if 0 < self.bytes < wanted_bytes:
+            raise NoRoom(
+                Code.QUOTA,
+                f"a new space can have at most {self.bytes} bytes: choose less, then ask an administrator for more",
+            )
+        return Quota(wanted_bytes or self.bytes, self.inodes)
+
 
 class Space(msgspec.Struct, frozen=True):
     """A space, for one of its members."""

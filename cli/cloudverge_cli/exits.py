@@ -46,6 +46,7 @@ _EXITS: tuple[tuple[type[CloudVergeError], int], ...] = (
 _EXTRA_OF_ROOM = {
     "cloudverge_cli": "mount",
     "cloudverge_client": "client",
+    "cloudverge_csi": "csi",
     "cloudverge_mount": "mount",
     "cloudverge_embedded": "embedded",
     "cloudverge_embedded.join": "server",

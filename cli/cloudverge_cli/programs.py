@@ -66,6 +66,11 @@ def web() -> None:
     _run("cloudverge-web", "cloudverge_web.__main__")
 
 
+def csi() -> None:
+    """``cloudverge-csi``."""
+    _run("cloudverge-csi", "cloudverge_csi.__main__")
+
+
 def cvmount() -> None:
     """``cvmount``."""
     _run_command("cvmount")

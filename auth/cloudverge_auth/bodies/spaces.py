@@ -5,14 +5,15 @@ from typing import Literal
 
 from pydantic import BaseModel
 
-from cloudverge_auth.bodies.fields import Body, GroupName, SpaceName, UserName
+from cloudverge_auth.bodies.fields import Body, GroupName, Quota, SpaceName, UserName
 from cloudverge_auth.tokens import Role
 
 
 class NewSpace(Body):
-    """A team space."""
+    """A team space. ``quota_bytes``: at most the cluster's quota for new spaces; 0: that quota."""
 
     name: SpaceName
+    quota_bytes: Quota = 0
 
 
 class SpaceOut(BaseModel):

@@ -63,7 +63,7 @@ def make_space_routes(services: Services) -> APIRouter:
     @router.post("/v1/spaces", status_code=201, responses=refusals(409, 507))
     async def create(request: Request, body: bodies.NewSpace) -> bodies.SpaceOut:
         """Create a team space. You become its owner."""
-        quota = services.accounts.space_quota
+        quota = services.accounts.space_quota.lowered_to(body.quota_bytes)
         return _shown(await spaces.create_team(services.pool, caller_of_request(request), body.name, quota))
 
     @router.delete("/v1/spaces/{space}", responses=refusals(403, 404, 409))

@@ -7,6 +7,7 @@ Reading order:
 - status: status, verdict (chooses the first line of ``cv status``), localcluster, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past; search; the page in a browser: web, thumbnails;
 - folders that the servers cannot read: vault, vaultclosing;
+- volumes for Kubernetes: manifests, volume;
 - accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin, adminmail;
 - their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
 """

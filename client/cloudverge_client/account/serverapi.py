@@ -165,8 +165,10 @@ class People(MetaRoutes):
             raise Refused(Code.INVALID, f"several spaces are called {named}: use one of the numbers {ids}")
         return found[0]
 
-    async def create_space(self, name: str) -> a.Space:
-        return await self._ask("POST", "/v1/spaces", a.Space, {"name": name})
+    async def create_space(self, name: str, *, quota_bytes: int = 0) -> a.Space:
+        """Released servers refuse a request with a quota."""
+        quota = {"quota_bytes": quota_bytes} if quota_bytes else {}
+        return await self._ask("POST", "/v1/spaces", a.Space, {"name": name, **quota})
 
     async def delete_space(self, space: int, *, now: bool) -> None:
         await self._ask("DELETE", f"/v1/spaces/{space}", a.Fine, now=now)

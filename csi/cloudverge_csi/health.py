@@ -1,0 +1,39 @@
+"""What the status of a mount means for the pods that use it. Pure."""
+
+from typing import Any, Final, NamedTuple
+
+from cloudverge_cli.commands.verdict import ALMOST_FULL
+from cloudverge_client.words.pendingwork import size_in_words
+
+NEW_TOKEN: Final = "cv volume create NAME --reuse makes a new token"
+
+
+class Health(NamedTuple):
+    """``problem`` is empty if there is none."""
+
+    problem: str
+    used_bytes: int = 0
+    quota_bytes: int = 0
+
+
+DEAD: Final = Health("the mount of this volume has ended: replace the pod. Unsent changes are kept on the node")
+
+
+def health_of(status: dict[str, Any]) -> Health:
+    """The use of the volume, and its most important problem."""
+    used, quota = status.get("used_bytes", 0), status.get("quota_bytes", 0)
+    problems = list(status["degraded"])
+    if quota and used >= quota * ALMOST_FULL:
+        problems.insert(
+            0,
+            f"the quota is used up ({size_in_words(used)} of {size_in_words(quota)}): delete files, or ask an "
+            "administrator for a larger quota",
+        )
+    if status.get("right_ended"):
+        problems.insert(0, f"the token of this volume is no longer valid ({NEW_TOKEN}): {status['right_ended']}")
+    return Health(next(iter(problems), ""), used, quota)
+
+
+def keeps_inner_mounts(status: dict[str, Any]) -> bool:
+    """If not, a pod can lose a volume that is mounted inside this one, and then write its private files here."""
+    return bool(status.get("fuse", {}).get("keeps_inner_mounts") == "always")

@@ -1,0 +1,175 @@
+"""Stages and publishes the volumes of a node. Each step can be repeated, also after a kill in its middle.
+
+The driver remembers nothing. It reads the mount table, the records of running mounts, and these folders:
+
+    VOLUME/TOKEN/token, server, ca.pem    what a mount needs; unstaging gets none of it from the kubelet
+    VOLUME/TOKEN/state                    the folder of the mount, with its unsent changes
+
+VOLUME and TOKEN end with hashes. Each token has a folder, because the state of a mount belongs to one grant.
+Of a state folder, the driver deletes only the cache: the rest can hold changes that the servers have refused.
+"""
+
+import contextlib
+import hashlib
+import os
+import re
+import shutil
+from dataclasses import dataclass, field
+from pathlib import Path
+from typing import Final
+
+from cloudverge_client.space.unsent import has_unsent
+from cloudverge_csi import programs
+from cloudverge_csi.health import DEAD, Health, health_of, keeps_inner_mounts
+from cloudverge_host.files import make_folder, write_atomically
+from cloudverge_host.mounts import is_mounted, mounted_at
+from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
+from cloudverge_mount.process.controlclient import Status, ask
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_at
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+
+OPTIONS = "allow_other,preserve_owner,offline=strict,innermounts"
+ANSWER_S: Final = 10.0
+
+
+@dataclass(frozen=True)
+class Access:
+    """The way to a volume. ``ca`` is in PEM; empty: the system's authorities."""
+
+    server: str
+    ca: str
+    token: str = field(repr=False)
+
+
+def _hash(text: str) -> str:
+    return hashlib.sha256(text.encode()).hexdigest()[:16]
+
+
+def _status(mount: MountRecord) -> Status:
+    return next(ask(Path(mount.socket), "progress", ANSWER_S))
+
+
+def _device_at(path: Path) -> str:
+    """The device of a CloudVerge mount at this path; empty if there is none."""
+    there = mounted_at(path)
+    return there.device if there is not None and there.kind == "fuse.cloudverge" else ""
+
+
+class Volume:
+    """One volume on this node. Only ``health`` may run beside another call. Raises CloudVergeError and OSError."""
+
+    def __init__(self, root: Path, volume_id: str) -> None:
+        self._name = f"{re.sub(r'[^a-zA-Z0-9]', '-', volume_id)[:80]}-{_hash(volume_id)}"
+        self._folder = root / self._name
+
+    def _running(self) -> MountRecord | None:
+        ours = (each for each in all_mounts() if Path(each.cache_dir).is_relative_to(self._folder))
+        return next((each for each in ours if _device_at(Path(each.mountpoint))), None)
+
+    def stage(self, staging: Path, access: Access) -> None:
+        """Make sure that a working mount is at ``staging``. One that has died or lost its right is replaced."""
+        mount = self._running()
+        if mount is not None and mount.mountpoint != str(staging):
+            raise Refused(Code.NOT_SUPPORTED, f"the volume is already staged at {mount.mountpoint}")
+        if mount is not None and _status(mount).get("right_ended"):
+            programs.cvumount(staging, force=True)
+            mount = None
+        if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
+            programs.cvumount(staging)
+            raise Refused(
+                Code.NOT_SUPPORTED,
+                "the kernel of this node would detach what pods mount inside the volume: use Linux 6.2 or later",
+            )
+
+    def _store(self, access: Access) -> Path:
+        folder = self._folder / _hash(access.token)
+        make_folder(folder)
+        for name, text in (("server", access.server), ("ca.pem", access.ca), ("token", access.token)):
+            write_atomically(folder / name, text.encode())
+        return folder
+
+    def _mount(self, staging: Path, folder: Path) -> MountRecord:
+        arguments = [f"--server={(folder / 'server').read_text()}", f"--token-file={folder / 'token'}"]
+        arguments += [f"--ca={folder / 'ca.pem'}"] if (folder / "ca.pem").stat().st_size else []
+        arguments += [f"--cache-dir={folder / 'state'}", "-o", OPTIONS, str(staging)]
+        programs.cvmount(self._name, arguments)
+        if (mount := self._running()) is None:
+            raise Unavailable(Code.UNAVAILABLE, f"the mount has ended at once: see {folder}/state/mount.log")
+        return mount
+
+    def unstage(self, staging: Path) -> None:
+        """Send all changes, also those of mounts that have died, and unmount. Fails while any are unsent."""
+        if (mount := self._running()) is not None:
+            if mount.mountpoint != str(staging):
+                return
+            self._unmount(staging, Path(mount.cache_dir))
+        unmount_if_dead(staging)
+        if _device_at(staging) and mount_at(staging) is None:
+            raise Unavailable(Code.UNAVAILABLE, f"the mount at {staging} is just starting or ending")
+        # Those without a token that still works must not keep the others from being sent.
+        failures = []
+        for folder in sorted(self._folder.glob("*")):
+            try:
+                self._finish(staging, folder)
+            except CloudVergeError as error:
+                failures.append(error.message)
+        if failures:
+            raise Unavailable(Code.UNAVAILABLE, "; ".join(failures))
+
+    def _finish(self, staging: Path, folder: Path) -> None:
+        state = folder / "state"
+        if has_unsent(state):
+            try:
+                self._mount(staging, folder)
+            except CloudVergeError as error:
+                raise _unsent(state, error.message) from None
+            self._unmount(staging, state)
+            if has_unsent(state):
+                raise _unsent(state, "the mount could not send them")
+        (folder / "token").unlink(missing_ok=True)
+        shutil.rmtree(state / "blocks", ignore_errors=True)
+
+    def _unmount(self, staging: Path, state: Path) -> None:
+        try:
+            programs.cvumount(staging)
+        except CloudVergeError as error:
+            raise _unsent(state, error.message) from None
+
+    def publish(self, staging: Path, target: Path, access: Access, *, read_only: bool) -> None:
+        """Show the volume at ``target``. This stages again, because the kubelet does not notice a dead mount."""
+        self.stage(staging, access)
+        device = _device_at(staging)
+        unmount_if_dead(target)
+        if mounted_at(target) is not None:
+            if not is_mounted(target, device) or bool(os.statvfs(target).f_flag & os.ST_RDONLY) != read_only:
+                raise Refused(Code.EXISTS, f"{target} has another volume, or this one with other rights")
+            return
+        target.mkdir(mode=0o750, exist_ok=True)
+        programs.bind(staging, target, read_only=read_only)
+        if not _device_at(target):  # pods would write to the bare folder below the mount
+            self.unpublish(target)
+            raise Unavailable(Code.UNAVAILABLE, "the mount of the volume has just ended")
+
+    def unpublish(self, target: Path) -> None:
+        """Remove ``target``. The mount goes on uploading."""
+        if mounted_at(target) is not None:
+            unmount(target)
+        with contextlib.suppress(FileNotFoundError):
+            target.rmdir()
+
+    def health(self, path: Path) -> Health:
+        """The state of the volume for the pod that has it at ``path``. That can be an earlier, dead mount."""
+        device = _device_at(path)
+        if not device or not self._folder.exists():
+            raise Refused(Code.NOT_FOUND, f"the volume is not mounted at {path}")
+        mount = self._running()
+        if mount is None or not is_mounted(Path(mount.mountpoint), device):
+            return DEAD
+        try:
+            return health_of(_status(mount))
+        except CloudVergeError as error:
+            return Health(error.message)
+
+
+def _unsent(state: Path, reason: str) -> Unavailable:
+    return Unavailable(Code.UNAVAILABLE, f"the volume stays staged, and unsent changes stay in {state}: {reason}")
