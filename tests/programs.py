@@ -47,7 +47,9 @@ def is_chosen(place, files):
 
 
 def debian_packages(files):
-    return sorted({package for place in DEBIAN if is_chosen(place, files) for package in DEBIAN[place].split()})
+    return sorted(
+        {package for place in DEBIAN if is_chosen(place, files) for package in DEBIAN[place].split()}
+    )
 
 
 def is_installed(package):

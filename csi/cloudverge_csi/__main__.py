@@ -46,7 +46,9 @@ def main() -> None:
         formatter_class=argparse.ArgumentDefaultsHelpFormatter,
     )
     parser.add_argument("--kubelet-dir", default="/var/lib/kubelet", help="the root folder of the kubelet")
-    parser.add_argument("--state-dir", default="/var/lib/cloudverge-csi", help="for caches and unsent changes")
+    parser.add_argument(
+        "--state-dir", default="/var/lib/cloudverge-csi", help="for caches and unsent changes"
+    )
     given = parser.parse_args()
     if os.geteuid() != 0:
         sys.exit("cloudverge-csi: only root can mount for pods")

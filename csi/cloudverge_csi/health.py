@@ -5,8 +5,6 @@ from typing import Any, Final, NamedTuple
 from cloudverge_cli.commands.verdict import ALMOST_FULL
 from cloudverge_client.words.pendingwork import size_in_words
 
-NEW_TOKEN: Final = "cv volume create NAME --reuse makes a new token"
-
 
 class Health(NamedTuple):
     """``problem`` is empty if there is none."""
@@ -16,7 +14,9 @@ class Health(NamedTuple):
     quota_bytes: int = 0
 
 
-DEAD: Final = Health("the mount of this volume has ended: replace the pod. Unsent changes are kept on the node")
+DEAD: Final = Health(
+    "the mount of this volume has ended: replace the pod. Unsent changes are kept on the node"
+)
 
 
 def health_of(status: dict[str, Any]) -> Health:
@@ -30,8 +30,14 @@ def health_of(status: dict[str, Any]) -> Health:
             "administrator for a larger quota",
         )
     if status.get("right_ended"):
-        problems.insert(0, f"the token of this volume is no longer valid ({NEW_TOKEN}): {status['right_ended']}")
+        problems.insert(0, with_advice(status["right_ended"]))
     return Health(next(iter(problems), ""), used, quota)
+
+
+def with_advice(message: str) -> str:
+    """The servers do not say why they refuse a token."""
+    advice = "if it was revoked, cv volume create NAME --reuse makes a new one"
+    return f"{message}; {advice}" if "valid token" in message else message
 
 
 def keeps_inner_mounts(status: dict[str, Any]) -> bool:

@@ -24,7 +24,9 @@ def cvmount(name: str, arguments: Sequence[str]) -> None:
     """
     command = ["xargs", "-0", str(systemd.own_programs() / "cvmount")]
     if systemd.RUNS.exists():
-        unit = f"cloudverge-volume-{name}-{secrets.token_hex(4)}"  # the unit of an ended mount may still exist
+        unit = (
+            f"cloudverge-volume-{name}-{secrets.token_hex(4)}"  # the unit of an ended mount may still exist
+        )
         scope = ["systemd-run", "--scope", "--quiet", "--collect", f"--unit={unit}"]
         command = [*scope, "--property=After=network.target", *command]
     _run("cvmount", command, b"\0".join(map(os.fsencode, arguments)))

@@ -175,6 +175,8 @@ def handlers(root: Path, endpoint: Path) -> list[grpc.GenericRpcHandler]:
         },
     }
     return [
-        grpc.method_handlers_generic_handler(service, {name: _handler(name, call) for name, call in calls.items()})
+        grpc.method_handlers_generic_handler(
+            service, {name: _handler(name, call) for name, call in calls.items()}
+        )
         for service, calls in services.items()
     ]

@@ -20,7 +20,7 @@ from typing import Final
 
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_csi import programs
-from cloudverge_csi.health import DEAD, Health, health_of, keeps_inner_mounts
+from cloudverge_csi.health import DEAD, Health, health_of, keeps_inner_mounts, with_advice
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
@@ -92,7 +92,10 @@ class Volume:
         arguments = [f"--server={(folder / 'server').read_text()}", f"--token-file={folder / 'token'}"]
         arguments += [f"--ca={folder / 'ca.pem'}"] if (folder / "ca.pem").stat().st_size else []
         arguments += [f"--cache-dir={folder / 'state'}", "-o", OPTIONS, str(staging)]
-        programs.cvmount(self._name, arguments)
+        try:
+            programs.cvmount(self._name, arguments)
+        except Unavailable as error:
+            raise Unavailable(error.code, with_advice(error.message)) from None
         if (mount := self._running()) is None:
             raise Unavailable(Code.UNAVAILABLE, f"the mount has ended at once: see {folder}/state/mount.log")
         return mount
@@ -172,4 +175,6 @@ class Volume:
 
 
 def _unsent(state: Path, reason: str) -> Unavailable:
-    return Unavailable(Code.UNAVAILABLE, f"the volume stays staged, and unsent changes stay in {state}: {reason}")
+    return Unavailable(
+        Code.UNAVAILABLE, f"the volume stays staged, and unsent changes stay in {state}: {reason}"
+    )

@@ -237,3 +237,14 @@ async def test_a_stranger_cannot_take_the_place_of_a_team_by_a_space_with_its_na
     trap = await stranger.space()
     await stranger.do("POST", f"/v1/spaces/{trap}/members", user="bob", role="editor")
     assert (await auth.claims(bob, space="crew")).space == team
+
+
+async def test_a_user_can_lower_the_quota_of_a_new_space_but_not_raise_it(start_auth):
+    auth = await start_auth(quota_bytes=100, quota_inodes=20, user_quota_bytes=50)
+    ann = await auth.sign_up("ann", "laptop")
+    for name, wanted, given in (("less", 60, 60), ("equal", 100, 100), ("usual", 0, 100)):
+        await ann.do("POST", "/v1/spaces", name=name, quota_bytes=wanted)
+        claims = await ticket_of(auth, ann, space=name)
+        assert (claims.quota_bytes, claims.quota_inodes, claims.owner_quota_bytes) == (given, 20, 50)
+    assert (await ann.ask("POST", "/v1/spaces", name="more", quota_bytes=101)).status_code == 507
+    assert "more" not in [each["name"] for each in await ann.get("/v1/spaces")]

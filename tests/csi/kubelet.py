@@ -1,5 +1,7 @@
 """Plays the kubelet: makes the calls of CSI at the socket of a driver."""
 
+from urllib.parse import quote
+
 import grpc
 import yaml
 
@@ -11,7 +13,7 @@ SHARED = {2: {}, 3: {1: 5}}  # a file system that many nodes write
 def call(socket, method, fields):
     """The answer. Raises grpc.RpcError."""
     service = "Identity" if method.startswith(("GetPlugin", "Probe")) else "Node"
-    with grpc.insecure_channel(f"unix:{socket}") as channel:
+    with grpc.insecure_channel(f"unix:{quote(str(socket))}") as channel:
         send = channel.unary_unary(f"/csi.v1.{service}/{method}")
         return Message(send(encode(fields), timeout=120, wait_for_ready=True))
 
@@ -23,10 +25,10 @@ def pairs(values):
 class Calls:
     """The calls for the volume of these manifests. ``folder`` is that of the kubelet, as the driver sees it."""
 
-    def __init__(self, socket, manifests, folder, volume_id=""):
+    def __init__(self, socket, manifests, folder):
         secret, volume, _ = yaml.safe_load_all(manifests)
         self.socket, self.staging = socket, folder / "staged"
-        self.id = volume_id or volume["spec"]["csi"]["volumeHandle"]
+        self.id = volume["spec"]["csi"]["volumeHandle"]
         self.secrets, self.attributes = secret["stringData"], volume["spec"]["csi"]["volumeAttributes"]
 
     def stage(self, capability=SHARED):

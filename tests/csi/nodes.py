@@ -71,7 +71,9 @@ def tar_of(files, links=()):
 def busybox_image():
     """An archive as that of ``docker save``. Without a command it sleeps, so it also serves as the sandbox of pods."""
     names = set(subprocess.check_output(["busybox", "--list"], text=True).split()) - {"busybox"}
-    layer = tar_of({"bin/busybox": Path(shutil.which("busybox")).read_bytes()}, [f"bin/{each}" for each in names])
+    layer = tar_of(
+        {"bin/busybox": Path(shutil.which("busybox")).read_bytes()}, [f"bin/{each}" for each in names]
+    )
     config = {
         "architecture": subprocess.check_output(["dpkg", "--print-architecture"], text=True).strip(),
         "os": "linux",
@@ -155,7 +157,7 @@ class Node(Box):
 
     def close(self):
         """The control groups of containers are not in a namespace, so runc must remove them."""
-        with contextlib.suppress(KeyError, ValueError):
+        with contextlib.suppress(KeyError, ValueError):  # it has not started, or has ended
             self.kill("kubelet")
             print(self.log("kubelet")[-6000:])
         runc = ("runc", "--root=/run/containerd/runc/k8s.io")

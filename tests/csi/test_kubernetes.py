@@ -12,7 +12,7 @@ import pytest
 import yaml
 
 from tests.csi.nodes import IMAGE, KUBERNETES, ControlPlane, Node
-from tests.fixtures.cluster import PROGRAMS, program
+from tests.fixtures.cluster import PROGRAMS, Mount, program
 from tests.fixtures.needs import needs
 from tests.fixtures.waiting import wait_until
 
@@ -30,13 +30,18 @@ COUNTING = "exec 3>>/data/count; i=0; while :; do i=$((i+1)); echo $i >&3; sync 
 class Site:
     def __init__(self, cluster, plane, nodes):
         self.cluster, self.plane, self.nodes = cluster, plane, nodes
-        self.home = cluster.mount(user="ann")
+        sign_up = ("--password-stdin", "--invite-file", cluster.home / "secrets/admin-invitation")
+        self.cv("signup", *sign_up, input=secrets.token_hex(16))
         plane.apply(DRIVER_OBJECT)
         self.create("--size", "30M")
-        self.outside = cluster.mount("--space", "uploads", user="ann")
+        self.outside, cache = cluster.new_path("m"), cluster.new_path("cache")
+        done = cluster.try_mount("ann", cache, self.outside, "--space", "uploads")
+        assert done.returncode == 0, done.stderr
+        cluster.adopt(Mount(self.outside, cache, "ann"))
 
-    def cv(self, *words):
-        return program("cv", *words, "--cluster", self.cluster.home, "--user", "ann", enter=self.cluster.enter)
+    def cv(self, *words, **options):
+        account = ("--cluster", self.cluster.home, "--user", "ann")
+        return program("cv", *words, *account, enter=self.cluster.enter, **options)
 
     def create(self, *options):
         self.manifests = self.cv("volume", "create", "uploads", *options)
@@ -50,7 +55,11 @@ class Site:
         spec |= {"nodeName": node, "hostNetwork": True, "terminationGracePeriodSeconds": 1}
         spec["volumes"].append({"name": "private", "emptyDir": {}})
         container["volumeMounts"].append({"name": "private", "mountPath": "/data/private"})
-        container |= {"image": IMAGE, "imagePullPolicy": "Never", "terminationMessagePolicy": "FallbackToLogsOnError"}
+        container |= {
+            "image": IMAGE,
+            "imagePullPolicy": "Never",
+            "terminationMessagePolicy": "FallbackToLogsOnError",
+        }
         container |= {"command": ["sh", "-ec", script]} if script else {}
         self.plane.apply(json.dumps(pod))
 
@@ -60,7 +69,6 @@ class Site:
 
     def wait_for_event(self, pod, reason, words):
         wait_until(lambda: words in self.plane.events(pod, reason), 90, f"{pod} has the event {words!r}", 0.5)
-        print(reason, self.plane.events(pod, reason))
 
     def count(self):
         file = self.outside / "count"
@@ -85,7 +93,10 @@ def site(make_cluster):
         cluster = make_cluster(2, 1, tls=True, options=["--no-web"])
         cluster.enter = cluster.enter_servers = network
         plane = stack.enter_context(closing(ControlPlane(cluster.folder / "plane", network)))
-        nodes = {each: stack.enter_context(closing(Node(cluster.folder / each, network))) for each in ("one", "two")}
+        nodes = {
+            each: stack.enter_context(closing(Node(cluster.folder / each, network)))
+            for each in ("one", "two")
+        }
         cluster.up()
         plane.boot()
         for node in nodes.values():
@@ -105,7 +116,9 @@ def a_pod_keeps_writing_while_the_driver_is_killed(site):
 
 
 def a_second_node_reads_and_writes_and_keeps_its_inner_volume(site):
-    script = "cp /data/greeting /data/copy; until [ -e /data/go ]; do sleep 0.2; done; echo x >/data/private/file"
+    script = (
+        "cp /data/greeting /data/copy; until [ -e /data/go ]; do sleep 0.2; done; echo x >/data/private/file"
+    )
     site.start("reader", "two", f"{script}; [ $(head -n 3 /data/count | tail -n 1) = 3 ]")
     wait_until((site.outside / "copy").exists, 120, "the second node has written")
     (site.outside / "go").write_text("")
@@ -129,7 +142,9 @@ def a_pod_is_deleted_while_the_servers_are_away_and_loses_nothing(site):
     node = site.nodes["one"]
     site.start("late", "one", "trap 'seq 100000 >&3; exit' TERM; exec 3>/data/last; sleep 1000 & wait")
     site.plane.wait_for("late", "Running")
-    wait_until(lambda: any(each["open_handles"] for each in node.mounts()), what="the pod has opened its file")
+    wait_until(
+        lambda: any(each["open_handles"] for each in node.mounts()), what="the pod has opened its file"
+    )
     node.run(PROGRAMS / "cv", "sync")
     site.cluster.down()
     site.plane.kubectl("delete", "pod", "late", "--grace-period=30")
@@ -137,7 +152,9 @@ def a_pod_is_deleted_while_the_servers_are_away_and_loses_nothing(site):
     site.cluster.up()
     wait_until(lambda: not node.mounts(), 120, "the volume is unstaged", 1)
     expected = [str(each + 1) for each in range(100000)]
-    wait_until(lambda: (site.outside / "last").read_text().split() == expected, what="the last write is there")
+    wait_until(
+        lambda: (site.outside / "last").read_text().split() == expected, what="the last write is there"
+    )
 
 
 def a_revoked_token_is_an_event_and_a_new_one_helps(site):
@@ -145,11 +162,11 @@ def a_revoked_token_is_an_event_and_a_new_one_helps(site):
     site.plane.wait_for("running", "Running")
     (grant,) = json.loads(site.cv("grants", "--json"))
     site.cv("revoke", grant["id"])
-    site.wait_for_event("running", "VolumeConditionAbnormal", "token")
+    site.wait_for_event("running", "VolumeConditionAbnormal", "revoked")
     for node in site.nodes:
         site.start(f"new-{node}", node, "grep hello /data/greeting")
     for node in site.nodes:
-        site.wait_for_event(f"new-{node}", "FailedMount", "token")
+        site.wait_for_event(f"new-{node}", "FailedMount", "revoked")
     token = next(yaml.safe_load_all(site.manifests))["stringData"]["token"]
     assert not [log for log in site.cluster.folder.glob("**/*.log") if token.encode() in log.read_bytes()]
     site.create("--reuse")

@@ -46,7 +46,8 @@ def debian(tmp_path_factory, debs):
         query = ["apt-get", "indextargets", "--format", "$(RELEASE) $(REPO_URI)", "Label: Debian"]
         release, mirror = min(subprocess.check_output(query, text=True).splitlines()).split()
         fields = [
-            subprocess.check_output(["dpkg-deb", "-f", each, "Depends"], text=True) for each in debs.rglob("*.deb")
+            subprocess.check_output(["dpkg-deb", "-f", each, "Depends"], text=True)
+            for each in debs.rglob("*.deb")
         ]
         needed = {each.split()[0] for each in ",".join(fields).split(",")} - {"cloudverge-client"}
         options = ["--quiet", "--variant=apt", f"--include={FOR_BOOTING} {' '.join(needed)}"]

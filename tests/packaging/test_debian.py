@@ -249,5 +249,7 @@ def test_nothing_is_lost_from_a_release_through_reboots_and_an_upgrade_to_a_purg
 
 @needs("lintian")
 def test_lintian_finds_no_error_but_the_explained_ones(debs):
-    done = subprocess.run(["lintian", "--fail-on", "error", *debs.rglob("*.deb")], capture_output=True, text=True)
+    done = subprocess.run(
+        ["lintian", "--fail-on", "error", *debs.rglob("*.deb")], capture_output=True, text=True
+    )
     assert done.returncode == 0, done.stdout + done.stderr

@@ -21,10 +21,13 @@ from cloudverge_protocol.typed import NONE, parse_size
 volume = typer.Typer(help="Create volumes for Kubernetes.", no_args_is_help=True)
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the space, and of the claim.")]
-Size = Annotated[str, typer.Option("--size", metavar="SIZE", help="The quota, such as 10G.", show_default=False)]
+Size = Annotated[
+    str, typer.Option("--size", metavar="SIZE", help="The quota, such as 10G.", show_default=False)
+]
 Namespace = Annotated[str, typer.Option(metavar="NAME", help="The namespace of the claim and the Secret.")]
 Reuse = Annotated[
-    bool, typer.Option("--reuse", help="Instead of --size: use your team space of this name, with a new token.")
+    bool,
+    typer.Option("--reuse", help="Instead of --size: use your team space of this name, with a new token."),
 ]
 
 
@@ -64,7 +67,9 @@ def create_volume(
 
     run(wish, ask)
     if urlsplit(endpoints.auth_url).hostname in LOOPBACK:
-        say(f"only this machine reaches {endpoints.auth_url}: for other nodes, sign in at an address that they reach")
+        say(
+            f"only this machine reaches {endpoints.auth_url}: for other nodes, sign in at an address that they reach"
+        )
 
 
 async def _created(people: People, name: str, size_bytes: int) -> Space:
@@ -72,7 +77,9 @@ async def _created(people: People, name: str, size_bytes: int) -> Space:
         return await people.create_space(name, quota_bytes=size_bytes)
     except CloudVergeError as error:
         if error.code == Code.EXISTS:
-            raise Refused(Code.EXISTS, f"{error.message}: to use it, write --reuse instead of --size") from None
+            raise Refused(
+                Code.EXISTS, f"{error.message}: to use it, write --reuse instead of --size"
+            ) from None
         if error.code in (Code.BAD_REQUEST, Code.INVALID):  # the name and the size are valid
             raise Refused(
                 Code.NOT_SUPPORTED,
@@ -86,18 +93,28 @@ async def _existing(people: People, name: str) -> Space:
     for space in await people.spaces():
         if (space.name, space.kind, space.role) == (name, "team", "owner"):
             if not space.quota_bytes:
-                raise Refused(Code.INVALID, f"{name} has no quota: an administrator sets one with cv admin quota space")
+                raise Refused(
+                    Code.INVALID, f"{name} has no quota: an administrator sets one with cv admin quota space"
+                )
             return space
     raise Refused(Code.NOT_FOUND, f"you own no team space named {name}: create one with --size")
 
 
 async def _token(people: People, space: Space, namespace: str) -> str:
-    body = {"space": space.id, "root": ROOT_INODE, "path": "/", "rw": True, "label": f"volume in {namespace}"[:64]}
+    body = {
+        "space": space.id,
+        "root": ROOT_INODE,
+        "path": "/",
+        "rw": True,
+        "label": f"volume in {namespace}"[:64],
+    }
     try:
         made = await people.grant(body)
     except CloudVergeError as error:
         advice = f"the space exists, but no token was made: cv volume create {space.name} --reuse tries again"
         raise type(error)(error.code, f"{error.message}; {advice}") from None
-    say(f"volume {space.name} has {size_in_words(space.quota_bytes)}. Its token is shown only now; cv revoke {made.id} ends it")
+    say(
+        f"volume {space.name} has {size_in_words(space.quota_bytes)}. Its token is shown only now; cv revoke {made.id} ends it"
+    )
     assert made.token
     return made.token

@@ -1,0 +1,221 @@
+"""The driver's answers to the calls of CSI, with real mounts, and ``cv volume create``."""
+
+import json
+import os
+import secrets
+import subprocess
+from contextlib import contextmanager
+from pathlib import Path
+
+import grpc
+import pytest
+from grpc import StatusCode
+
+from cloudverge_csi import volumes
+from cloudverge_host.mounts import mounted_at, mounted_below
+from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_protocol.errors import Refused
+from tests.csi.kubelet import Calls, call
+from tests.fixtures.cluster import PROGRAMS, detach, kill_process, try_program
+from tests.fixtures.signups import ensure_account
+
+pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+
+
+class Node:
+    """A driver, and a user with the volume ``data``. The paths have characters that shells and systemd would expand."""
+
+    def __init__(self, cluster):
+        self.cluster, self.user = cluster, f"u{secrets.token_hex(4)}"
+        self.folder = cluster.new_path("$HOME%n,'")
+        self.state, self.pod = self.folder / "state", self.folder / "pod"
+        self.socket = self.folder / "plugins_registry/csi.cloudverge.sock"
+        ensure_account(cluster.home, cluster.report, self.user)
+        self.volume = self.create("data", "--size", "10M")
+        self.start()
+
+    def cv(self, *words):
+        return try_program("cv", *words, "--cluster", self.cluster.home, "--user", self.user)
+
+    def create(self, *words):
+        done = self.cv("volume", "create", *words)
+        assert done.returncode == 0, done.stderr
+        return Calls(self.socket, done.stdout, self.folder)
+
+    def start(self):
+        folders = ("--kubelet-dir", self.folder, "--state-dir", self.state)
+        self.driver = subprocess.Popen([PROGRAMS / "cloudverge-csi", *folders])
+
+    def kill(self):
+        self.driver.kill()
+        self.driver.wait(10)
+
+    def kill_mount(self):
+        kill_process(mount_at(self.volume.staging).pid)
+
+    def outside(self):
+        return self.cluster.mount("--space", "data", user=self.user)
+
+    def close(self):
+        self.kill()
+        if mount_at(self.volume.staging):
+            self.kill_mount()
+        for path in mounted_below(self.folder):
+            detach(Path(path))
+
+
+@pytest.fixture
+def node(cluster):
+    made = Node(cluster)
+    yield made
+    made.close()
+
+
+@contextmanager
+def fails(code, words=""):
+    with pytest.raises(grpc.RpcError) as caught:
+        yield
+    assert (caught.value.code(), words in caught.value.details()) == (code, True), caught.value.details()
+
+
+def test_each_call_can_be_repeated_also_at_a_new_driver(node):
+    volume, pod = node.volume, node.pod
+    steps = [
+        (volume.stage, [volume.staging]),
+        (lambda: volume.publish(pod), [volume.staging, pod]),
+        (lambda: volume.unpublish(pod), [volume.staging]),
+        (volume.unstage, []),
+    ]
+    for step, mounted in steps:
+        step()
+        step()
+        node.kill()
+        if pod in mounted:
+            (pod / "file").write_text("without a driver")
+        node.start()
+        step()
+        assert mounted_below(node.folder) == list(map(str, mounted))
+    assert not pod.exists()
+    assert not list(node.state.rglob("token"))
+    assert (node.outside() / "file").read_text() == "without a driver"
+
+
+def test_the_driver_describes_itself_and_the_use_of_a_volume(node):
+    node.volume.publish(node.pod)
+    for _ in range(2):
+        assert call(node.socket, "GetPluginInfo", {}).text(1) == "csi.cloudverge"
+        assert not call(node.socket, "GetPluginCapabilities", {}).has(1)
+        assert call(node.socket, "Probe", {}).inner(1).number(1)
+        assert call(node.socket, "NodeGetInfo", {}).text(1)
+        assert call(node.socket, "NodeGetCapabilities", {}).has(1)
+        assert node.volume.stats(node.pod).inner(1).number(2) == 10 * 2**20
+        assert node.volume.problem(node.pod) == ""
+    command = Path(f"/proc/{mount_at(node.volume.staging).pid}/cmdline").read_text()
+    assert node.volume.secrets["token"] not in command
+    assert not node.socket.stat().st_mode & 0o077
+
+
+def test_calls_that_cannot_be_met_get_the_codes_of_the_specification(node):
+    volume = node.volume
+    for capability in ({1: {}, 3: {1: 1}}, {2: {2: ["suid"]}, 3: {1: 5}}):
+        with fails(StatusCode.FAILED_PRECONDITION):
+            volume.stage(capability)
+    with fails(StatusCode.INVALID_ARGUMENT):
+        volume.stage({})
+    with fails(StatusCode.INVALID_ARGUMENT):
+        call(node.socket, "NodeUnstageVolume", {2: str(volume.staging)})
+    with fails(StatusCode.NOT_FOUND):
+        volume.stats(node.pod)
+    for _ in range(2):
+        volume.publish(node.pod, read_only=True)
+    with pytest.raises(OSError, match="Read-only"):
+        (node.pod / "file").touch()
+    with fails(StatusCode.ALREADY_EXISTS):
+        volume.publish(node.pod)
+
+
+def test_the_id_of_a_volume_stays_text(node):
+    node.volume.id = "../../$(id) %n\n" + "long" * 100
+    node.volume.stage()
+    assert Path(mount_at(node.volume.staging).cache_dir).parents[2] == node.state
+
+
+def test_a_dead_mount_is_abnormal_and_the_next_pod_gets_a_new_one(node):
+    volume, second = node.volume, node.folder / "second"
+    volume.publish(node.pod)
+    with (node.pod / "file").open("w") as file:
+        file.write("kept")
+        file.flush()
+        os.fsync(file.fileno())
+    node.kill_mount()
+    assert "replace the pod" in volume.problem(node.pod)
+    volume.publish(second)
+    assert (second / "file").read_text() == "kept"
+    assert (bool(volume.problem(node.pod)), volume.problem(second)) == (True, "")
+    volume.unpublish(node.pod)
+    assert not node.pod.exists()
+
+
+def write_without_servers(node):
+    node.volume.publish(node.pod)
+    (node.pod / "file").write_text("first")
+    try_program("cv", "sync", node.volume.staging)
+    node.cluster.kill("metaserver")
+    (node.pod / "file").write_text("unsent")
+    node.volume.unpublish(node.pod)
+    with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
+        node.volume.unstage()
+    node.kill_mount()
+
+
+def test_unstaging_fails_until_all_is_sent_also_after_the_mount_has_died(node):
+    write_without_servers(node)
+    for _ in range(2):  # the second call finds no mount at all, as after a reboot
+        with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
+            node.volume.unstage()
+    with fails(StatusCode.UNAVAILABLE):
+        node.volume.publish(node.pod)
+    assert not node.pod.exists()
+    node.cluster.up()
+    node.volume.unstage()
+    assert mounted_at(node.volume.staging) is None
+    assert (node.outside() / "file").read_text() == "unsent"
+
+
+def test_changes_whose_token_was_revoked_are_kept_while_a_new_token_works(node):
+    write_without_servers(node)
+    node.cluster.up()
+    (grant,) = json.loads(node.cv("grants", "--json").stdout)
+    assert node.cv("revoke", grant["id"]).returncode == 0
+    with fails(StatusCode.UNAVAILABLE, "revoked"):
+        node.volume.stage()
+    renewed = node.create("data", "--reuse")
+    renewed.stage()
+    assert (renewed.staging / "file").exists()
+    with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
+        renewed.unstage()
+    assert any(b"unsent" in path.read_bytes() for path in node.state.rglob("*") if path.is_file())
+
+
+def test_a_mount_that_could_lose_inner_mounts_is_refused(node, monkeypatch):
+    monkeypatch.setattr(volumes, "OPTIONS", volumes.OPTIONS.replace(",innermounts", ""))
+    access = volumes.Access(**node.volume.attributes, **node.volume.secrets)
+    with pytest.raises(Refused, match="would detach"):
+        volumes.Volume(node.state, "data").stage(node.volume.staging, access)
+    assert mounted_at(node.volume.staging) is None
+
+
+def test_an_existing_space_gets_a_token_only_on_request(node):
+    again = node.cv("volume", "create", "data", "--size", "10M")
+    assert (again.returncode, again.stdout, "--reuse" in again.stderr) == (1, "", True)
+    assert node.cv("space", "create", "plain").returncode == 0
+    for words in (
+        ["plain", "--reuse"],
+        [node.user, "--reuse"],
+        ["new", "--size", "none"],
+        ["A: b", "--size", "1G"],
+    ):
+        assert node.cv("volume", "create", *words).returncode == 1
+    (grant,) = json.loads(node.cv("grants", "--json").stdout)
+    assert grant["space_name"] == "data"
+    assert node.create("data", "--reuse").id == node.volume.id
