@@ -46,7 +46,7 @@ class Node:
 
     @contextmanager
     def _alone(self, request: Message) -> Iterator[Volume]:
-        """A restarted kubelet repeats a call that still runs. The pods of one volume start together, so wait a little."""
+        """A restarted kubelet repeats calls that still run. Pods often start together, so this waits a little."""
         volume_id = _volume_id(request)
         lock = self._locks.setdefault(volume_id, threading.Lock())
         if not lock.acquire(timeout=2):

@@ -29,7 +29,7 @@ SETTINGS = {
 BOOT = """
 mount --bind -o ro /proc/sys /proc/sys
 for folder in /run /var/lib /var/log; do mount -t tmpfs -o mode=755 tmpfs $folder; done
-for setting; do echo ${setting#*=} >/run/setting; mount --bind /run/setting /proc/sys/${setting%=*}; rm /run/setting; done
+for each; do echo ${each#*=} >/run/value; mount --bind /run/value /proc/sys/${each%=*}; rm /run/value; done
 mount --make-rshared /
 touch /run/booted
 while :; do sleep 1000 & wait; done

@@ -27,7 +27,7 @@ class Node:
 
     def __init__(self, cluster):
         self.cluster, self.user = cluster, f"u{secrets.token_hex(4)}"
-        self.folder = cluster.new_path("$HOME%n,'")
+        self.folder = cluster.new_path("$HOME%n '")
         self.state, self.pod = self.folder / "state", self.folder / "pod"
         self.socket = self.folder / "plugins_registry/csi.cloudverge.sock"
         ensure_account(cluster.home, cluster.report, self.user)

@@ -113,8 +113,7 @@ async def _token(people: People, space: Space, namespace: str) -> str:
     except CloudVergeError as error:
         advice = f"the space exists, but no token was made: cv volume create {space.name} --reuse tries again"
         raise type(error)(error.code, f"{error.message}; {advice}") from None
-    say(
-        f"volume {space.name} has {size_in_words(space.quota_bytes)}. Its token is shown only now; cv revoke {made.id} ends it"
-    )
+    size = size_in_words(space.quota_bytes)
+    say(f"volume {space.name} has {size}. Its token is shown only now; cv revoke {made.id} ends it")
     assert made.token
     return made.token
