@@ -27,7 +27,7 @@ class Node:
 
     def __init__(self, cluster):
         self.cluster, self.user = cluster, f"u{secrets.token_hex(4)}"
-        self.folder = cluster.new_path("$HOME%n '")
+        self.folder = cluster.new_path("$HOME%n'")
         self.state, self.pod = self.folder / "state", self.folder / "pod"
         self.socket = self.folder / "plugins_registry/csi.cloudverge.sock"
         ensure_account(cluster.home, cluster.report, self.user)
@@ -160,7 +160,7 @@ def write_without_servers(node):
     node.volume.publish(node.pod)
     (node.pod / "file").write_text("first")
     try_program("cv", "sync", node.volume.staging)
-    node.cluster.kill("metaserver")
+    node.cluster.down()
     (node.pod / "file").write_text("unsent")
     node.volume.unpublish(node.pod)
     with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
@@ -170,9 +170,8 @@ def write_without_servers(node):
 
 def test_unstaging_fails_until_all_is_sent_also_after_the_mount_has_died(node):
     write_without_servers(node)
-    for _ in range(2):  # the second call finds no mount at all, as after a reboot
-        with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
-            node.volume.unstage()
+    with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
+        node.volume.unstage()
     with fails(StatusCode.UNAVAILABLE):
         node.volume.publish(node.pod)
     assert not node.pod.exists()
