@@ -84,6 +84,7 @@ def test_the_tables_name_only_what_exists():
     places = [
         *" ".join(AREAS.values()).split(),
         *programs.DEBIAN,
+        *programs.LARGE_CONDA,
         *(name.split("::")[0] for name in tiers.SLOW),
     ]
     assert [place for place in places if not any(f.startswith(f"tests/{place}") for f in TEST_FILES)] == []
@@ -114,6 +115,7 @@ def test_each_program_that_a_test_needs_is_installed_for_its_file():
         "bwrap": "bubblewrap", "etcd": "etcd-server", "gdbus": "libglib2.0-bin", "gio": "libglib2.0-bin",
         "linux.uml": "user-mode-linux", "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
         "soffice": "libreoffice-writer-nogui", "Xvfb": "xvfb", "emacs": "emacs-nox", "trash-put": "trash-cli",
+        "busybox": "busybox-static",
     }  # fmt: skip
     of_dev = re.findall(
         r"[\w.-]+", " ".join(re.findall(r'^for_\w+="([^"]*)"', (ROOT / "dev").read_text(), re.M))

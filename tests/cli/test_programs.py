@@ -12,8 +12,18 @@ import pytest
 
 ROOT = Path(__file__).parents[2]
 SCRIPTS = tomllib.loads((ROOT / "pyproject.toml").read_text())["project"]["scripts"]
-BLOCKED = {"cvmount": "trio", "mount.fuse.cloudverge": "trio", "cloudverge-web": "hypercorn"}
-EXTRAS = {"cvmount": "mount", "mount.fuse.cloudverge": "mount", "cloudverge-web": "web"}
+BLOCKED = {
+    "cvmount": "trio",
+    "mount.fuse.cloudverge": "trio",
+    "cloudverge-web": "hypercorn",
+    "cloudverge-csi": "grpc",
+}
+EXTRAS = {
+    "cvmount": "mount",
+    "mount.fuse.cloudverge": "mount",
+    "cloudverge-web": "web",
+    "cloudverge-csi": "csi",
+}
 
 
 def start(script: str, argument: str, *blocked: str, **variables: str) -> subprocess.CompletedProcess[str]:

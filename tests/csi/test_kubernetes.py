@@ -18,7 +18,10 @@ from tests.fixtures.waiting import wait_until
 
 pytestmark = [
     pytest.mark.skipif(os.geteuid() != 0, reason="needs root"),
-    *map(needs, (str(KUBERNETES / "kubelet"), "containerd", "runc", "busybox")),
+    pytest.mark.skipif(
+        not (KUBERNETES / "kubelet").exists(), reason="needs Kubernetes: see tests/programs.py"
+    ),
+    *map(needs, ("containerd", "runc", "busybox")),
     pytest.mark.timeout(900),
 ]
 GUIDE = Path(__file__).parents[2] / "docs/guides/kubernetes.md"
