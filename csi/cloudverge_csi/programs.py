@@ -40,7 +40,8 @@ def cvumount(mountpoint: Path, *, force: bool = False) -> None:
 
 def bind(source: Path, target: Path, *, read_only: bool) -> None:
     """Show ``source`` at ``target``, too."""
-    _run("mount", ["mount", "--bind", *(["-o", "ro"] if read_only else []), str(source), str(target)])
+    options = ["-o", "ro,nosuid,nodev"] if read_only else []  # any option replaces those of the source
+    _run("mount", ["mount", "--bind", *options, str(source), str(target)])
 
 
 def _run(program: str, command: Sequence[str], given: bytes = b"") -> None:

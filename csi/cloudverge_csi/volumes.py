@@ -7,6 +7,7 @@ The driver remembers nothing. It reads the mount table, the records of running m
 
 VOLUME and TOKEN end with hashes. Each token has a folder, because the state of a mount belongs to one grant.
 Of a state folder, the driver deletes only the cache: the rest can hold changes that the servers have refused.
+The file ``token`` stays until the folder has no such changes and no unsent ones. Operators rely on that.
 """
 
 import contextlib
@@ -129,6 +130,9 @@ class Volume:
             self._unmount(staging, state)
             if has_unsent(state):
                 raise _unsent(state, "the mount could not send them")
+        if any(state.glob("recovery/*")):
+            reason = "the servers have refused them. Copy what you need, then delete this folder"
+            raise _unsent(state / "recovery", reason)
         (folder / "token").unlink(missing_ok=True)
         shutil.rmtree(state / "blocks", ignore_errors=True)
 

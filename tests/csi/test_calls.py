@@ -3,8 +3,9 @@
 import json
 import os
 import secrets
+import shutil
 import subprocess
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 
 import grpc
@@ -16,7 +17,7 @@ from cloudverge_host.mounts import mounted_at, mounted_below
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
 from tests.csi.kubelet import Calls, call
-from tests.fixtures.cluster import PROGRAMS, detach, kill_process, try_program
+from tests.fixtures.cluster import PROGRAMS, detach, kill_process, try_program, wait_until
 from tests.fixtures.signups import ensure_account
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -130,6 +131,7 @@ def test_calls_that_cannot_be_met_get_the_codes_of_the_specification(node):
         volume.publish(node.pod, read_only=True)
     with pytest.raises(OSError, match="Read-only"):
         (node.pod / "file").touch()
+    assert os.statvfs(node.pod).f_flag & (os.ST_NOSUID | os.ST_NODEV) == os.ST_NOSUID | os.ST_NODEV
     with fails(StatusCode.ALREADY_EXISTS):
         volume.publish(node.pod)
 
@@ -196,6 +198,28 @@ def test_changes_whose_token_was_revoked_are_kept_while_a_new_token_works(node):
     assert any(b"unsent" in path.read_bytes() for path in node.state.rglob("*") if path.is_file())
 
 
+def test_unstaging_names_what_a_running_mount_has_saved_after_its_token_was_revoked(node):
+    node.volume.publish(node.pod)
+    file = os.open(node.pod / "file", os.O_WRONLY | os.O_CREAT)
+    os.write(file, b"only here")
+    (grant,) = json.loads(node.cv("grants", "--json").stdout)
+    assert node.cv("revoke", grant["id"]).returncode == 0
+    wait_until(
+        lambda: list(node.state.glob("*/*/state/recovery/*/files/file")), 90, "the mount saves the file"
+    )
+    with suppress(OSError):
+        os.close(file)
+    node.volume.unpublish(node.pod)
+    renewed = node.create("data", "--reuse")
+    renewed.stage()
+    with fails(StatusCode.UNAVAILABLE, "/state/recovery: the servers have refused them"):
+        renewed.unstage()
+    (token,) = node.state.rglob("token")
+    shutil.rmtree(token.parent / "state/recovery")
+    renewed.unstage()
+    assert not list(node.state.rglob("token"))
+
+
 def test_a_mount_that_could_lose_inner_mounts_is_refused(node, monkeypatch):
     monkeypatch.setattr(volumes, "OPTIONS", volumes.OPTIONS.replace(",innermounts", ""))
     access = volumes.Access(**node.volume.attributes, **node.volume.secrets)
@@ -212,6 +236,7 @@ def test_an_existing_space_gets_a_token_only_on_request(node):
         ["plain", "--reuse"],
         [node.user, "--reuse"],
         ["new", "--size", "none"],
+        ["6", "--size", "1G"],
         ["A: b", "--size", "1G"],
     ):
         assert node.cv("volume", "create", *words).returncode == 1

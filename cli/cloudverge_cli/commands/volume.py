@@ -49,6 +49,8 @@ def create_volume(
         raise typer.BadParameter("use either --size for a new volume, or --reuse", param_hint="--size")
     check_name(name)
     check_name(namespace)
+    if name.isdecimal():
+        raise Refused(Code.INVALID, f"commands would take {name} for the number of a space: add a letter")
     size_bytes = 0 if reuse else parse_size(size, needs_unit=True)
     if not reuse and size_bytes == NONE:
         raise Refused(Code.INVALID, "a volume needs a quota: write a size such as 10G")
