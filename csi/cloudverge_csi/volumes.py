@@ -50,6 +50,14 @@ def _status(mount: MountRecord) -> Status:
     return next(ask(Path(mount.socket), "progress", ANSWER_S))
 
 
+def _is_useless(mount: MountRecord, access: Access) -> bool:
+    """Whether it has lost its right, or waits for a server that has another address or CA now."""
+    status, folder = _status(mount), Path(mount.cache_dir).parent
+    known = ((folder / "server").read_bytes(), (folder / "ca.pem").read_bytes())
+    has_moved = known != (access.server.encode(), access.ca.encode())
+    return bool(status.get("right_ended") or (has_moved and status.get("is_away")))
+
+
 def _device_at(path: Path) -> str:
     """The device of a CloudVerge mount at this path; empty if there is none."""
     there = mounted_at(path)
@@ -68,15 +76,15 @@ class Volume:
         return next((each for each in ours if _device_at(Path(each.mountpoint))), None)
 
     def stage(self, staging: Path, access: Access) -> None:
-        """Make sure that a working mount is at ``staging``. One that has died or lost its right is replaced."""
+        """Make sure that a working mount is at ``staging``. One that has died or is useless is replaced."""
         mount = self._running()
         if mount is not None and mount.mountpoint != str(staging):
             raise Refused(Code.NOT_SUPPORTED, f"the volume is already staged at {mount.mountpoint}")
-        if mount is not None and _status(mount).get("right_ended"):
+        if mount is not None and _is_useless(mount, access):
             programs.cvumount(staging, force=True)
             mount = None
         if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
-            programs.cvumount(staging)
+            self.unstage(staging)  # the kubelet does not, after this error
             raise Refused(
                 Code.NOT_SUPPORTED,
                 "the kernel of this node would detach what pods mount inside the volume: use Linux 6.2 or later",
@@ -85,8 +93,10 @@ class Volume:
     def _store(self, access: Access) -> Path:
         folder = self._folder / _hash(access.token)
         make_folder(folder)
-        for name, text in (("server", access.server), ("ca.pem", access.ca), ("token", access.token)):
-            write_atomically(folder / name, text.encode())
+        for each in self._folder.glob("*"):  # the changes of earlier tokens must find a server that has moved
+            write_atomically(each / "server", access.server.encode())
+            write_atomically(each / "ca.pem", access.ca.encode())
+        write_atomically(folder / "token", access.token.encode())
         return folder
 
     def _mount(self, staging: Path, folder: Path) -> MountRecord:
@@ -131,7 +141,7 @@ class Volume:
             if has_unsent(state):
                 raise _unsent(state, "the mount could not send them")
         if any(state.glob("recovery/*")):
-            reason = "the servers have refused them. Copy what you need, then delete this folder"
+            reason = "they cannot be sent. Copy what you need, then delete this folder"
             raise _unsent(state / "recovery", reason)
         (folder / "token").unlink(missing_ok=True)
         shutil.rmtree(state / "blocks", ignore_errors=True)
@@ -180,5 +190,5 @@ class Volume:
 
 def _unsent(state: Path, reason: str) -> Unavailable:
     return Unavailable(
-        Code.UNAVAILABLE, f"the volume stays staged, and unsent changes stay in {state}: {reason}"
+        Code.UNAVAILABLE, f"unstaging is not finished, and unsent changes stay in {state}: {reason}"
     )

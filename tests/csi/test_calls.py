@@ -5,6 +5,8 @@ import os
 import secrets
 import shutil
 import subprocess
+import time
+from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager, suppress
 from pathlib import Path
 
@@ -198,12 +200,20 @@ def test_changes_whose_token_was_revoked_are_kept_while_a_new_token_works(node):
     assert any(b"unsent" in path.read_bytes() for path in node.state.rglob("*") if path.is_file())
 
 
+def write_until_refused(file):
+    with suppress(OSError):
+        for _ in range(90_000):
+            os.write(file, b"only here")
+            time.sleep(0.001)
+
+
 def test_unstaging_names_what_a_running_mount_has_saved_after_its_token_was_revoked(node):
     node.volume.publish(node.pod)
     file = os.open(node.pod / "file", os.O_WRONLY | os.O_CREAT)
-    os.write(file, b"only here")
     (grant,) = json.loads(node.cv("grants", "--json").stdout)
-    assert node.cv("revoke", grant["id"]).returncode == 0
+    with ThreadPoolExecutor(1) as pod:  # it writes until its access ends, so the last bytes are unsent
+        pod.submit(write_until_refused, file)
+        assert node.cv("revoke", grant["id"]).returncode == 0
     wait_until(
         lambda: list(node.state.glob("*/*/state/recovery/*/files/file")), 90, "the mount saves the file"
     )
@@ -212,7 +222,7 @@ def test_unstaging_names_what_a_running_mount_has_saved_after_its_token_was_revo
     node.volume.unpublish(node.pod)
     renewed = node.create("data", "--reuse")
     renewed.stage()
-    with fails(StatusCode.UNAVAILABLE, "/state/recovery: the servers have refused them"):
+    with fails(StatusCode.UNAVAILABLE, "/state/recovery: they cannot be sent"):
         renewed.unstage()
     (token,) = node.state.rglob("token")
     shutil.rmtree(token.parent / "state/recovery")
@@ -226,6 +236,41 @@ def test_a_mount_that_could_lose_inner_mounts_is_refused(node, monkeypatch):
     with pytest.raises(Refused, match="would detach"):
         volumes.Volume(node.state, "data").stage(node.volume.staging, access)
     assert mounted_at(node.volume.staging) is None
+    assert not list(node.state.rglob("token"))
+
+
+def test_unsent_changes_of_an_earlier_token_reach_a_server_that_has_moved(node):
+    write_without_servers(node)
+    node.cluster.up()
+    (stored,) = node.state.rglob("server")
+    stored.write_text("an address that is gone")
+    renewed = node.create("data", "--reuse")
+    assert "127.0.0.1" in renewed.attributes["server"]
+    renewed.attributes["server"] = renewed.attributes["server"].replace("127.0.0.1", "localhost")
+    renewed.stage()
+    renewed.unstage()
+    assert (node.outside() / "file").read_text() == "unsent"
+
+
+def test_a_mount_that_waits_for_an_old_address_is_replaced_and_keeps_its_changes(node):
+    volume = node.volume
+    volume.publish(node.pod)
+    (node.pod / "file").write_text("first")
+    try_program("cv", "sync", volume.staging)
+    node.cluster.down()
+    (node.pod / "file").write_text("unsent")
+    volume.unpublish(node.pod)
+    with fails(StatusCode.UNAVAILABLE, "unsent changes stay in"):
+        volume.unstage()
+    volume.stage()
+    waiting = mount_at(volume.staging).pid
+    volume.attributes["server"] = volume.attributes["server"].replace("127.0.0.1", "localhost")
+    with fails(StatusCode.UNAVAILABLE):
+        volume.stage()
+    node.cluster.up()
+    volume.stage()
+    assert mount_at(volume.staging).pid != waiting
+    assert (volume.staging / "file").read_text() == "unsent"
 
 
 def test_an_existing_space_gets_a_token_only_on_request(node):
