@@ -34,6 +34,7 @@ class ServerState:
     silent: bool = False
     disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
     is_disk_stale: bool = False  # ``disk`` may be from before a reboot, which changes it
+    is_at_limit: bool = False  # it is full although its disk has room
 
     @property
     def drive(self) -> str:

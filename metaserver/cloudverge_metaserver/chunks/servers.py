@@ -29,7 +29,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.witnesses import HAS_WITNESS
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
-from cloudverge_protocol.ids import ServerId
+from cloudverge_protocol.ids import CHUNK_BYTES, ServerId
 from cloudverge_protocol.receipts import KEY_BYTES, heartbeat_is_genuine
 from cloudverge_wire.jointoken import INVALID_MESSAGE, may_be_at
 
@@ -437,6 +437,7 @@ class Servers:
             silent,
             record["disk"],
             bool(record["disk"]) and (silent or record["server"] not in self._beating),
+            record["full"] and record["disk_free_bytes"] - record["open_bytes"] >= CHUNK_BYTES,
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
         if silent:

@@ -58,13 +58,12 @@ class Disk:
 def disks_of(servers: Sequence[tuple[ServerState, int]]) -> list[Disk]:
     """Group the servers that answer, each given with its size, by the free space that they share.
 
-    A server that refuses chunks counts alone. It may have reached its own limit, and then space that the other servers
-    of its disk have or gain does not help it.
+    A server that has reached its own limit counts alone: space that the others on its disk gain does not help it.
     """
     sharing: dict[str | ServerId, list[tuple[ServerState, int]]] = {}
     for state, size_bytes in servers:
         if not state.silent:
-            key = state.disk if state.disk and not state.full else state.server
+            key = state.disk if state.disk and not state.is_at_limit else state.server
             sharing.setdefault(key, []).append((state, size_bytes))
     return [
         Disk(tuple(state for state, _ in group), max(size for _, size in group)) for group in sharing.values()

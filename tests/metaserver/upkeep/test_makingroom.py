@@ -102,6 +102,18 @@ async def test_the_copies_of_history_on_several_full_servers_are_not_added_up(wo
     assert await trash(world) == left
 
 
+@pytest.mark.parametrize(("disk_free", "left"), [(0, []), (50 * GIB, [b"notes"])])
+async def test_servers_on_one_disk_share_what_is_freed_unless_each_is_at_its_own_limit(
+    world, disk_free, left
+):
+    await delete_a_file(await open_space(world), b"notes", 40 * MIB)
+    await let_pass(world, 3)
+    for server in world.keys:
+        await world.servers.beat(server, Heartbeat(0, 100 * GIB, 0, 0, True, "sda", disk_free))
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == left
+
+
 async def test_a_warning_comes_first_and_ends_when_there_is_room_again(world):
     mount = await open_space(world)
     for name in (b"a", b"b"):

@@ -2,6 +2,7 @@
 
 import itertools
 import math
+from functools import partial
 from typing import NamedTuple
 
 import pytest
@@ -82,10 +83,9 @@ def make_room(servers, copy_counts, shared_disk=""):
     """A model of servers that each have a limit of their own. Returns them when no step is left."""
     servers = list(servers)
     while True:
+        state = partial(ServerState, host="host", port=1, rack="", disk=shared_disk)
         states = [
-            ServerState(
-                n, "host", 1, "", each.free, 0, each.free < 64 * MIB, each.is_draining, disk=shared_disk
-            )
+            state(n, free_bytes=each.free, draining=each.is_draining, is_at_limit=each.free < 64 * MIB)
             for n, each in enumerate(servers)
         ]
         found = shortage_of(disks_of([(each, servers[each.server].size) for each in states]), *copy_counts)
