@@ -185,6 +185,8 @@ def restore_and_see(cluster, mount, backup, wanted):
 
     program("cv", "restore-backup", backup, "--dir", cluster.home, "--yes", within_s=180)
     cluster.up()
+    # Offline, the cache may show the same files.
+    wait_until(lambda: not mount.status()["is_away"], BACK_WITHIN_S, "the mount is online")
     wait_until(is_shown, BACK_WITHIN_S, f"the mount shows {wanted}")
     mount.sync()
 
