@@ -44,6 +44,11 @@ class Capacity:
             free = min(free, self.cap_bytes - self.stored_bytes)
         return max(0, free - claimed_bytes - self.reserved_bytes(room))
 
+    def over_limit_bytes(self, room: Room, claimed_bytes: int) -> int:
+        """The bytes to free here before ``cap_bytes`` allows a new chunk, however much room the disk has."""
+        wanted = self.stored_bytes + claimed_bytes + self.reserved_bytes(room) + CHUNK_BYTES
+        return max(0, wanted - self.cap_bytes) if self.cap_bytes else 0
+
     def check(self, room: Room, claimed_bytes: int, wanted_bytes: int) -> None:
         """Refuse a chunk that could not be stored."""
         free = self.free_bytes(room, claimed_bytes)

@@ -66,6 +66,7 @@ class Report(msgspec.Struct, frozen=True):
     stored_bytes: int = 0
     last_chunk: int = 0  # the highest id here, while nothing else shows which database is ours
     bucket: BucketReport | None = None
+    over_limit_bytes: int = 0
 
 
 class Address(msgspec.Struct, frozen=True):

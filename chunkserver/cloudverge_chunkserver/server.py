@@ -240,6 +240,7 @@ class ChunkServer(Member):
             disk_free_bytes=max(0, room.free_bytes - store.capacity.reserved_bytes(room)),
             stored_bytes=store.capacity.stored_bytes,
             last_chunk=0 if self.home.membership and self.home.marks.seen.mark else store.last_loaded,
+            over_limit_bytes=store.capacity.over_limit_bytes(room, claimed),
         )
 
     def figures(self) -> dict[str, float]:

@@ -243,3 +243,17 @@ def test_with_a_full_spill_a_document_is_saved_and_rm_makes_room_without_the_ser
     assert sorted(path.name for path in mount.path.iterdir()) == ["document", "other film"]
     assert (mount / "document").read_bytes() == b"new"
     assert (mount / "other film").read_bytes() == PIECE[::-1] + PIECE * (count - 1)
+
+
+def test_the_metaserver_learns_how_much_a_server_must_free_to_get_below_its_own_limit(make_cluster):
+    limit, reserve = 32 << 20, 4 << 20
+    settings = {"CAPACITY_BYTES": limit, "RESERVE_BYTES": reserve}
+    cluster = make_cluster(
+        environment={f"CLOUDVERGE_CHUNKSERVER_{name}": str(value) for name, value in settings.items()}
+    )
+    cluster.up()
+
+    def reported() -> set[int]:
+        return {row[0] for row in cluster.sql("select over_limit_bytes from meta.servers")}
+
+    wait_until(lambda: reported() == {CHUNK_BYTES + reserve - limit}, 30, "each server has reported it")

@@ -75,6 +75,7 @@ class HeartbeatBody(SeenBody):
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
     stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
+    over_limit_bytes: Bytes64 = pydantic.Field(0, description="to free before its own limit allows a chunk")
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
     bucket: GatewayBody | None = None

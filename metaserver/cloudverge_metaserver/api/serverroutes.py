@@ -89,6 +89,7 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.disk,
         body.disk_free_bytes,
         max(0, body.stored_bytes),
+        body.over_limit_bytes,
         *((body.bucket.owner, body.bucket.trouble) if body.bucket else ()),
     )
     await cluster.servers.beat(server, said)

@@ -35,6 +35,7 @@ class ServerState:
     disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
     is_disk_stale: bool = False  # ``disk`` may be from before a reboot, which changes it
     is_at_limit: bool = False  # it is full although its disk has room
+    over_limit_bytes: int = 0  # to free here before its own limit allows a chunk; released servers report 0
 
     @property
     def drive(self) -> str:

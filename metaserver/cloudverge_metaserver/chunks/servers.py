@@ -84,16 +84,17 @@ _MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HA
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
-        disk = $7, disk_free_bytes = $8, stored_bytes = $9, bucket_owner = $10, bucket_trouble = $11,
-        last_seen = case when $12 then 'infinity' else clock_timestamp() end,
-        last_stored = case when $12 then clock_timestamp() end
+        disk = $7, disk_free_bytes = $8, stored_bytes = $9, over_limit_bytes = $10,
+        bucket_owner = $11, bucket_trouble = $12,
+        last_seen = case when $13 then 'infinity' else clock_timestamp() end,
+        last_stored = case when $13 then clock_timestamp() end
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
 _SNAPSHOT: Final = f"""
     select s.server, s.uuid, s.host, s.frame_port, s.http_url, s.rack, s.free_bytes, s.capacity_bytes, s.chunks,
         s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes, s.folder,
-        s.bucket, s.bucket_owner, s.bucket_trouble,
+        s.over_limit_bytes, s.bucket, s.bucket_owner, s.bucket_trouble,
         s.bucket is not null and s.bucket_owner = (select history from public.cluster)
             and not {HAS_WITNESS} as owns_bucket,
         extract(epoch from clock_timestamp() - nullif(s.last_seen, 'infinity'))::float8 as unheard_s,
@@ -153,6 +154,7 @@ class Heartbeat:
     disk: str = ""
     disk_free_bytes: int = 0
     stored_bytes: int = 0
+    over_limit_bytes: int = 0
     bucket_owner: str = ""
     bucket_trouble: str = ""
 
@@ -438,6 +440,7 @@ class Servers:
             record["disk"],
             bool(record["disk"]) and (silent or record["server"] not in self._beating),
             record["full"] and record["disk_free_bytes"] - record["open_bytes"] >= CHUNK_BYTES,
+            record["over_limit_bytes"],
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
         if silent:

@@ -5,7 +5,7 @@ disk, where these numbers would be most of it, are the limits shares of its size
 """
 
 from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from typing import Final
 
 from cloudverge_metaserver.chunks.placement import ServerState
@@ -25,6 +25,7 @@ class Disk:
 
     servers: tuple[ServerState, ...]
     size_bytes: int
+    over_limit: frozenset[ServerId] = frozenset()  # no deletion brings these below their own limits
 
     @property
     def ids(self) -> tuple[ServerId, ...]:
@@ -33,7 +34,7 @@ class Disk:
     @property
     def copies(self) -> int:
         """How many copies of a new chunk its servers would take, if they had room."""
-        return sum(not each.draining for each in self.servers)
+        return sum(not each.draining and each.server not in self.over_limit for each in self.servers)
 
     @property
     def free_bytes(self) -> int:
@@ -93,19 +94,33 @@ class Shortage:
         """The disks without room for a chunk, once history is to give way. The claims of open chunks count as used."""
         return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
 
+    @property
+    def to_measure(self) -> set[tuple[ServerId, ...]]:
+        """The groups of servers whose history decides whether ``refusing`` could take a chunk again."""
+        alone = {(each.server,) for disk in self.refusing for each in disk.servers if each.over_limit_bytes}
+        return alone | {disk.ids for disk in self.refusing}
+
     def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> "Shortage | None":
-        """The shortage without the disks that would take no chunk even after all their history is gone.
+        """The shortage without the disks and servers that would take no chunk even after all their history is gone.
 
         Spaces that need more servers than are left do not count, because no deletion lets them write.
-        ``freeable``: the bytes that could be freed on each of ``refusing``, by its ``ids``.
+        ``freeable``: the bytes that could be freed on each of ``to_measure``.
         """
         usable = [
-            disk
+            replace(disk, over_limit=_staying_over_limit(disk, freeable))
             for disk in self.disks
             if disk.free_bytes + freeable.get(disk.ids, CHUNK_BYTES) >= CHUNK_BYTES
         ]
         most = sum(disk.copies for disk in usable)
         return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
+
+
+def _staying_over_limit(disk: Disk, freeable: Mapping[tuple[ServerId, ...], int]) -> frozenset[ServerId]:
+    return frozenset(
+        each.server
+        for each in disk.servers
+        if freeable.get((each.server,), each.over_limit_bytes) < each.over_limit_bytes
+    )
 
 
 def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:

@@ -36,7 +36,9 @@ class MakingRoom:
     ) -> None:
         self._database, self._servers, self._delete = database, servers, delete
         self._measuring = Measuring(database)
-        self._measuring_alone: dict[tuple[ServerId, ...], Measuring] = {}  # for each disk that refuses chunks
+        self._measuring_alone: dict[
+            tuple[ServerId, ...], Measuring
+        ] = {}  # for each of ``Shortage.to_measure``
         self._wait = Wait()
 
     async def run(self) -> bool:
@@ -63,8 +65,8 @@ class MakingRoom:
     async def _curable_shortage(self) -> Shortage | None:
         shortage = await self._servers.shortage()
         self._measuring_alone = {
-            disk.ids: self._measuring_alone.get(disk.ids) or Measuring(self._database)
-            for disk in (shortage.refusing if shortage else ())
+            servers: self._measuring_alone.get(servers) or Measuring(self._database)
+            for servers in (shortage.to_measure if shortage else ())
         }
         freeable = {}
         for servers, measuring in self._measuring_alone.items():

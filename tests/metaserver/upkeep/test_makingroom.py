@@ -114,6 +114,22 @@ async def test_servers_on_one_disk_share_what_is_freed_unless_each_is_at_its_own
     assert await trash(world) == left
 
 
+@pytest.mark.parametrize("disk_free", [0, 50 * GIB])
+@pytest.mark.parametrize(("over_limit", "left"), [(64 * MIB, []), (10 * GIB, [b"a", b"b"])])
+async def test_history_stays_if_the_servers_would_still_be_over_their_own_limits(
+    world, disk_free, over_limit, left
+):
+    mount = await open_space(world)
+    for name in (b"a", b"b"):
+        await delete_a_file(mount, name, LARGE)
+    await let_pass(world, 3)
+    for server in world.keys:
+        said = Heartbeat(0, 100 * GIB, 0, 0, True, "sda", disk_free, over_limit_bytes=over_limit)
+        await world.servers.beat(server, said)
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == left
+
+
 async def test_a_warning_comes_first_and_ends_when_there_is_room_again(world):
     mount = await open_space(world)
     for name in (b"a", b"b"):

@@ -7,6 +7,7 @@ from typing import NamedTuple
 
 import pytest
 
+from cloudverge_metaserver.access.freespace import Room, shares
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.shortage import Disk, Shortage, disks_of, shortage_of
 from cloudverge_metaserver.upkeep.roomplan import (
@@ -90,7 +91,7 @@ def make_room(servers, copy_counts, shared_disk=""):
         ]
         found = shortage_of(disks_of([(each, servers[each.server].size) for each in states]), *copy_counts)
         found = found and found.where_freeing_helps(
-            {each.ids: sum(servers[n].history for n in each.ids) for each in found.refusing}
+            {ids: sum(servers[n].history for n in ids) for ids in found.to_measure}
         )
         holders = {n: servers[n] for n in found.servers if servers[n].history} if found else {}
         total = sum(each.history for each in holders.values())
@@ -116,6 +117,51 @@ def test_only_servers_that_then_take_chunks_lose_history_and_every_space_writes_
         assert sum(each.free >= 64 * MIB for each in after) >= possible, before
         for old, new in zip(before, after, strict=True):
             assert old == new or (possible and old.could_take_a_chunk()), before
+
+
+class Limited(NamedTuple):
+    below_limit: int  # negative if the operator has lowered the limit below what the server stores
+    history: int
+
+
+def make_room_on_one_disk(disk_free, servers, copies):
+    """A model of servers with limits that share one disk. Returns the bytes deleted, and whether a chunk fits."""
+    deleted = 0
+    while True:
+        free = [max(0, min(disk_free, each.below_limit)) for each in servers]
+        states = [
+            ServerState(
+                *(n, "host", 1, "", share),
+                disk="sda",
+                is_at_limit=free[n] < 64 * MIB <= disk_free,
+                over_limit_bytes=max(0, 64 * MIB - servers[n].below_limit),
+            )
+            for n, share in enumerate(shares([Room(each, 0, "sda", disk_free) for each in free]))
+        ]
+        found = shortage_of(disks_of([(each, 100 * GIB) for each in states]), copies)
+        found = found and found.where_freeing_helps(
+            {ids: sum(servers[n].history for n in ids) for ids in found.to_measure}
+        )
+        holders = [n for n in found.servers if servers[n].history] if found else []
+        total = sum(servers[n].history for n in holders)
+        if not holders or not (step := plan_room(found, Freeable(0, {}, {1: total}))).spaces:
+            return deleted, sum(each >= 64 * MIB for each in free) >= copies
+        for n in holders:
+            freed = min(servers[n].history, -(-step.wanted_bytes // len(holders)))
+            servers[n] = Limited(servers[n].below_limit + freed, servers[n].history - freed)
+            disk_free, deleted = disk_free + freed, deleted + freed
+
+
+@pytest.mark.parametrize("copies", [1, 2])
+@pytest.mark.parametrize("disk_free", [0, 40 * MIB, 200 * MIB, 50 * GIB])
+def test_history_goes_exactly_if_both_the_disk_and_the_limits_then_allow_a_chunk(disk_free, copies):
+    amounts = itertools.product([-5 * GIB, -MIB, 0, 40 * MIB, 50 * GIB], [0, 40 * MIB, 64 * MIB, 6 * GIB])
+    for before in itertools.combinations_with_replacement(itertools.starmap(Limited, amounts), 2):
+        able = sum(each.below_limit + each.history >= 64 * MIB for each in before)
+        is_possible = able >= copies and disk_free + sum(each.history for each in before) >= 64 * MIB
+        deleted, fits = make_room_on_one_disk(disk_free, list(before), copies)
+        assert fits == is_possible, before
+        assert is_possible or not deleted, before
 
 
 @pytest.mark.parametrize("free", [8 * GIB, 50 * GIB])
