@@ -225,6 +225,7 @@ class Registration:
             "http_url": address.http_url,
             "capacity_bytes": report.capacity_bytes,
             "free_bytes": report.free_bytes,
+            "over_limit_bytes": report.over_limit_bytes,
             "receipt_key": base64.b64encode(self._home.receipt_key).decode(),
             "rack": address.rack,
             "csr": self._renewal.request(),

@@ -11,6 +11,7 @@ from cloudverge_wire.marks import HISTORIES_MAX, Mark, Seen
 _NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store it
 Text255 = Annotated[str, pydantic.Field(max_length=255, pattern=_NO_NUL)]
 Bytes64 = Annotated[int, pydantic.Field(ge=0, le=ID_MAX)]
+OverLimit = Annotated[Bytes64, pydantic.Field(description="to free before its own limit allows a chunk")]
 IsKnown = Annotated[bool, pydantic.Field(description="false: copies may be missing that are not counted yet")]
 
 
@@ -56,6 +57,7 @@ class RegisterBody(SeenBody):
     receipt_key: Annotated[str, pydantic.Field(pattern=r"^[A-Za-z0-9+/_-]{43}=?$")]  # 32 bytes in base64
     capacity_bytes: Bytes64
     free_bytes: Bytes64
+    over_limit_bytes: OverLimit = 0
     rack: Text255 = ""
     folder: Text255 = ""
     cluster: str = ""
@@ -75,7 +77,7 @@ class HeartbeatBody(SeenBody):
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
     stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
-    over_limit_bytes: Bytes64 = pydantic.Field(0, description="to free before its own limit allows a chunk")
+    over_limit_bytes: OverLimit = 0
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
     bucket: GatewayBody | None = None

@@ -54,7 +54,9 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
                 body.free_bytes,
                 node,
                 body.folder if not node and body.folder.startswith(("chunkserver-", "gateway-")) else "",
-                *((body.bucket.name, body.bucket.proof) if body.bucket else ()),
+                body.bucket.name if body.bucket else None,
+                body.bucket.proof if body.bucket else "",
+                body.over_limit_bytes,
             )
         )
         cluster.servers.admit(server)

@@ -48,13 +48,13 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
     insert into meta.servers as s (uuid, host, frame_port, http_url, rack, receipt_key, capacity_bytes, free_bytes,
-        node, folder, bucket)
-    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
+        node, folder, bucket, over_limit_bytes)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)
     on conflict (uuid) do update set host = excluded.host, frame_port = excluded.frame_port,
         http_url = excluded.http_url, rack = excluded.rack, capacity_bytes = excluded.capacity_bytes,
         free_bytes = excluded.free_bytes, last_seen = clock_timestamp(), node = excluded.node,
         draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder,
-        bucket_owner = '', bucket_trouble = '', last_stored = null
+        bucket_owner = '', bucket_trouble = '', last_stored = null, over_limit_bytes = excluded.over_limit_bytes
     where s.receipt_key = excluded.receipt_key and s.bucket is not distinct from excluded.bucket
     returning server
 """
@@ -140,6 +140,7 @@ class Registration:
     folder: str = ""
     bucket: str | None = None  # of a gateway
     bucket_proof: str = ""
+    over_limit_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -269,6 +270,7 @@ class Servers:
                 said.node,
                 said.folder,
                 said.bucket,
+                said.over_limit_bytes,
             )
         if server is None:
             _log.warning("a server claims another's place", uuid=said.uuid, host=said.host)

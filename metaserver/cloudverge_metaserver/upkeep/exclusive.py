@@ -41,14 +41,19 @@ MAY_BE_FREED: Final = f"""c.past_bytes > 0 and {COPIES} > 0
 # What ``cleaning`` would take for unused once all history is gone. It counts a range once for each file that names it.
 _LOOKS_UNUSED: Final = """coalesce(c.kept_bytes + c.past_bytes, c.sealed_length, c.durable_length)
     - c.live_bytes + c.past_bytes as looks_unused, c.kept_bytes is not null as is_cleaned"""
+UNSEARCHED: Final = "coalesce(c.kept_bytes + c.past_bytes, c.sealed_length) - c.live_bytes"
+# Unused bytes that are too few for ``cleaning``. It frees them together with the exclusive pages of their chunk.
+_UNCLEANED: Final = f"""case when {UNSEARCHED} between 0 and {FULL.share_of_chunk} * c.sealed_length
+    then {UNSEARCHED} else 0 end as uncleaned"""
 _CHUNKS: Final = f"""
-    select c.chunk, coalesce(c.sealed_length, c.durable_length) as length, {COPIES} as copies, {_LOOKS_UNUSED}
+    select c.chunk, coalesce(c.sealed_length, c.durable_length) as length, {COPIES} as copies, {_LOOKS_UNUSED},
+        {_UNCLEANED}
     from meta.chunks c
     where c.space = $2 and {MAY_BE_FREED} order by c.past_bytes desc limit {CHUNKS_MAX}
 """  # noqa: S608  # our own texts
 _COUNTED_CHUNKS: Final = f"""
     select chunk, coalesce(sealed_length, durable_length) as length, 1 as copies, {ID_MAX} as looks_unused,
-        false as is_cleaned
+        false as is_cleaned, 0 as uncleaned
     from meta.chunks
     where space = $1 and past_bytes > 0 order by past_bytes desc limit {CHUNKS_MAX}
 """  # noqa: S608
@@ -74,6 +79,7 @@ class Exclusive(NamedTuple):
     pages: _Pages
     copies: Mapping[ChunkId, int]
     has_all_chunks: bool
+    uncleaned_bytes: int = 0  # unused already, but freed only together with these pages
 
     @property
     def size_bytes(self) -> int:
@@ -124,14 +130,17 @@ async def _find(
     if past:
         async for rows in all_extents(connection, space):
             _add(kept, await asyncio.to_thread(_pages_of, rows, past))
-    pages = {}
+    pages, uncleaned = {}, {}
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
-        freed_bytes = min(own.bit_count() * PAGE_BYTES, looks_unused[chunk])
+        unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
+        uncleaned[chunk] = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
+        freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned[chunk], looks_unused[chunk])
         if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
             pages[chunk] = own
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
-    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX)
+    uncleaned_bytes = sum(uncleaned[chunk] * copies[chunk] for chunk in pages)
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, uncleaned_bytes)
 
 
 async def select_oldest(

@@ -13,7 +13,13 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.backups import keeps, needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL
-from cloudverge_metaserver.upkeep.exclusive import COPIES, MAY_BE_FREED, end_of_pause, find_exclusive
+from cloudverge_metaserver.upkeep.exclusive import (
+    COPIES,
+    MAY_BE_FREED,
+    UNSEARCHED,
+    end_of_pause,
+    find_exclusive,
+)
 from cloudverge_metaserver.upkeep.roomplan import Freeable
 from cloudverge_protocol.ids import ServerId, SpaceId
 
@@ -21,7 +27,7 @@ _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
 # The exclusive pages of a space do not change unless these numbers do.
 _HISTORIES: Final = f"""
-    select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes),
+    select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes),
         array(select number from meta.snapshots n where n.space = c.space order by 1)
     from meta.chunks c where {MAY_BE_FREED} group by c.space
 """  # noqa: S608  # our own texts
@@ -50,7 +56,6 @@ _CLEANABLE_COPIES: Final = f"""(
         and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> 1)
         and not {HAS_DIFFERING_COPY}
 )"""  # noqa: S608
-_UNSEARCHED: Final = "coalesce(c.kept_bytes + c.past_bytes, c.sealed_length) - c.live_bytes"
 # The two steps of ``deadchunks`` (dead chunks, doomed replicas), and of ``cleaning`` (pages to find, pages to free).
 _RELEASED: Final = f"""
     select coalesce(sum(size), 0)::bigint from (
@@ -60,10 +65,10 @@ _RELEASED: Final = f"""
         select c.sealed_length from meta.replicas r join meta.chunks c on c.chunk = r.chunk
         where r.state = 6 and r.server + 0 = any($1::bigint[])
         union all
-        select sum(({_UNSEARCHED}) * {_CLEANABLE_COPIES}) from meta.chunks c
+        select sum(({UNSEARCHED}) * {_CLEANABLE_COPIES}) from meta.chunks c
         where c.state = 2 and c.pinned_by is null and c.live_bytes > 0
-            and {_UNSEARCHED} > {FULL.share_of_chunk} * c.sealed_length and not {needed_since("now()")}
-        group by c.space having sum({_UNSEARCHED}) > {FULL.unused_bytes}
+            and {UNSEARCHED} > {FULL.share_of_chunk} * c.sealed_length and not {needed_since("now()")}
+        group by c.space having sum({UNSEARCHED}) > {FULL.unused_bytes}
         union all
         select {_NOT_PRESENT} * {_CLEANABLE_COPIES} from meta.chunks c
         where c.state = 2 and exists (
@@ -77,6 +82,7 @@ _RELEASED: Final = f"""
 class _Measured(NamedTuple):
     counters: list[object]
     size_bytes: int
+    uncleaned_bytes: int
     pause_until_s: float
 
 
@@ -97,7 +103,13 @@ class Measuring:
                 for space, *counters in await connection.fetch(_HISTORIES, servers)
             }
         self._known = {space: known for space, known in self._known.items() if space in history}
-        return Freeable(total["size"], {row["name"]: row["size"] for row in holds}, history, released)
+        return Freeable(
+            total["size"],
+            {row["name"]: row["size"] for row in holds},
+            {space: each.size_bytes for space, each in history.items()},
+            released,
+            sum(each.uncleaned_bytes for each in history.values()),
+        )
 
     def forget(self, space: SpaceId) -> None:
         """Measure this space again the next time, without a pause."""
@@ -105,10 +117,11 @@ class Measuring:
 
     async def _history(
         self, connection: Connection, servers: Sequence[ServerId], space: SpaceId, counters: list[object]
-    ) -> int:
+    ) -> _Measured:
         known, began_s = self._known.get(space), time.monotonic()
         if known is None or (known.counters != counters and began_s >= known.pause_until_s):
-            size = (await find_exclusive(connection, servers, space)).size_bytes
-            known = _Measured(counters, size, end_of_pause(began_s, time.monotonic()))
+            found = await find_exclusive(connection, servers, space)
+            pause_until_s = end_of_pause(began_s, time.monotonic())
+            known = _Measured(counters, found.size_bytes, found.uncleaned_bytes, pause_until_s)
             self._known[space] = known
-        return known.size_bytes
+        return known

@@ -36,9 +36,8 @@ class MakingRoom:
     ) -> None:
         self._database, self._servers, self._delete = database, servers, delete
         self._measuring = Measuring(database)
-        self._measuring_alone: dict[
-            tuple[ServerId, ...], Measuring
-        ] = {}  # for each of ``Shortage.to_measure``
+        # One for each group of servers in ``Shortage.to_measure``.
+        self._measuring_alone: dict[tuple[ServerId, ...], Measuring] = {}
         self._wait = Wait()
 
     async def run(self) -> bool:
@@ -71,7 +70,7 @@ class MakingRoom:
         freeable = {}
         for servers, measuring in self._measuring_alone.items():
             found = await measuring.everything(servers)
-            freeable[servers] = found.total_bytes + found.released_bytes
+            freeable[servers] = found.total_bytes + found.released_bytes + found.uncleaned_bytes
         return shortage.where_freeing_helps(freeable) if shortage else None
 
     async def _end_hold(self, name: str) -> bool:

@@ -5,7 +5,7 @@ import stat
 import pytest
 
 from cloudverge_auth.mail.health import problems_in
-from cloudverge_metaserver.chunks.servers import Heartbeat
+from cloudverge_metaserver.chunks.servers import Heartbeat, Registration
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.earlylosses import AT_RISK, history_problems
 from cloudverge_metaserver.namespace.versions import PastFiles
@@ -125,6 +125,42 @@ async def test_history_stays_if_the_servers_would_still_be_over_their_own_limits
     await let_pass(world, 3)
     for server in world.keys:
         said = Heartbeat(0, 100 * GIB, 0, 0, True, "sda", disk_free, over_limit_bytes=over_limit)
+        await world.servers.beat(server, said)
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == left
+
+
+async def test_a_lowered_limit_counts_before_the_first_heartbeat(world):
+    mount = await open_space(world)
+    for name in (b"a", b"b"):
+        await delete_a_file(mount, name, LARGE)
+    await let_pass(world, 3)
+    for row in await world.sql(
+        "select uuid, host, frame_port, http_url, rack, receipt_key from meta.servers"
+    ):
+        await world.servers.register(Registration(*row, 10 * GIB, 0, over_limit_bytes=10 * GIB))
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == [b"a", b"b"]
+
+
+@pytest.mark.parametrize("second", [3 * MIB, 10 * MIB])
+@pytest.mark.parametrize(("beyond", "left"), [(0, []), (MIB, [b"second"])])
+async def test_deleted_bytes_that_were_too_few_for_cleaning_count_with_the_history_in_their_chunk(
+    world, second, beyond, left
+):
+    mount, first = await open_space(world), 6 * MIB
+    whole = await store_a_file(mount, b"whole", LARGE)
+    kept, deleted = mount.create(1, b"kept"), mount.create(1, b"second")
+    await mount.do(kept, CloneRange(whole.ino, first + second, LARGE - first - second, kept.ino, 0, NOW_NS))
+    await mount.do(deleted, CloneRange(whole.ino, first, second, deleted.ino, 0, NOW_NS))
+    await mount.do(Unlink(1, b"whole", whole.ino, False, NOW_NS))
+    await world.sql("delete from meta.past_extents")
+    await world.sql("delete from meta.past_dentries")
+    await world.sql("update meta.chunks set live_bytes = $1, past_bytes = 0", LARGE - first)
+    await mount.do(Unlink(1, b"second", deleted.ino, False, NOW_NS))
+    await let_pass(world, 3)
+    for server in world.keys:
+        said = Heartbeat(55 * MIB, 100 * GIB, 0, 0, True, over_limit_bytes=first + second + beyond)
         await world.servers.beat(server, said)
     await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
     assert await trash(world) == left
