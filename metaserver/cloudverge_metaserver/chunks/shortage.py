@@ -4,6 +4,7 @@ The limits are numbers of free bytes, so a large disk that other programs keep a
 disk, where these numbers would be most of it, are the limits shares of its size.
 """
 
+import math
 from collections.abc import Mapping, Sequence
 from dataclasses import dataclass, field, replace
 from typing import Final
@@ -16,6 +17,9 @@ NEEDED_SHARE: Final = 0.15
 NEEDED_BYTES_MIN: Final = CHUNK_BYTES + (1 << 20)  # a chunkserver without space for a chunk refuses writes
 WARNING_BYTES: Final = 10 << 30
 WARNING_SHARE: Final = 0.25
+# A server is further over its own limit only if the operator has lowered the limit, perhaps by mistake.
+# What a large deletion frees is known only roughly, so all history could go without making room.
+OVER_LIMIT_BYTES_MAX: Final = 2 * CHUNK_BYTES
 TIGHT_SHARE: Final = 0.25  # of its size that a server should have free
 
 
@@ -25,7 +29,7 @@ class Disk:
 
     servers: tuple[ServerState, ...]
     size_bytes: int
-    over_limit: frozenset[ServerId] = frozenset()  # no deletion brings these below their own limits
+    over_limit: frozenset[ServerId] = frozenset()  # no history is deleted to bring these below their limits
 
     @property
     def ids(self) -> tuple[ServerId, ...]:
@@ -119,7 +123,7 @@ def _staying_over_limit(disk: Disk, freeable: Mapping[tuple[ServerId, ...], int]
     return frozenset(
         each.server
         for each in disk.servers
-        if freeable.get((each.server,), each.over_limit_bytes) < each.over_limit_bytes
+        if each.over_limit_bytes > min(OVER_LIMIT_BYTES_MAX, freeable.get((each.server,), math.inf))
     )
 
 

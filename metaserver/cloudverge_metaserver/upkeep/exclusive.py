@@ -79,7 +79,6 @@ class Exclusive(NamedTuple):
     pages: _Pages
     copies: Mapping[ChunkId, int]
     has_all_chunks: bool
-    uncleaned_bytes: int = 0  # unused already, but freed only together with these pages
 
     @property
     def size_bytes(self) -> int:
@@ -130,17 +129,16 @@ async def _find(
     if past:
         async for rows in all_extents(connection, space):
             _add(kept, await asyncio.to_thread(_pages_of, rows, past))
-    pages, uncleaned = {}, {}
+    pages = {}
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
         unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
-        uncleaned[chunk] = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
-        freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned[chunk], looks_unused[chunk])
+        uncleaned = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
+        freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned, looks_unused[chunk])
         if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
             pages[chunk] = own
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
-    uncleaned_bytes = sum(uncleaned[chunk] * copies[chunk] for chunk in pages)
-    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, uncleaned_bytes)
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX)
 
 
 async def select_oldest(

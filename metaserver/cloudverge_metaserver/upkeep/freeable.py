@@ -82,7 +82,6 @@ _RELEASED: Final = f"""
 class _Measured(NamedTuple):
     counters: list[object]
     size_bytes: int
-    uncleaned_bytes: int
     pause_until_s: float
 
 
@@ -103,13 +102,7 @@ class Measuring:
                 for space, *counters in await connection.fetch(_HISTORIES, servers)
             }
         self._known = {space: known for space, known in self._known.items() if space in history}
-        return Freeable(
-            total["size"],
-            {row["name"]: row["size"] for row in holds},
-            {space: each.size_bytes for space, each in history.items()},
-            released,
-            sum(each.uncleaned_bytes for each in history.values()),
-        )
+        return Freeable(total["size"], {row["name"]: row["size"] for row in holds}, history, released)
 
     def forget(self, space: SpaceId) -> None:
         """Measure this space again the next time, without a pause."""
@@ -117,11 +110,10 @@ class Measuring:
 
     async def _history(
         self, connection: Connection, servers: Sequence[ServerId], space: SpaceId, counters: list[object]
-    ) -> _Measured:
+    ) -> int:
         known, began_s = self._known.get(space), time.monotonic()
         if known is None or (known.counters != counters and began_s >= known.pause_until_s):
-            found = await find_exclusive(connection, servers, space)
-            pause_until_s = end_of_pause(began_s, time.monotonic())
-            known = _Measured(counters, found.size_bytes, found.uncleaned_bytes, pause_until_s)
+            size = (await find_exclusive(connection, servers, space)).size_bytes
+            known = _Measured(counters, size, end_of_pause(began_s, time.monotonic()))
             self._known[space] = known
-        return known
+        return known.size_bytes

@@ -22,14 +22,12 @@ class Freeable(NamedTuple):
     ``held_bytes``: deleted contents that only daily backups still keep. ``holds``: how much of this each backup keeps,
     the oldest backup first. ``history``: the trash and the earlier states of each space, without named snapshots.
     ``released_bytes``: contents that nothing keeps any more, and that the background jobs have yet to free.
-    ``uncleaned_bytes``: unused contents that are freed only together with the history in their chunks.
     """
 
     held_bytes: int
     holds: Mapping[str, int]
     history: Mapping[SpaceId, int]
     released_bytes: int = 0
-    uncleaned_bytes: int = 0
 
     @property
     def total_bytes(self) -> int:

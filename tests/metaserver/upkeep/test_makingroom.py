@@ -115,7 +115,7 @@ async def test_servers_on_one_disk_share_what_is_freed_unless_each_is_at_its_own
 
 
 @pytest.mark.parametrize("disk_free", [0, 50 * GIB])
-@pytest.mark.parametrize(("over_limit", "left"), [(64 * MIB, []), (10 * GIB, [b"a", b"b"])])
+@pytest.mark.parametrize(("over_limit", "left"), [(64 * MIB, []), (125 * MIB, [b"a", b"b"])])
 async def test_history_stays_if_the_servers_would_still_be_over_their_own_limits(
     world, disk_free, over_limit, left
 ):
@@ -143,10 +143,9 @@ async def test_a_lowered_limit_counts_before_the_first_heartbeat(world):
     assert await trash(world) == [b"a", b"b"]
 
 
-@pytest.mark.parametrize("second", [3 * MIB, 10 * MIB])
-@pytest.mark.parametrize(("beyond", "left"), [(0, []), (MIB, [b"second"])])
-async def test_deleted_bytes_that_were_too_few_for_cleaning_count_with_the_history_in_their_chunk(
-    world, second, beyond, left
+@pytest.mark.parametrize(("second", "left"), [(4 * MIB, []), (MIB, [b"second"])])
+async def test_history_goes_if_cleaning_then_frees_it_together_with_bytes_that_were_deleted_before(
+    world, second, left
 ):
     mount, first = await open_space(world), 6 * MIB
     whole = await store_a_file(mount, b"whole", LARGE)
@@ -159,10 +158,7 @@ async def test_deleted_bytes_that_were_too_few_for_cleaning_count_with_the_histo
     await world.sql("update meta.chunks set live_bytes = $1, past_bytes = 0", LARGE - first)
     await mount.do(Unlink(1, b"second", deleted.ino, False, NOW_NS))
     await let_pass(world, 3)
-    for server in world.keys:
-        said = Heartbeat(55 * MIB, 100 * GIB, 0, 0, True, over_limit_bytes=first + second + beyond)
-        await world.servers.beat(server, said)
-    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    await thin(world, 64 * MIB)
     assert await trash(world) == left
 
 

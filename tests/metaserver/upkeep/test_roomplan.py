@@ -154,10 +154,12 @@ def make_room_on_one_disk(disk_free, servers, copies):
 
 @pytest.mark.parametrize("copies", [1, 2])
 @pytest.mark.parametrize("disk_free", [0, 40 * MIB, 200 * MIB, 50 * GIB])
-def test_history_goes_exactly_if_both_the_disk_and_the_limits_then_allow_a_chunk(disk_free, copies):
+def test_history_goes_exactly_if_the_disk_and_limits_that_were_not_lowered_then_allow_a_chunk(
+    disk_free, copies
+):
     amounts = itertools.product([-5 * GIB, -MIB, 0, 40 * MIB, 50 * GIB], [0, 40 * MIB, 64 * MIB, 6 * GIB])
     for before in itertools.combinations_with_replacement(itertools.starmap(Limited, amounts), 2):
-        able = sum(each.below_limit + each.history >= 64 * MIB for each in before)
+        able = sum(64 * MIB - each.below_limit <= min(each.history, 128 * MIB) for each in before)
         is_possible = able >= copies and disk_free + sum(each.history for each in before) >= 64 * MIB
         deleted, fits = make_room_on_one_disk(disk_free, list(before), copies)
         assert fits == is_possible, before
