@@ -33,21 +33,18 @@ class Capacity:
 
     def reserved_bytes(self, room: Room) -> int:
         """The bytes that appends may not use."""
-        if self.reserve_bytes >= 0:
-            return self.reserve_bytes
-        return min(_RESERVE_CHUNKS * CHUNK_BYTES, self.total_bytes(room) // _RESERVE_SHARE)
+        return self.reserve_bytes if self.reserve_bytes >= 0 else self._default_reserve_bytes(room)
 
     def free_bytes(self, room: Room, claimed_bytes: int) -> int:
         """The free bytes for new chunks, if OPEN chunks may still grow by ``claimed_bytes``."""
-        free = room.free_bytes
+        free = room.free_bytes - self.reserved_bytes(room)
         if self.cap_bytes:
-            free = min(free, self.cap_bytes - self.stored_bytes)
-        return max(0, free - claimed_bytes - self.reserved_bytes(room))
+            free = min(free, self._below_limit_bytes(room))
+        return max(0, free - claimed_bytes)
 
     def over_limit_bytes(self, room: Room, claimed_bytes: int) -> int:
         """The bytes to free here before ``cap_bytes`` allows a new chunk, however much room the disk has."""
-        wanted = self.stored_bytes + claimed_bytes + self.reserved_bytes(room) + CHUNK_BYTES
-        return max(0, wanted - self.cap_bytes) if self.cap_bytes else 0
+        return max(0, claimed_bytes + CHUNK_BYTES - self._below_limit_bytes(room)) if self.cap_bytes else 0
 
     def check(self, room: Room, claimed_bytes: int, wanted_bytes: int) -> None:
         """Refuse a chunk that could not be stored."""
@@ -57,3 +54,11 @@ class Capacity:
                 Code.NO_SPACE,
                 f"this chunkserver has {free} bytes left, and {wanted_bytes} are needed: use another server",
             )
+
+    def _default_reserve_bytes(self, room: Room) -> int:
+        return min(_RESERVE_CHUNKS * CHUNK_BYTES, self.total_bytes(room) // _RESERVE_SHARE)
+
+    def _below_limit_bytes(self, room: Room) -> int:
+        # A larger reserve is for a database on the same disk, and ``cv up`` chooses it anew at each start.
+        own_reserve = min(self.reserved_bytes(room), self._default_reserve_bytes(room))
+        return self.cap_bytes - self.stored_bytes - own_reserve

@@ -21,7 +21,7 @@ class Settings(ServerSettings):
         "", description="address at which other machines reach this server, if not --host"
     )
     capacity_bytes: int = Field(
-        0, ge=0, description="bytes to use at most, with the reserve (0: the whole disk)"
+        0, ge=0, description="bytes to use at most, with a reserve of up to 128 MiB (0: the whole disk)"
     )
     reserve_bytes: int = Field(
         -1, ge=-1, description="bytes to keep free for cleaning (-1: 128 MiB, or an eighth of a small disk)"

@@ -40,6 +40,15 @@ def test_free_space_excludes_reserved_bytes(cap, stored, claimed, reserve, free)
     assert capacity.free_bytes(Room(2000 * MIB, 1000 * MIB), claimed) == free
 
 
+@pytest.mark.parametrize("reserve", [160 * MIB, 544 * MIB, 2080 * MIB])
+@pytest.mark.parametrize(("stored", "free", "over"), [(400, 772, 0), (1150, 22, 42), (2000, 0, 892)])
+def test_the_reserve_for_a_database_on_the_same_disk_does_not_count_against_the_limit(
+    reserve, stored, free, over
+):
+    capacity, room = Capacity(1300 * MIB, stored * MIB, reserve), Room(100_000 * MIB, 50_000 * MIB)
+    assert (capacity.free_bytes(room, 0), capacity.over_limit_bytes(room, 0)) == (free * MIB, over * MIB)
+
+
 def test_a_chunk_that_might_not_fit_is_refused_before_its_first_byte(open_store, writer_of):
     store = open_store(MemDisk(), cap_bytes=100 * MIB)
     writer = writer_of(store)
