@@ -32,7 +32,7 @@ class Capacity:
         return min(self.cap_bytes or room.total_bytes, room.total_bytes)
 
     def reserved_bytes(self, room: Room) -> int:
-        """The bytes that appends may not use."""
+        """The bytes of the disk that appends may not use."""
         return self.reserve_bytes if self.reserve_bytes >= 0 else self._default_reserve_bytes(room)
 
     def free_bytes(self, room: Room, claimed_bytes: int) -> int:
