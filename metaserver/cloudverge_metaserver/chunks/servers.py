@@ -245,16 +245,7 @@ class Servers:
             raise ProtocolFault(Code.BAD_REQUEST, f"a receipt key has {KEY_BYTES} bytes")
         async with self._database.transaction() as connection:
             await connection.execute(ONE_AT_A_TIME)
-            if await connection.fetchval(_REMOVED, said.uuid, said.node):
-                raise Denied(
-                    Code.FORBIDDEN,
-                    "this storage node was removed from the cluster: to add it again, run cv add-node there",
-                )
-            if await connection.fetchval(_HAS_ANOTHER, said.uuid, said.node):
-                raise Denied(
-                    Code.FORBIDDEN,
-                    "this storage node already has another data folder: get a new code with cv add-node",
-                )
+            await _admit_node(connection, said)
             await _admit_gateway(connection, said)
             await connection.execute(_END_FORMER_NODE, said.uuid, said.node, said.receipt_key)
             server = await connection.fetchval(
@@ -465,6 +456,20 @@ class Servers:
             bool(record["bucket_owner"]) and not record["bucket_trouble"],
             record["owns_bucket"],
             record["bucket_trouble"],
+        )
+
+
+async def _admit_node(connection: Connection, said: Registration) -> None:
+    """Refuse a storage node that was removed, or that has a server already."""
+    if await connection.fetchval(_REMOVED, said.uuid, said.node):
+        raise Denied(
+            Code.FORBIDDEN,
+            "this storage node was removed from the cluster: to add it again, run cv add-node there",
+        )
+    if await connection.fetchval(_HAS_ANOTHER, said.uuid, said.node):
+        raise Denied(
+            Code.FORBIDDEN,
+            "this storage node already has another data folder: get a new code with cv add-node",
         )
 
 
