@@ -7,6 +7,7 @@ from pathlib import Path
 
 from cloudverge_mount.kernel.mounttable import unmount
 from tests.fixtures.cluster import program
+from tests.offsite.backups import Site
 from tests.vaults.conftest import NAME, PASSPHRASE
 
 SECRET_NAME, SECRET_TEXT = "marker-name-7d1f", b"marker text 93ab\n"
@@ -30,6 +31,17 @@ def commands_and_environments():
     return text
 
 
+def offsite_backup_and_its_export(cluster):
+    """The export is what the operator reads, who has the key of the off-site backup."""
+    site = Site(cluster)
+    site.set()
+    site.run()
+    export, done = site.try_export()
+    assert done.returncode == 0, done.stderr
+    assert files_with(OPEN_TEXT, export), "the export has what is outside the vault"
+    return site.target, export
+
+
 def test_markers_are_nowhere_on_the_servers_or_in_caches_and_stock_gocryptfs_opens_an_export(
     make_cluster, vaults
 ):
@@ -51,8 +63,8 @@ def test_markers_are_nowhere_on_the_servers_or_in_caches_and_stock_gocryptfs_ope
         program("cv", "backup", "--dir", cluster.home, "--to", vaults.folder / "backups").split()[-1]
     )
     program("cv", "export", backup, "--chunks", cluster.home, "--to", out)
+    places = (cluster.home, mount.cache, backup, out, *offsite_backup_and_its_export(cluster))
     cluster.sql("checkpoint")
-    places = (cluster.home, mount.cache, backup, out)
     assert [files_with(each, *places) for each in secrets] == [[]] * len(secrets)
     assert files_with(OPEN_TEXT, cluster.home / "chunkserver-1"), "the search finds what is not encrypted"
     assert files_with(OPEN_NAME.encode(), cluster.home)
