@@ -24,11 +24,16 @@ def test_a_second_device_is_told_who_writes_and_reads_each_append(pair, vaults):
     assert (
         vaults.record(reader).reason == f"{pair.ann.user} on {socket.gethostname()} has it open for writing"
     )
+    lines = []
     with (writer / "log").open("a", buffering=1) as log:
         for number in range(30):
             log.write(f"{number}\n")
-            assert (reader / "log").read_text().split() == [*map(str, range(number + 1))]
+            lines.append(str(number))
+            # Until the writer closes the file, other devices see it as it was committed last.
+            wait_until(lambda: (reader / "log").read_text().split() == lines, what="the reader has each line")
         assert pair.ann.status()["changed_open_files"] == [], "or the reader would close the writer's vault"
+        log.write("last\n")
+    assert (reader / "log").read_text().split() == [*lines, "last"]
     with pytest.raises(OSError) as refusal:
         append(reader / "log", "at once\n")
     assert refusal.value.errno == errno.EROFS
