@@ -73,12 +73,17 @@ _Pages = dict[ChunkId, int]
 
 
 class Exclusive(NamedTuple):
-    """The exclusive pages of a space, and how many copies each chunk has on the disks with little room."""
+    """The exclusive pages of a space, and how many copies each chunk has on the disks with little room.
+
+    ``unsure_bytes``: the part of ``size_bytes`` that may stay. History goes in steps, and the rest that a step leaves in
+    a chunk with kept pages can be too small for ``cleaning``.
+    """
 
     space: SpaceId
     pages: _Pages
     copies: Mapping[ChunkId, int]
     has_all_chunks: bool
+    unsure_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -129,16 +134,20 @@ async def _find(
     if past:
         async for rows in all_extents(connection, space):
             _add(kept, await asyncio.to_thread(_pages_of, rows, past))
-    pages = {}
+    pages, unsure_bytes = {}, 0
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
         unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
         uncleaned = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
         freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned, looks_unused[chunk])
-        if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
+        least_bytes = int(least_share * chunks[chunk]["length"])
+        if not kept[chunk]:
             pages[chunk] = own
+        elif freed_bytes > least_bytes:
+            pages[chunk] = own
+            unsure_bytes += (least_bytes - uncleaned) * chunks[chunk]["copies"]
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
-    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX)
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, unsure_bytes)
 
 
 async def select_oldest(

@@ -82,6 +82,7 @@ _RELEASED: Final = f"""
 class _Measured(NamedTuple):
     counters: list[object]
     size_bytes: int
+    unsure_bytes: int
     pause_until_s: float
 
 
@@ -102,7 +103,13 @@ class Measuring:
                 for space, *counters in await connection.fetch(_HISTORIES, servers)
             }
         self._known = {space: known for space, known in self._known.items() if space in history}
-        return Freeable(total["size"], {row["name"]: row["size"] for row in holds}, history, released)
+        return Freeable(
+            total["size"],
+            {row["name"]: row["size"] for row in holds},
+            {space: each.size_bytes for space, each in history.items()},
+            released,
+            sum(each.unsure_bytes for each in history.values()),
+        )
 
     def forget(self, space: SpaceId) -> None:
         """Measure this space again the next time, without a pause."""
@@ -110,10 +117,11 @@ class Measuring:
 
     async def _history(
         self, connection: Connection, servers: Sequence[ServerId], space: SpaceId, counters: list[object]
-    ) -> int:
+    ) -> _Measured:
         known, began_s = self._known.get(space), time.monotonic()
         if known is None or (known.counters != counters and began_s >= known.pause_until_s):
-            size = (await find_exclusive(connection, servers, space)).size_bytes
-            known = _Measured(counters, size, end_of_pause(began_s, time.monotonic()))
+            found = await find_exclusive(connection, servers, space)
+            pause_until_s = end_of_pause(began_s, time.monotonic())
+            known = _Measured(counters, found.size_bytes, found.unsure_bytes, pause_until_s)
             self._known[space] = known
-        return known.size_bytes
+        return known

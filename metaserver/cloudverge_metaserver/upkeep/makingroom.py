@@ -70,7 +70,7 @@ class MakingRoom:
         freeable = {}
         for servers, measuring in self._measuring_alone.items():
             found = await measuring.everything(servers)
-            freeable[servers] = found.total_bytes + found.released_bytes
+            freeable[servers] = found.total_bytes - found.unsure_bytes + found.released_bytes
         return shortage.where_freeing_helps(freeable) if shortage else None
 
     async def _end_hold(self, name: str) -> bool:

@@ -22,12 +22,14 @@ class Freeable(NamedTuple):
     ``held_bytes``: deleted contents that only daily backups still keep. ``holds``: how much of this each backup keeps,
     the oldest backup first. ``history``: the trash and the earlier states of each space, without named snapshots.
     ``released_bytes``: contents that nothing keeps any more, and that the background jobs have yet to free.
+    ``unsure_bytes``: the part of ``history`` that cleaning may leave on the disks.
     """
 
     held_bytes: int
     holds: Mapping[str, int]
     history: Mapping[SpaceId, int]
     released_bytes: int = 0
+    unsure_bytes: int = 0
 
     @property
     def total_bytes(self) -> int:
