@@ -459,7 +459,8 @@ def _jobs(
         return await repairer.run()
 
     deletion = Deletion(database, servers, links, desk, settings.delete_grace_s)
-    cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
+    thinning = Thinning(database, servers, settings.retention)
+    cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s, thinning.holds_up_cleaning)
     copies = copycount.CopyCount(database, wake.look_at_all_chunks)
     compare = comparing.Comparing(database, Digests(database, links, desk), wake.copies_changed)
     listing = Inventory(database, links, desk, servers)
@@ -471,7 +472,7 @@ def _jobs(
         Job("reap", Reaper(database).run, 10.0, kicked=wake.reap),
         Job("delete", deletion.run, 3.0, database, wake.delete),
         Job("clean", cleaning.run, CLEAN_EVERY_S, database, wake.clean),
-        Job("thin", Thinning(database, servers, settings.retention).run, 10.0, database, wake.thin),
+        Job("thin", thinning.run, 10.0, database, wake.thin),
         Job("repair", repair, 5.0, database, wake.repair),
         Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
         Job("digests", compare.run, comparing.EVERY_S, database, keeps_pace=compare.is_within_round),

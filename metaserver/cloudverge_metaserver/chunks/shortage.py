@@ -110,13 +110,20 @@ class Shortage:
         Spaces that need more servers than are left do not count, because no deletion lets them write.
         ``freeable``: the bytes that could be freed on each of ``to_measure``.
         """
-        usable = [
+        usable = self._usable(freeable)
+        most = sum(disk.copies for disk in usable)
+        return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
+
+    def with_room_after(self, freeable: Mapping[tuple[ServerId, ...], int]) -> set[ServerId]:
+        """The servers that have room for a chunk once ``freeable`` is freed."""
+        return {each for disk in self._usable(freeable) for each in disk.ids if each not in disk.over_limit}
+
+    def _usable(self, freeable: Mapping[tuple[ServerId, ...], int]) -> list[Disk]:
+        return [
             replace(disk, over_limit=_staying_over_limit(disk, freeable))
             for disk in self.disks
             if disk.free_bytes + freeable.get(disk.ids, CHUNK_BYTES) >= CHUNK_BYTES
         ]
-        most = sum(disk.copies for disk in usable)
-        return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
 
 
 def _staying_over_limit(disk: Disk, freeable: Mapping[tuple[ServerId, ...], int]) -> frozenset[ServerId]:

@@ -23,7 +23,7 @@ A server that is away frees the pages after its return. The pages of a chunk in 
 import asyncio
 import time
 import zlib
-from collections.abc import Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -71,11 +71,12 @@ _BEGIN: Final = f"""
 # If the metaserver stops before this, the next pass finds the same pages.
 _STORE: Final = """
     with found as (
-        select * from unnest($2::bigint[], $3::bytea[], $4::bigint[]) k(chunk, pages, unused)
+        select * from unnest($2::bigint[], $3::bytea[], $4::bigint[], $6::bigint[]) k(chunk, pages, unused, size)
     ), stored as (
         insert into meta.unused_pages (chunk, found_at, pages) select chunk, $1, pages from found
     )
-    update meta.chunks m set kept_bytes = m.kept_bytes - found.unused, has_all_pages = m.chunk = any($5::bigint[])
+    update meta.chunks m set kept_bytes = m.kept_bytes - found.unused, has_all_pages = m.chunk = any($5::bigint[]),
+        found_bytes = found.size
     from found where m.chunk = found.chunk
 """
 _DUE: Final = f"""
@@ -88,7 +89,7 @@ _DUE: Final = f"""
     order by u.waits_for is not null, u.found_at limit $2
 """  # noqa: S608
 _FREED: Final = "delete from meta.unused_pages where chunk = $1 and found_at <= $2"
-_RENEW_DIGEST: Final = "update meta.chunks set needs_digest = true where chunk = $1"
+_CLEANED: Final = "update meta.chunks set needs_digest = true, freed_bytes = $2 where chunk = $1"
 _FAILED: Final = """
     update meta.unused_pages set found_at = clock_timestamp() where chunk = $1 and found_at = $2
 """
@@ -130,6 +131,11 @@ class Pages:
         """Whether there is nothing to free."""
         return 0 not in self._used
 
+    @property
+    def unused_bytes(self) -> int:
+        """The size of all unused pages, including those that were freed before."""
+        return min(self._length, self._used.count(0) * PAGE_BYTES)
+
     def pack(self) -> bytes:
         """The form for the database."""
         return zlib.compress(self._used, 1)
@@ -152,13 +158,22 @@ class Pages:
 
 
 class Cleaning:
-    """Cleans the space with the most unused bytes in each pass. ``grace_s``: for reads under way."""
+    """Cleans the space with the most unused bytes in each pass.
+
+    ``grace_s``: for reads under way. While ``must_wait`` is true, no search for unused pages begins.
+    """
 
     def __init__(
-        self, database: Database, servers: Servers, links: Links, desk: TicketDesk, grace_s: float
+        self,
+        database: Database,
+        servers: Servers,
+        links: Links,
+        desk: TicketDesk,
+        grace_s: float,
+        must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
-        self._grace_s = grace_s
+        self._grace_s, self._must_wait = grace_s, must_wait
         self._answering = set[ServerId]()  # in this pass
 
     async def run(self) -> bool:
@@ -170,7 +185,7 @@ class Cleaning:
         async with self._database.connection() as connection:
             space = await connection.fetchval(_SPACES, *worth)
         grace_s = min(self._grace_s, TIGHT_GRACE_S) if is_tight else self._grace_s
-        if space is not None:
+        if space is not None and not self._must_wait():
             await self._find(SpaceId(space), worth.share_of_chunk, 0 if is_tight else PAUSE_FACTOR)
             await asyncio.sleep(grace_s)
         return await self._free(grace_s, is_tight) > 0
@@ -187,9 +202,10 @@ class Cleaning:
                     await asyncio.to_thread(note_used, pages, [row["packed"] for row in regions])
         packed = await asyncio.to_thread(lambda: [each.pack() for each in pages.values()])
         unused = [row["unused"] for row in rows]
+        sizes = [each.unused_bytes for each in pages.values()]
         whole = [row["chunk"] for row in rows if row["had_all_pages"] and pages[row["chunk"]].are_all_used]
         async with self._database.on_space(space) as connection:
-            await connection.execute(_STORE, found_at, list(pages), packed, unused, whole)
+            await connection.execute(_STORE, found_at, list(pages), packed, unused, whole, sizes)
 
     async def _free(self, grace_s: float, is_tight: bool) -> int:
         """Free the pages that nothing needs any more; returns in how many chunks."""
@@ -199,11 +215,11 @@ class Cleaning:
         cleaned = 0
         for chunk, found_at, pages, waits_for, length in due:
             began_s = time.monotonic()
-            unused = Pages(length, pages).unused()
-            is_done, away = await self._clean(ChunkId(chunk), unused, waits_for)
+            found = Pages(length, pages)
+            is_done, away = await self._clean(ChunkId(chunk), found.unused(), waits_for)
             async with self._database.connection() as connection:
                 if is_done:
-                    await connection.execute(_RENEW_DIGEST, chunk)
+                    await connection.execute(_CLEANED, chunk, found.unused_bytes)
                 if away:
                     await connection.execute(_WAITS, chunk, found_at, away)
                 else:

@@ -47,13 +47,13 @@ _UNCLEANED: Final = f"""case when {UNSEARCHED} between 0 and {FULL.share_of_chun
     then {UNSEARCHED} else 0 end as uncleaned"""
 _CHUNKS: Final = f"""
     select c.chunk, coalesce(c.sealed_length, c.durable_length) as length, {COPIES} as copies, {_LOOKS_UNUSED},
-        {_UNCLEANED}
+        {_UNCLEANED}, c.found_bytes
     from meta.chunks c
     where c.space = $2 and {MAY_BE_FREED} order by c.past_bytes desc limit {CHUNKS_MAX}
 """  # noqa: S608  # our own texts
 _COUNTED_CHUNKS: Final = f"""
     select chunk, coalesce(sealed_length, durable_length) as length, 1 as copies, {ID_MAX} as looks_unused,
-        false as is_cleaned, 0 as uncleaned
+        false as is_cleaned, 0 as uncleaned, found_bytes
     from meta.chunks
     where space = $1 and past_bytes > 0 order by past_bytes desc limit {CHUNKS_MAX}
 """  # noqa: S608
@@ -75,15 +75,16 @@ _Pages = dict[ChunkId, int]
 class Exclusive(NamedTuple):
     """The exclusive pages of a space, and how many copies each chunk has on the disks with little room.
 
-    ``unsure_bytes``: the part of ``size_bytes`` that may stay. History goes in steps, and the rest that a step leaves in
-    a chunk with kept pages can be too small for ``cleaning``.
+    ``counted_bytes``: what one deletion of all this history frees, including unused pages that are freed with it.
+    ``rest_bytes``: how much less a deletion in steps may free, if it leaves too little of a chunk for ``cleaning``.
     """
 
     space: SpaceId
     pages: _Pages
     copies: Mapping[ChunkId, int]
     has_all_chunks: bool
-    unsure_bytes: int = 0
+    counted_bytes: int = 0
+    rest_bytes: int = 0
 
     @property
     def size_bytes(self) -> int:
@@ -134,20 +135,21 @@ async def _find(
     if past:
         async for rows in all_extents(connection, space):
             _add(kept, await asyncio.to_thread(_pages_of, rows, past))
-    pages, unsure_bytes = {}, 0
+    pages = {}
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
         unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
         uncleaned = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
         freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned, looks_unused[chunk])
-        least_bytes = int(least_share * chunks[chunk]["length"])
-        if not kept[chunk]:
+        if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
             pages[chunk] = own
-        elif freed_bytes > least_bytes:
-            pages[chunk] = own
-            unsure_bytes += (least_bytes - uncleaned) * chunks[chunk]["copies"]
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
-    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, unsure_bytes)
+    counted_bytes = rest_bytes = 0
+    for chunk in pages:
+        length, kept_bytes = chunks[chunk]["length"], kept[chunk].bit_count() * PAGE_BYTES
+        counted_bytes += copies[chunk] * max(0, length - chunks[chunk]["found_bytes"] - kept_bytes)
+        rest_bytes += copies[chunk] * int(least_share * length) if kept_bytes else 0
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, counted_bytes, rest_bytes)
 
 
 async def select_oldest(

@@ -1,7 +1,8 @@
 """Measures how much disk space the deletion of history, or the end of the holds of daily backups, would free.
 
 Bytes do not count if a manual backup keeps them anyway, or if their chunk has no copy on a disk with little room.
-History counts with its ``exclusive`` pages. The other sizes are estimates from the counters of the chunks.
+History counts with its ``exclusive`` pages, and holds with the pages that cleaning has found. The other sizes are
+estimates from the counters of the chunks, which can be far too high.
 """
 
 import time
@@ -27,27 +28,33 @@ _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
 # The exclusive pages of a space do not change unless these numbers do.
 _HISTORIES: Final = f"""
-    select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes),
+    select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes), sum(c.found_bytes),
         array(select number from meta.snapshots n where n.space = c.space order by 1)
     from meta.chunks c where {MAY_BE_FREED} group by c.space
 """  # noqa: S608  # our own texts
-# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
 # The row without a name has the sum, in which each chunk counts once.
 _HELD: Final = f"""
     with unused as (
         select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,
-            coalesce(case when u.found_at is null then c.kept_bytes end, c.sealed_length) - c.live_bytes as size
-        from meta.chunks c
-        left join (select chunk, min(found_at) as found_at from meta.unused_pages group by chunk) u using (chunk)
-        where c.state in (2, 3) and c.pinned_by is null and c.live_bytes < c.sealed_length
+            case when c.live_bytes = 0 then c.idle_since else u.last_found_at end as counted_at,
+            case when c.live_bytes = 0 then c.sealed_length - c.freed_bytes
+                when u.found_at is not null then c.found_bytes - c.freed_bytes
+                else coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes end as size
+        from meta.chunks c left join (
+            select chunk, min(found_at) as found_at, max(found_at) as last_found_at
+            from meta.unused_pages group by chunk
+        ) u using (chunk)
+        where c.state in (2, 3) and c.pinned_by is null and (c.live_bytes < c.sealed_length or u.found_at is not null)
     ), held as (
         select c.*, c.size * {COPIES} as on_disks from unused c
-        where (c.live_bytes = 0 or c.size * 8 > c.sealed_length)
+        where c.size > 0 and (c.counted_at is not null or c.size * 8 > c.sealed_length)
             and {needed_since("c.unused_at", "b.automatic")} and not {needed_since("c.unused_at", "not b.automatic")}
     )
-    select null as name, null as taken_at, coalesce(sum(on_disks), 0)::bigint as size from held
+    select null as name, null as taken_at, coalesce(sum(on_disks), 0)::bigint as size, coalesce(sum(on_disks) filter (
+        where c.counted_at is not null and not {needed_since("c.counted_at", "not b.automatic")}
+    ), 0)::bigint as counted from held c
     union all
-    select b.name, b.taken_at, sum(c.on_disks)::bigint from held c join meta.backups b on {keeps("c.unused_at")}
+    select b.name, b.taken_at, sum(c.on_disks)::bigint, 0 from held c join meta.backups b on {keeps("c.unused_at")}
     group by b.name order by taken_at nulls first
 """  # noqa: S608
 # Cleaning may fail on damaged replicas, and skips chunks that are in a bucket or have a differing copy.
@@ -82,7 +89,8 @@ _RELEASED: Final = f"""
 class _Measured(NamedTuple):
     counters: list[object]
     size_bytes: int
-    unsure_bytes: int
+    counted_bytes: int
+    rest_bytes: int
     pause_until_s: float
 
 
@@ -108,7 +116,8 @@ class Measuring:
             {row["name"]: row["size"] for row in holds},
             {space: each.size_bytes for space, each in history.items()},
             released,
-            sum(each.unsure_bytes for each in history.values()),
+            total["counted"] + sum(each.counted_bytes for each in history.values()),
+            sum(each.rest_bytes for each in history.values()),
         )
 
     def forget(self, space: SpaceId) -> None:
@@ -122,6 +131,8 @@ class Measuring:
         if known is None or (known.counters != counters and began_s >= known.pause_until_s):
             found = await find_exclusive(connection, servers, space)
             pause_until_s = end_of_pause(began_s, time.monotonic())
-            known = _Measured(counters, found.size_bytes, found.unsure_bytes, pause_until_s)
+            known = _Measured(
+                counters, found.size_bytes, found.counted_bytes, found.rest_bytes, pause_until_s
+            )
             self._known[space] = known
         return known

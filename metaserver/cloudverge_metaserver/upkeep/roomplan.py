@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES
 from cloudverge_metaserver.chunks.shortage import Shortage
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 
 NOTICEABLE: Final = 0.05  # of the free space, or of the space that is lacking
 REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
@@ -22,18 +22,24 @@ class Freeable(NamedTuple):
     ``held_bytes``: deleted contents that only daily backups still keep. ``holds``: how much of this each backup keeps,
     the oldest backup first. ``history``: the trash and the earlier states of each space, without named snapshots.
     ``released_bytes``: contents that nothing keeps any more, and that the background jobs have yet to free.
-    ``unsure_bytes``: the part of ``history`` that cleaning may leave on the disks.
+    These sizes include estimates. ``counted_bytes``: what ending all holds and deleting all history frees, from counted
+    pages alone. ``rest_bytes``: how much less is freed at worst if the history goes in steps.
     """
 
     held_bytes: int
     holds: Mapping[str, int]
     history: Mapping[SpaceId, int]
     released_bytes: int = 0
-    unsure_bytes: int = 0
+    counted_bytes: int = 0
+    rest_bytes: int = 0
 
     @property
     def total_bytes(self) -> int:
         return self.held_bytes + sum(self.history.values())
+
+    def sure_bytes(self, *, in_steps: bool) -> int:
+        """What a disk without room for a chunk gains at least. ``plan_room`` spares what is not noticeable."""
+        return max(0, self.counted_bytes - _noticeable(CHUNK_BYTES) - (self.rest_bytes if in_steps else 0))
 
 
 class Plan(NamedTuple):
@@ -68,7 +74,7 @@ class Wait(NamedTuple):
 
 def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
     """The next step, which is taken when no ``Wait`` lasts. ``shortage`` comes from ``where_freeing_helps``."""
-    noticeable = max(CHUNK_AT_LEAST_BYTES, int(NOTICEABLE * shortage.free_bytes))
+    noticeable = _noticeable(shortage.free_bytes)
     if freeable.total_bytes < noticeable:
         return Plan()
     if not shortage.lacking_bytes:
@@ -84,6 +90,10 @@ def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
         spaces=tuple(each for each in sources if each is not None),
         wanted_bytes=max(noticeable, shortage.lacking_bytes),
     )
+
+
+def _noticeable(free_bytes: int) -> int:
+    return max(CHUNK_AT_LEAST_BYTES, int(NOTICEABLE * free_bytes))
 
 
 def _worth_deleting(sizes: Mapping[SpaceId | None, int], noticeable: int) -> list[SpaceId | None]:

@@ -140,6 +140,10 @@ class Thinning:
             last = rows[-1]["space"]
         return await self._room.run()
 
+    def holds_up_cleaning(self) -> bool:
+        """Whether history is being deleted whose pages must be found in one pass."""
+        return self._room.is_deleting_at_once
+
     async def _thin(self, space: SpaceId, kept: Retention, changed_s: float) -> None:
         now_s, done_s = await self._now_s(), self._done_at_s.get(space, 0.0)
         await self._room_waits.notice_end(self._database, space)

@@ -51,10 +51,10 @@ def clean(world, monkeypatch):
     return run
 
 
-async def filled(mount, sizes):
+async def filled(mount, sizes, prefix=b""):
     """A sealed chunk with files of these sizes, one after the other: the chunk and the files' operations."""
     (grant,) = await mount.allocate()
-    created = [mount.create(1, b"%d" % number) for number in range(len(sizes))]
+    created = [mount.create(1, b"%s%d" % (prefix, number)) for number in range(len(sizes))]
     start, writes = 0, []
     for made, size in zip(created, sizes, strict=True):
         writes.append(mount.write(made.ino, grant, size, start))

@@ -162,29 +162,6 @@ async def test_history_goes_if_cleaning_then_frees_it_together_with_bytes_that_w
     assert await trash(world) == left
 
 
-@pytest.mark.parametrize(("free", "left"), [(36 * MIB, [b"new", b"old"]), (42 * MIB, [b"new"])])
-async def test_history_stays_if_room_for_a_chunk_depends_on_a_rest_that_cleaning_would_leave(
-    world, free, left
-):
-    """Once the 24 MiB of "old" are gone, the 6 MiB of "new" are too small a part of their chunk for cleaning."""
-    mount, start = await open_space(world), 0
-    whole = await store_a_file(mount, b"whole", LARGE)
-    files = {}
-    for name, size in ((b"old", 24 * MIB), (b"new", 6 * MIB), (b"kept", 30 * MIB)):
-        files[name] = mount.create(1, name)
-        await mount.do(files[name], CloneRange(whole.ino, start, size, files[name].ino, 0, NOW_NS))
-        start += size
-    await mount.do(Unlink(1, b"whole", whole.ino, False, NOW_NS))
-    await world.sql("delete from meta.past_extents")
-    await world.sql("delete from meta.past_dentries")
-    await world.sql("update meta.chunks set live_bytes = $1, past_bytes = 0", LARGE)
-    await mount.do(Unlink(1, b"old", files[b"old"].ino, False, NOW_NS))
-    await let_pass(world, 3)
-    await mount.do(Unlink(1, b"new", files[b"new"].ino, False, NOW_NS))
-    await thin(world, free)
-    assert await trash(world) == left
-
-
 async def test_a_warning_comes_first_and_ends_when_there_is_room_again(world):
     mount = await open_space(world)
     for name in (b"a", b"b"):
