@@ -89,7 +89,9 @@ _DUE: Final = f"""
     order by u.waits_for is not null, u.found_at limit $2
 """  # noqa: S608
 _FREED: Final = "delete from meta.unused_pages where chunk = $1 and found_at <= $2"
-_CLEANED: Final = "update meta.chunks set needs_digest = true, freed_bytes = $2 where chunk = $1"
+_CLEANED: Final = """
+    update meta.chunks set needs_digest = true, freed_bytes = greatest(freed_bytes, $2) where chunk = $1
+"""
 _FAILED: Final = """
     update meta.unused_pages set found_at = clock_timestamp() where chunk = $1 and found_at = $2
 """

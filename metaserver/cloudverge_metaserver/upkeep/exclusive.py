@@ -145,9 +145,11 @@ async def _find(
             pages[chunk] = own
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
     counted_bytes = rest_bytes = 0
-    for chunk in pages:
+    for chunk, own in pages.items():
         length, kept_bytes = chunks[chunk]["length"], kept[chunk].bit_count() * PAGE_BYTES
-        counted_bytes += copies[chunk] * max(0, length - chunks[chunk]["found_bytes"] - kept_bytes)
+        found_bytes = chunks[chunk]["found_bytes"]  # None: unknown, after cleaning by an earlier release
+        size = own.bit_count() * PAGE_BYTES if found_bytes is None else length - found_bytes - kept_bytes
+        counted_bytes += copies[chunk] * max(0, size)
         rest_bytes += copies[chunk] * int(least_share * length) if kept_bytes else 0
     return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, counted_bytes, rest_bytes)
 

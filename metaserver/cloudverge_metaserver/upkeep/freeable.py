@@ -32,18 +32,22 @@ _HISTORIES: Final = f"""
         array(select number from meta.snapshots n where n.space = c.space order by 1)
     from meta.chunks c where {MAY_BE_FREED} group by c.space
 """  # noqa: S608  # our own texts
+# The counters stand in until the pages of a chunk are found, and where an earlier release has not recorded its work.
+# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
 # The row without a name has the sum, in which each chunk counts once.
 _HELD: Final = f"""
     with unused as (
         select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,
             case when c.live_bytes = 0 then c.idle_since else u.last_found_at end as counted_at,
-            case when c.live_bytes = 0 then c.sealed_length - c.freed_bytes
-                when u.found_at is not null then c.found_bytes - c.freed_bytes
-                else coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes end as size
-        from meta.chunks c left join (
-            select chunk, min(found_at) as found_at, max(found_at) as last_found_at
-            from meta.unused_pages group by chunk
-        ) u using (chunk)
+            coalesce(
+                case when c.live_bytes = 0 then c.sealed_length when u.found_at is not null then c.found_bytes end
+                    - c.freed_bytes,
+                coalesce(case when u.found_at is null then c.kept_bytes end, c.sealed_length) - c.live_bytes
+            ) as size
+        from meta.chunks c cross join lateral (
+            select min(found_at) as found_at, max(found_at) as last_found_at
+            from meta.unused_pages p where p.chunk = c.chunk
+        ) u
         where c.state in (2, 3) and c.pinned_by is null and (c.live_bytes < c.sealed_length or u.found_at is not null)
     ), held as (
         select c.*, c.size * {COPIES} as on_disks from unused c

@@ -75,7 +75,7 @@ class MakingRoom:
         return True
 
     async def _curable(self, whole: Shortage | None) -> tuple[Shortage | None, list[ServerId]]:
-        """The shortage that deleting can end, and the servers that get room only if all their history goes at once."""
+        """The shortage that deleting can end, and needed servers that get room only if their history goes at once."""
         self._measuring_alone = {
             servers: self._measuring_alone.get(servers) or Measuring(self._database)
             for servers in (whole.to_measure if whole else ())
@@ -87,9 +87,9 @@ class MakingRoom:
             found = await measuring.everything(servers)
             at_once[servers] = found.sure_bytes(in_steps=False)
             in_steps[servers] = found.sure_bytes(in_steps=True)
-        shortage = whole.where_freeing_helps(at_once)
-        if shortage == whole.where_freeing_helps(in_steps):
-            return shortage, []
+        shortage, stepwise = whole.where_freeing_helps(at_once), whole.where_freeing_helps(in_steps)
+        if shortage is None or (stepwise and stepwise.copy_counts == shortage.copy_counts):
+            return stepwise, []
         return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))
 
     async def _end_hold(self, name: str) -> bool:

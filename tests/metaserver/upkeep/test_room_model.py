@@ -23,7 +23,15 @@ from cloudverge_protocol.operations import Unlink
 from tests.metaserver.conftest import GIB, NOW_NS
 from tests.metaserver.upkeep.test_backups import back_up
 from tests.metaserver.upkeep.test_cleaning import filled, pages_of
-from tests.metaserver.upkeep.test_makingroom import MIB, holds, let_pass, open_space
+from tests.metaserver.upkeep.test_makingroom import (
+    MIB,
+    clone,
+    delete_a_file,
+    holds,
+    let_pass,
+    open_space,
+    trash,
+)
 
 pytestmark = pytest.mark.anyio
 
@@ -36,6 +44,15 @@ DEAD = f"""select chunk, sealed_length from meta.chunks c
 def reports_come_at_once(monkeypatch):
     monkeypatch.setattr(roomplan, "REPORTED_AFTER_S", 0.0)
     monkeypatch.setattr(servers, "HEARD_AFTER_S", 0.0)
+
+
+async def upgrade(world):
+    """As if an earlier release had done all cleaning so far."""
+    await world.sql("alter table meta.chunks drop column found_bytes, drop column freed_bytes")
+    async with world.database.connection() as connection:
+        await connection.execute(
+            (Path(thinning.__file__).parents[1] / "schema/0052_freed_pages.sql").read_text()
+        )
 
 
 class Disk:
@@ -81,14 +98,13 @@ class Disk:
             _, made = await filled(mount, [size * MIB for size in sizes if size], b"%d " % number)
             for kind, file in zip(kinds, made, strict=True):
                 files[kind].append(Unlink(1, file.name, file.ino, False, NOW_NS))
+        self.mount, self.kept = mount, files["kept"]
         for kind in KINDS[:-1]:
             await let_pass(world, 3)
             if files[kind]:
                 await mount.do(*files[kind])
             if kind == "hole":
-                moments = {row[0] for row in await world.sql("select number from meta.moments")}
-                expired = Selection(moments, {each.ino for each in files[kind]})
-                await self.thinning.delete_early(Reason.QUOTA, 1, expired)
+                await self.expire(each.ino for each in files[kind])
             if kind != "new":
                 self.free = 0
                 await self.clean()
@@ -96,6 +112,10 @@ class Disk:
             await back_up(world, "daily", automatic=True)
         self.free = free * MIB
         await self.clean()
+
+    async def expire(self, files):
+        moments = {row[0] for row in await self.world.sql("select number from meta.moments")}
+        await self.thinning.delete_early(Reason.QUOTA, 1, Selection(moments, set(files)))
 
     async def history(self):
         return await self.world.value("select sum(past_bytes) from meta.chunks"), await holds(self.world)
@@ -143,12 +163,47 @@ async def test_cleaning_in_the_middle_of_a_deletion_leaves_no_rest(world, monkey
 async def test_pages_that_an_earlier_release_has_freed_do_not_count(world, free, helps, has_backup):
     disk = Disk(world, 100 * GIB)
     await disk.fill([(20, 20, 0, 20)], has_backup, free)
-    await world.sql("alter table meta.chunks drop column found_bytes, drop column freed_bytes")
-    async with world.database.connection() as connection:
-        await connection.execute(
-            (Path(thinning.__file__).parents[1] / "schema/0052_freed_pages.sql").read_text()
-        )
+    await upgrade(world)
     assert await disk.give_way() == (helps, helps)
+
+
+async def test_a_clone_does_not_hide_the_pages_that_an_earlier_release_has_freed(world):
+    disk = Disk(world, 100 * GIB)
+    await disk.fill([(20, 20, 0, 20)], False, 36)
+    await clone(disk.mount, disk.kept[0], b"copy", 20 * MIB)
+    await world.sql("update meta.chunks set kept_bytes = live_bytes - past_bytes")  # as after a search
+    await upgrade(world)
+    assert await disk.give_way() == (False, False)
+
+
+async def test_a_backup_gives_up_pages_that_an_earlier_release_has_not_searched_for(world):
+    disk = Disk(world, 100 * GIB)
+    await disk.fill([(24, 10, 0, 30)] * 8, True, 50 * 1024)
+    await disk.expire(row[0] for row in await world.sql("select ino from meta.past_dentries"))
+    await upgrade(world)
+    disk.free = 10 * MIB
+    await disk.report()
+    assert await disk.give_way() == (True, True)
+
+
+@pytest.mark.parametrize(("space", "size", "free"), [(1, 40, 30), (2, 12, 58)])
+async def test_a_full_server_that_writers_do_not_need_does_not_change_what_goes(world, space, size, free):
+    """All history on that server would only just make room there."""
+    first, second = world.keys
+    mounts = {number: await open_space(world, number) for number in {1, space}}
+    for name in (b"a", b"b", b"c", b"d", b"e"):
+        await delete_a_file(mounts[1], name, 60 * MIB)
+        await let_pass(world, 3)
+    chunk, (file, _) = await filled(mounts[space], [size * MIB, (64 - size) * MIB], b"today ")
+    await mounts[space].do(Unlink(1, file.name, file.ino, False, NOW_NS))
+    third = await world.add_server()
+    await world.sql(
+        "update meta.replicas set server = $3 where chunk = $1 and server = $2", chunk, second, third
+    )
+    for server, mib in ((first, 1900), (second, 1900), (third, free)):
+        await world.servers.beat(server, Heartbeat(mib * MIB, 100 * GIB, 0, 0, False))
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert await trash(world) == [b"c", b"d", b"e", b"today 0"]
 
 
 async def test_pages_that_cleaning_has_looked_at_do_not_count_twice(world):
