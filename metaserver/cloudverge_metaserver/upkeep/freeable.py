@@ -42,6 +42,7 @@ _HELD: Final = f"""
             coalesce(
                 case when c.live_bytes = 0 then c.sealed_length when u.found_at is not null then c.found_bytes end
                     - c.freed_bytes,
+                case when c.live_bytes > 0 and u.found_at is not null then c.found_bytes end,
                 coalesce(case when u.found_at is null then c.kept_bytes end, c.sealed_length) - c.live_bytes
             ) as size
         from meta.chunks c cross join lateral (

@@ -15,7 +15,7 @@ from cloudverge_metaserver.database.keptstates import cluster_time_s
 from cloudverge_metaserver.upkeep.exclusive import Selection, find_exclusive, select_oldest
 from cloudverge_metaserver.upkeep.freeable import Measuring
 from cloudverge_metaserver.upkeep.roomplan import Wait, plan_room
-from cloudverge_protocol.ids import ID_MAX, ServerId, SpaceId
+from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ServerId, SpaceId
 from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -74,8 +74,8 @@ class MakingRoom:
         self._wait = Wait().after_seeing(before.total_bytes - after.total_bytes, shortage, time.monotonic())
         return True
 
-    async def _curable(self, whole: Shortage | None) -> tuple[Shortage | None, list[ServerId]]:
-        """The shortage that deleting can end, and needed servers that get room only if their history goes at once."""
+    async def _curable(self, whole: Shortage | None) -> tuple[Shortage | None, list[list[ServerId]]]:
+        """The shortage that deleting can end, and the servers of each disk whose history must go at once for that."""
         self._measuring_alone = {
             servers: self._measuring_alone.get(servers) or Measuring(self._database)
             for servers in (whole.to_measure if whole else ())
@@ -90,7 +90,10 @@ class MakingRoom:
         shortage, stepwise = whole.where_freeing_helps(at_once), whole.where_freeing_helps(in_steps)
         if shortage is None or (stepwise and stepwise.copy_counts == shortage.copy_counts):
             return stepwise, []
-        return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))
+        if shortage.free_bytes >= CHUNK_BYTES:  # with a draining server, writers need none of the full ones
+            return shortage, []
+        barely = whole.with_room_after(at_once) - whole.with_room_after(in_steps)
+        return shortage, [ids for disk in whole.refusing if (ids := sorted(barely.intersection(disk.ids)))]
 
     async def _end_hold(self, name: str) -> bool:
         async with self._database.transaction() as connection:
@@ -101,11 +104,14 @@ class MakingRoom:
         _log.warning("a backup keeps no deleted contents any more, because the disks are full", backup=name)
         return True
 
-    async def _delete_at_once(self, servers: Sequence[ServerId], spaces: Sequence[SpaceId]) -> bool:
+    async def _delete_at_once(self, disks: Sequence[Sequence[ServerId]], spaces: Sequence[SpaceId]) -> bool:
         """Cleaning waits meanwhile: a pass in the middle would leave a rest that is too small for the next pass."""
         self.is_deleting_at_once = True
         try:
-            return await self._delete_history(servers, spaces, ID_MAX, (-math.inf,))
+            for servers in disks:
+                if await self._delete_history(servers, spaces, ID_MAX, (-math.inf,)):
+                    return True  # writers may need no further disk
+            return False
         finally:
             self.is_deleting_at_once = False
 

@@ -55,6 +55,11 @@ async def upgrade(world):
         )
 
 
+async def report(world, free_mib, size=100 * GIB):
+    for server, mib in free_mib.items():
+        await world.servers.beat(server, Heartbeat(mib * MIB, size, 0, 0, False))
+
+
 class Disk:
     """Stands for the disk of each server, and for the connections to them."""
 
@@ -176,6 +181,31 @@ async def test_a_clone_does_not_hide_the_pages_that_an_earlier_release_has_freed
     assert await disk.give_way() == (False, False)
 
 
+async def test_clones_do_not_hide_what_a_backup_holds_in_a_chunk_that_an_earlier_release_has_cleaned(world):
+    disk = Disk(world, 100 * GIB)
+    await disk.fill([(10, 40, 0, 14)], True, 29)
+    for name in (b"one", b"two"):
+        await clone(disk.mount, disk.kept[0], name, 14 * MIB)
+    await world.sql("update meta.chunks set kept_bytes = live_bytes - past_bytes")  # as after a search
+    await upgrade(world)
+    assert await disk.give_way() == (True, True)
+
+
+async def test_of_two_servers_that_only_just_get_room_one_keeps_its_history_if_writers_need_only_one(world):
+    (first, second), mount = world.keys, await open_space(world)
+    for name in (b"a", b"b"):
+        await report(world, dict.fromkeys(world.keys, 50 * 1024))
+        chunk, (file, _) = await filled(mount, [40 * MIB, 24 * MIB], name)
+        await mount.do(Unlink(1, file.name, file.ino, False, NOW_NS))
+    third = await world.add_server()
+    await world.sql(
+        "update meta.replicas set server = $3 where chunk = $1 and server = $2", chunk, second, third
+    )
+    await report(world, {first: 200, second: 30, third: 30}, 400 * MIB)
+    await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
+    assert len(await trash(world)) == 1
+
+
 async def test_a_backup_gives_up_pages_that_an_earlier_release_has_not_searched_for(world):
     disk = Disk(world, 100 * GIB)
     await disk.fill([(24, 10, 0, 30)] * 8, True, 50 * 1024)
@@ -186,8 +216,11 @@ async def test_a_backup_gives_up_pages_that_an_earlier_release_has_not_searched_
     assert await disk.give_way() == (True, True)
 
 
+@pytest.mark.parametrize("is_draining", [False, True])
 @pytest.mark.parametrize(("space", "size", "free"), [(1, 40, 30), (2, 12, 58)])
-async def test_a_full_server_that_writers_do_not_need_does_not_change_what_goes(world, space, size, free):
+async def test_a_full_server_that_writers_do_not_need_does_not_change_what_goes(
+    world, space, size, free, is_draining
+):
     """All history on that server would only just make room there."""
     first, second = world.keys
     mounts = {number: await open_space(world, number) for number in {1, space}}
@@ -200,10 +233,12 @@ async def test_a_full_server_that_writers_do_not_need_does_not_change_what_goes(
     await world.sql(
         "update meta.replicas set server = $3 where chunk = $1 and server = $2", chunk, second, third
     )
-    for server, mib in ((first, 1900), (second, 1900), (third, free)):
-        await world.servers.beat(server, Heartbeat(mib * MIB, 100 * GIB, 0, 0, False))
+    await report(world, {first: 1900, second: 1900, third: free})
+    if is_draining:
+        await world.sql("update meta.servers set draining = true where server = $1", second)
+        await report(world, {second: 50 * 1024})
     await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
-    assert await trash(world) == [b"c", b"d", b"e", b"today 0"]
+    assert await trash(world) == [*([] if is_draining else [b"c"]), b"d", b"e", b"today 0"]
 
 
 async def test_pages_that_cleaning_has_looked_at_do_not_count_twice(world):
