@@ -74,8 +74,8 @@ class MakingRoom:
         self._wait = Wait().after_seeing(before.total_bytes - after.total_bytes, shortage, time.monotonic())
         return True
 
-    async def _curable(self, whole: Shortage | None) -> tuple[Shortage | None, list[list[ServerId]]]:
-        """The shortage that deleting can end, and the servers of each disk whose history must go at once for that."""
+    async def _curable(self, whole: Shortage | None) -> tuple[Shortage | None, list[ServerId]]:
+        """The shortage that deleting can end, and the servers whose history must go at once for that."""
         self._measuring_alone = {
             servers: self._measuring_alone.get(servers) or Measuring(self._database)
             for servers in (whole.to_measure if whole else ())
@@ -92,8 +92,7 @@ class MakingRoom:
             return stepwise, []
         if shortage.free_bytes >= CHUNK_BYTES:  # with a draining server, writers need none of the full ones
             return shortage, []
-        barely = whole.with_room_after(at_once) - whole.with_room_after(in_steps)
-        return shortage, [ids for disk in whole.refusing if (ids := sorted(barely.intersection(disk.ids)))]
+        return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))
 
     async def _end_hold(self, name: str) -> bool:
         async with self._database.transaction() as connection:
@@ -104,14 +103,11 @@ class MakingRoom:
         _log.warning("a backup keeps no deleted contents any more, because the disks are full", backup=name)
         return True
 
-    async def _delete_at_once(self, disks: Sequence[Sequence[ServerId]], spaces: Sequence[SpaceId]) -> bool:
+    async def _delete_at_once(self, servers: Sequence[ServerId], spaces: Sequence[SpaceId]) -> bool:
         """Cleaning waits meanwhile: a pass in the middle would leave a rest that is too small for the next pass."""
         self.is_deleting_at_once = True
         try:
-            for servers in disks:
-                if await self._delete_history(servers, spaces, ID_MAX, (-math.inf,)):
-                    return True  # writers may need no further disk
-            return False
+            return await self._delete_history(servers, spaces, ID_MAX, (-math.inf,))
         finally:
             self.is_deleting_at_once = False
 

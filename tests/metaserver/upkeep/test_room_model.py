@@ -191,19 +191,20 @@ async def test_clones_do_not_hide_what_a_backup_holds_in_a_chunk_that_an_earlier
     assert await disk.give_way() == (True, True)
 
 
-async def test_of_two_servers_that_only_just_get_room_one_keeps_its_history_if_writers_need_only_one(world):
+async def test_two_servers_that_only_just_get_room_lose_their_history_in_one_deletion(world):
+    """A file can have pages on both, so one deletion after the other would leave a rest on the second server."""
     (first, second), mount = world.keys, await open_space(world)
     for name in (b"a", b"b"):
         await report(world, dict.fromkeys(world.keys, 50 * 1024))
-        chunk, (file, _) = await filled(mount, [40 * MIB, 24 * MIB], name)
+        chunk, (file, _) = await filled(mount, [32 * MIB] * 2, name)
         await mount.do(Unlink(1, file.name, file.ino, False, NOW_NS))
     third = await world.add_server()
     await world.sql(
         "update meta.replicas set server = $3 where chunk = $1 and server = $2", chunk, second, third
     )
-    await report(world, {first: 200, second: 30, third: 30}, 400 * MIB)
+    await report(world, {first: 0, second: 38, third: 38}, 400 * MIB)
     await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
-    assert len(await trash(world)) == 1
+    assert await trash(world) == []
 
 
 async def test_a_backup_gives_up_pages_that_an_earlier_release_has_not_searched_for(world):
