@@ -24,6 +24,8 @@ from hypothesis import HealthCheck, settings
 
 sys.path.insert(0, str(Path(__file__).parents[1]))  # for tests.fixtures, however pytest was started
 os.environ.setdefault("CLOUDVERGE_WEB", "no")  # a process less for each cluster; tests/web starts its own
+if "--tiny-caps" in sys.argv:  # modules read their caps when they are imported; workers inherit the variable
+    os.environ["CLOUDVERGE_TEST_TINY_CAPS"] = "1"
 
 from cloudverge_client.space.memory import YOUNG_OBJECTS
 from tests import durations, tiers
@@ -58,6 +60,7 @@ def pytest_addoption(parser: pytest.Parser) -> None:
     parser.addoption("--slow", action="store_true", help="the tests that a run without options leaves out")
     parser.addoption("--all", action="store_true", help="the usual and the slow tests in one run")
     parser.addoption("--soak", action="store_true", help="the long forms of tests: many hours")
+    parser.addoption("--tiny-caps", action="store_true", help="pages of a handful of rows, in all processes")
     parser.addoption("--record-durations", action="store_true", help="write tests/durations.txt")
 
 

@@ -6,4 +6,5 @@ Reading order:
 2. ``mounts``: the kernel's mount table; ``systemd``: the units of servers and mounts; ``socketlimits``
 3. ``clusterfolder``, ``nodefolder``, ``serverfolder``: the folders that several programs use
 4. ``drives``: the hardware below a folder; ``datadisks``: whether the disk of a chunkserver is missing
+5. ``caps``: page sizes that the tests can shrink
 """

@@ -10,13 +10,14 @@ from collections.abc import Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host.caps import TINY_CAPS
 from cloudverge_wire.handover import hand_over
 from cloudverge_wire.serviceusers import NO_HOME, User, become, find_user
 
 _LOW, _HIGH = "low-ports", "high-ports"
 _FOR_ALL: Final = (
     "PATH", "LANG", "LC_", "TZ", "TMPDIR", "PYTHON", "LD_", "MALLOC_", "FAKETIME", "OPENSSL_", "SSL_CERT_",
-    "CLOUDVERGE_LOG",
+    "CLOUDVERGE_LOG", TINY_CAPS,
 )  # fmt: skip
 _PROXIES: Final = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")  # they can have a password
 
