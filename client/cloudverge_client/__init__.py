@@ -5,7 +5,7 @@ loaded at their first use, because commands that need no engine import this pack
 
 Reading order, from the user to the servers: fsspec, api, space, history, sharing, pins, operations, journal,
 metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``, ``waiting``, ``status``,
-``localdisk`` and ``pacing`` are for all. The invariants are in client/README.md.
+``localdisk``, ``pacing``, ``progress`` and ``scratch`` are for all. The invariants are in client/README.md.
 """
 
 import importlib

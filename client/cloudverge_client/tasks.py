@@ -57,7 +57,7 @@ class Task(Enum):
     LAST_COPIES = "saving last copies", OnFailure.RESTART
     STARTING_ROOM = "returning to the local disk", OnFailure.RESTART
     LISTINGS = "listings", OnFailure.RESTART
-    TRASH_POLICY = "asking whether the space keeps a trash", OnFailure.RESTART
+    TRASH_POLICY = "following the trash", OnFailure.RESTART
     PINS = "pins", OnFailure.RESTART
     PINNED_BYTES = "pinned bytes", OnFailure.RESTART
     NOTIFICATIONS = "notifications", OnFailure.RESTART

@@ -408,6 +408,7 @@ def _frame_routes(
     purging = Purging(database, leasing.logged)
     routes.add(FrameType.PURGE, purging.purge)
     routes.add(FrameType.PURGE_PREVIEW, purging.preview)
+    routes.add(FrameType.PURGE_STEP, purging.step)
     return routes
 
 

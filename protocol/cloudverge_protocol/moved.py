@@ -18,6 +18,7 @@ def _modules(released: str, today: str, names: str) -> dict[str, str]:
 
 # Released name: today's name. The longest matching name counts, and a package stands for all modules in it.
 MOVED: Final = {
+    **_modules("cloudverge_metaserver.namespace", "cloudverge_protocol", "undolog"),
     **_modules(
         "cloudverge_mount",
         "cloudverge_client",

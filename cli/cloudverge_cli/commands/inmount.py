@@ -7,6 +7,7 @@ from collections.abc import Sequence
 from pathlib import Path
 from typing import Any
 
+from cloudverge_cli.commands.terminal import with_bar
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
@@ -46,7 +47,7 @@ def not_mounted(path: Path | str, advice: str = "") -> Refused:
 def ask_about(path: Path, do: str, **arguments: object) -> dict[str, Any]:
     """The last answer of the mount to a request about ``path``."""
     record, below = located(path)
-    *_, answer = ask(
+    answers = ask(
         Path(record.socket), do, arguments={"path": below, "mountpoint": record.mountpoint, **arguments}
     )
-    return answer
+    return with_bar(answers)

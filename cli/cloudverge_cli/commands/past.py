@@ -141,14 +141,16 @@ def restore(
         arguments["to"] = located(to)[1]
     answer = ask_about(path, "restore", **arguments)
     paths = answer["paths"]
-    what = clean(paths[0]) if len(paths) == 1 else f"{len(paths)} files and folders"
+    what = clean(paths[0]) if len(paths) == 1 else f"{answer.get('path_count', len(paths))} files and folders"
     stayed, version = answer.get("stayed", []), _version(path, answer, at)
     for each in stayed[:SHOWN]:
         say(f"{each} was created since, and stays: cv history lists its earlier versions")
     if len(stayed) > SHOWN:
-        say("and more")
+        say(f"and {answer['stayed_count'] - SHOWN} more" if "stayed_count" in answer else "and more")
     for each in answer.get("outdated_logs", [])[:SHOWN]:
         say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
+    if answer.get("outdated_log_count", 0) > SHOWN:
+        say(f"and {answer['outdated_log_count'] - SHOWN} more logs")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:
@@ -180,16 +182,23 @@ def trash(
     as_json: AsJson = False,
 ) -> None:
     """List deleted files and folders, and until when cv restore can bring them back."""
-    answer = ask_about(path or _only_mount(), "trash")
+    place = path or _only_mount()
+    answer = ask_about(place, "trash")
+    deleted = answer["deleted"]
+    while answer.get("next"):
+        answer = ask_about(place, "trash", before=answer["next"])
+        deleted += answer["deleted"]
+    deleted.sort(key=lambda row: -row["at"])
     columns = {
         "DELETED": lambda row: _deletion(row["at"]),
         "KEPT UNTIL": lambda row: show_when(int(row["until"])),
         "BY": lambda row: " on ".join(part for part in (row["user"], row["device"]) if part),
         "PATH": lambda row: row["path"] + ("/" if row["kind"] == "folder" else ""),
     }
-    show(answer["deleted"], columns, as_json=as_json, none="nothing is in the trash")
+    none = "nothing is in the trash" if answer["is_complete"] else "nothing is among the last deletions"
+    show(deleted, columns, as_json=as_json, none=none)
     if not answer["is_complete"]:
-        say("there are more: give a PATH")
+        say("there are more, which this mount or its servers cannot list: upgrade them, or give a PATH")
 
 
 def _only_mount() -> Path:
@@ -228,12 +237,12 @@ def undo(
     plan, device = _plan(place, state_arguments(since, "since"), device)
     _show_plan(plan)
     if not plan["count"]:
-        _fail_if_left(plan.get("failed", []))
+        _fail_if_left(plan)
         typer.echo("there is nothing to undo")
         return
     if not yes:
         if plan.get("failed"):
-            files = count_in_words(len(plan["failed"]), "file")
+            files = count_in_words(plan.get("failed_count", len(plan["failed"])), "file")
             typer.echo(f"{files} cannot be returned, such as {clean(plan['failed'][0])}")
         then = show_when(plan["moment_at"])
         typer.confirm(f"Return {items_in_words(plan['count'])} to the state of {then}?", abort=True)
@@ -244,7 +253,7 @@ def undo(
     typer.echo(
         f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(_quoted, again))}"
     )
-    _fail_if_left(answer["failed"])
+    _fail_if_left(answer)
 
 
 def _show_plan(plan: dict[str, Any]) -> None:
@@ -299,11 +308,15 @@ def _quoted(word: str) -> str:
     return "$'" + repr(b'"' + os.fsencode(word))[3:]  # with this quote in front, repr escapes the other kind
 
 
-def _fail_if_left(failed: list[str]) -> None:
+def _fail_if_left(answer: dict[str, Any]) -> None:
+    failed = answer.get("failed", [])
+    count = answer.get("failed_count", len(failed))
     for message in failed:
         say(f"left as it is: {message}")
+    if count > len(failed):
+        say(f"and {count - len(failed)} more")
     if failed:
-        left = "1 file or folder is" if len(failed) == 1 else f"{len(failed)} files and folders are"
+        left = "1 file or folder is" if count == 1 else f"{count} files and folders are"
         raise Refused(Code.INVALID, f"the undo is incomplete: {left} left")
 
 

@@ -1,11 +1,12 @@
-"""Text for a terminal: the progress of an upload, and the text of other users without control characters.
+"""Text for a terminal: the progress of long work, and the text of other users without control characters.
 
 ``cvumount`` imports this module, so it must not import typer.
 """
 
 import sys
 import time
-from collections.abc import Callable, Iterable
+from collections.abc import Callable, Iterable, Iterator
+from contextlib import ExitStack, contextmanager
 from typing import Any, Final
 
 from cloudverge_client.words.pendingwork import pending_in_words
@@ -46,3 +47,34 @@ def _show_plainly(answers: Iterable[Status], in_words: Callable[[Status], str]) 
             print(in_words(status), file=sys.stderr)
             said_at = time.monotonic()
     return status
+
+
+def with_bar(answers: Iterable[Status]) -> Status:
+    """The last of a mount's answers. On a terminal, a bar shows the ``progress`` in those before it."""
+    answer: Status = {}
+    with ExitStack() as stack:
+        update = None
+        for answer in answers:
+            if answer.keys() == {"progress"} and sys.stderr.isatty():
+                update = update or stack.enter_context(_bar())
+                update(answer["progress"])
+    return answer
+
+
+@contextmanager
+def _bar() -> Iterator[Callable[[Status], None]]:
+    from rich import console, progress  # slow to import, and needed only on a terminal
+
+    columns = progress.TextColumn("{task.description}"), progress.BarColumn(), progress.MofNCompleteColumn()
+    with progress.Progress(*columns, console=console.Console(stderr=True), transient=True) as bar:
+        tasks: dict[str, progress.TaskID] = {}
+
+        def update(told: Status) -> None:
+            if told["work"] not in tasks:
+                while tasks:
+                    bar.remove_task(tasks.popitem()[1])
+                tasks[told["work"]] = bar.add_task(told["work"], total=None)
+            total = max(told["total"], told["done"]) if told["total"] else None
+            bar.update(tasks[told["work"]], completed=told["done"], total=total)
+
+        yield update

@@ -1,18 +1,22 @@
 """Earlier versions and deleted files of a space. Paths are text, from the root of the space."""
 
-from collections.abc import Collection, Sequence
+from collections.abc import Collection, Iterable, Sequence
 
+from msgspec.structs import replace
+
+from cloudverge_client.history.trashpages import only_one_page
+from cloudverge_client.scratch import ScratchList
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.pastrequests import PastRequests
 from cloudverge_client.space.requests import (
     HistoryRequest,
-    PathRequest,
     PurgeRequest,
     RestoreRequest,
+    TrashAnswer,
     TrashItem,
+    TrashRequest,
     VersionItem,
 )
-from cloudverge_protocol.inodes import Inode
 
 __all__ = ["Past", "TrashItem", "VersionItem"]
 
@@ -27,28 +31,36 @@ class Past:
         """The kept versions of a file, the newest first."""
         return (await self._past.history(HistoryRequest(path)))["versions"]
 
-    async def trash(self) -> tuple[list[TrashItem], bool]:
-        """The newest deleted item of each name, and whether these are all."""
-        found = await self._past.trash(PathRequest())
-        return found["deleted"], found["is_complete"]
+    async def trash_page(self, before: int, count: int) -> TrashAnswer:
+        """At least ``count`` entries of the trash, if there are so many. For ``before``, see ``TrashRequest``."""
+        return await self._past.trash(TrashRequest(before=before, count=count))
+
+    async def trash(self, path: str = "", until: int = 0) -> ScratchList[TrashItem]:
+        """All entries at or below a path: the newest deleted item of each name. ``until``: a ``TrashAnswer.seq``."""
+        found, request = ScratchList[TrashItem](), TrashRequest(path, before=until + 1 if until else 0)
+        while True:
+            page = await self._past.trash(request)
+            found.extend(page["deleted"])
+            if page["is_complete"]:
+                return found
+            if not page["next"]:
+                raise only_one_page()
+            request = replace(request, before=page["next"])
+
+    async def empty_trash(self, until: int = 0) -> None:
+        """Delete for good what the trash had at a ``TrashAnswer.seq``, or has now. Named snapshots keep it."""
+        await self._past.empty_trash(until)
 
     async def restore(self, path: str, item: int) -> None:
         """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
         await self._past.restore(RestoreRequest(path, item=item))
 
-    async def undelete(
-        self,
-        items: Sequence[tuple[str, int]],
-        made: dict[int, Inode] | None = None,
-        *,
-        without: Collection[int] = (),
-    ) -> list[str]:
-        """Bring items of the trash back to their paths. Returns the paths that newer files have: those stay.
+    async def undelete(self, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> list[str]:
+        """Bring items of the trash back to their paths. Returns the first paths that newer files have: those stay.
 
-        ``made`` gets the number of each new inode with the row that it copies, also if this fails halfway.
         ``without``: items that were deleted in these folders earlier, and shall stay in the trash.
         """
-        return await self._past.undelete(items, made, without=without)
+        return await self._past.undelete(items, without=without)
 
     async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
         """Delete these items of the trash for good. Named snapshots keep them. ``paths``: to tell hard links apart."""

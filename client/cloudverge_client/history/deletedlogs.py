@@ -9,7 +9,8 @@ from itertools import product
 from math import inf
 from typing import Final, Protocol
 
-from cloudverge_client.journal.merging.programfiles import INDEX, database_of, logs_of
+from cloudverge_client.history.trashpages import TrashPages
+from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, database_of, logs_of
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
@@ -76,7 +77,7 @@ class DeletedLogs:
     def __init__(self, meta: LogSource, space: SpaceId, root: int) -> None:
         self._meta, self._space, self._root = meta, space, root
         self._searched = 0
-        self._trash: dict[InodeId, set[bytes]] = {}  # the names in each folder
+        self._trash: dict[InodeId, set[bytes]] = {}  # the names of logs in each folder
 
     async def of(self, database: Inode, name: bytes) -> dict[bytes, Inode]:
         """The logs of a deleted database that had this name, by the ends of their names."""
@@ -120,8 +121,9 @@ class DeletedLogs:
 
     async def _has_listed_log(self, folder: InodeId, name: bytes) -> bool:
         if folder not in self._trash:
-            reply = await self._meta.trash(Trash(self._space, folder))
-            self._trash[folder] = {each.name for each in reply.deleted}
+            pages = TrashPages(self._meta, Trash(self._space, folder))
+            names = (each.deleted.name async for page in pages for each in page)
+            self._trash[folder] = {each async for each in names if each.endswith(LOGS)}
         return any(log in self._trash[folder] for _, log in logs_of((folder, name)))
 
 

@@ -1,13 +1,14 @@
 """Finds files and folders of the past by their path."""
 
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Protocol, TypeVar
 
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.history.trashpages import TrashPages, only_one_page
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.metadata.momentnames import (
@@ -18,10 +19,13 @@ from cloudverge_client.metadata.momentnames import (
     moment_called,
     names_of,
 )
+from cloudverge_client.metadata.placeholders import is_placeholder
 from cloudverge_client.metadata.virtualfolders import PastSource, is_snapshots
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.runner import Runner
+from cloudverge_client.pacing import paced
+from cloudverge_client.scratch import ScratchList
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -41,7 +45,6 @@ from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
-FOLDERS_MAX = 20  # that had one path, and in which versions are looked for
 SAVING_S = 60
 RENEW_HOLD_S = 60.0  # the servers wait for five minutes
 
@@ -310,8 +313,8 @@ class PastFiles:
     ) -> dict[InodeId, Period | None]:
         """The present folder and the deleted ones before it. One that was renamed has taken its history along."""
         periods = {present(each.inode.ino): each.period for each in versions}
-        inos = [each.inode.ino for each in versions if each.inode.is_dir]
-        newest = list(dict.fromkeys(map(present, inos)))[:FOLDERS_MAX]
+        inos = dict.fromkeys(each.inode.ino for each in versions if each.inode.is_dir)
+        newest = dict.fromkeys(map(present, inos))
         return {
             ino: periods[ino] for ino in newest if follows_moves or ino in inos or not await self._exists(ino)
         }
@@ -343,8 +346,22 @@ class PastFiles:
             )
         return found, items
 
+    async def in_trash(self, path: Sequence[bytes]) -> Inode | None:
+        """What the trash lists with this missing path, or has there in a listed folder. The metaserver chooses."""
+        way = await self._way(path)
+        if len(way) > len(path):
+            return None
+        name, *below = path[len(way) - 1 :]
+        reply = await self._meta.trash(Trash(self._space, way[-1], name=name))
+        # A metaserver of an earlier release lists the whole folder.
+        entry = next((each.inode for each in reply.deleted if each.name == name), None)
+        found = await self.now(below, entry.ino) if entry is not None and below else entry
+        return None if found is None or is_placeholder(found) else found
+
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
+        if (listed := await self.in_trash(path)) is not None:
+            return listed
         own, _ = await self.own_versions(path)
         for version in own or await self.versions(path, follows=False):
             if version.ended_s or not await self._exists(present(version.inode.ino)):
@@ -357,7 +374,7 @@ class PastFiles:
         except Refused:
             return False
 
-    async def lost(self, path: Sequence[bytes]) -> list[Source]:
+    async def lost(self, path: Sequence[bytes]) -> ScratchList[Source]:
         """What ``cv restore`` brings back without a time.
 
         A deleted file or folder; the version before the current one; or what was deleted last from a folder that still
@@ -366,8 +383,15 @@ class PastFiles:
         now = await self.now(path)
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino)
+        if now is None and (listed := await self.in_trash(path)) is not None:
+            times = (each.at_s for each in await self._versions_or_none(path) if each.inode.ino == listed.ino)
+            return ScratchList([Source(tuple(path), listed, next(times, 0.0))])
+        return ScratchList([await self._last_version(path, now)])
+
+    async def _last_version(self, path: Sequence[bytes], now: Inode | None) -> Source:
+        """For a file that exists, or a path that the trash does not list."""
         own = (await self.own_versions(path))[0] if now is None else ()
-        if item := _in_trash(own):
+        if item := _last_deleted(own):
             found = [item]
         else:
             versions = await self.versions(path)
@@ -379,10 +403,14 @@ class PastFiles:
         # A program that saves in place empties the file first, and a moment can lie in between.
         while now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
             del found[0]
-        return [Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)]
+        return Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)
 
-    async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> list[Source]:
-        deleted = (await self._meta.trash(Trash(self._space, folder))).deleted
+    async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> ScratchList[Source]:
+        deleted, pages = ScratchList[Deleted](), TrashPages(self._meta, Trash(self._space, folder))
+        async for page in pages:
+            deleted.extend(each.deleted for each in page)
+        if not pages.reply.is_complete:
+            raise only_one_page()
         if not deleted:
             earlier = await self.last(path)  # the folder was deleted, and made again
             if earlier is None:
@@ -390,33 +418,37 @@ class PastFiles:
                     Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
                 )
             if not (deleted := await self._older_trash(path, folder, earlier)):
-                return [Source(tuple(path), earlier)]
-        last_s = await self._last_deletion(folder, deleted)
-        together = [each for each in deleted if abs(each.at_s - last_s) < TOGETHER_S]
-        return [Source((*path, each.name), each.inode) for each in together]
+                return ScratchList([Source(tuple(path), earlier)])
+        last_s, together = await self._last_deletion(folder, deleted), ScratchList[Source]()
+        async for each in paced(deleted):
+            if abs(each.at_s - last_s) < TOGETHER_S:
+                together.append(Source((*path, each.name), each.inode))
+        return together
 
     async def _older_trash(
         self, path: Sequence[bytes], folder: InodeId, earlier: Inode
-    ) -> tuple[Deleted, ...]:
+    ) -> ScratchList[Deleted]:
         """What the trash still lists in a folder when all of the ``earlier`` one with its path is back."""
-        reply = await self._meta.trash(Trash(self._space))
-        listed = tuple(each for each in reply.deleted if each.parent == folder)
-        if not listed or not reply.is_complete:
-            return ()
-        places = {ino: tuple(place.split(b"/")) for ino, place in reply.folders}
-        for each in reply.deleted:
-            names = (*places.get(each.parent, ()), each.name)
-            if names[: len(path)] == tuple(path) and await self.now(names[len(path) :], earlier.ino):
-                return ()
-        return listed
+        listed, pages = ScratchList[Deleted](), TrashPages(self._meta, Trash(self._space))
+        async for page in pages:
+            for place, each in page:
+                names = tuple(os.fsencode(place).split(b"/")[1:])
+                if names[: len(path)] == tuple(path) and await self.now(names[len(path) :], earlier.ino):
+                    return ScratchList()
+                if each.parent == folder:
+                    listed.append(each)
+        return listed if pages.reply.is_complete else ScratchList()
 
-    async def _last_deletion(self, folder: InodeId, deleted: Sequence[Deleted]) -> float:
+    async def _last_deletion(self, folder: InodeId, deleted: Iterable[Deleted]) -> float:
         """Programs delete the logs of their databases all the time. That must not hide what the user has deleted."""
-        for each in deleted:
-            _, database = database_of((folder, each.name))
-            if database == each.name or not each.inode.is_file or await self.now((database,), folder) is None:
-                return each.at_s
-        return deleted[0].at_s
+        by_user = by_anyone = 0.0
+        async for each in paced(deleted):
+            by_anyone, (_, database) = max(by_anyone, each.at_s), database_of((folder, each.name))
+            if each.at_s > by_user and (
+                database == each.name or not each.inode.is_file or await self.now((database,), folder) is None
+            ):
+                by_user = each.at_s
+        return by_user or by_anyone
 
 
 def _version_at(versions: Sequence[Version], at_s: float) -> Version | None:
@@ -431,7 +463,7 @@ def _overlap(one: Period, other: Period) -> Period:
     return max(one[0], other[0]), min(one[1], other[1])
 
 
-def _in_trash(versions: Sequence[Version]) -> Version | None:
+def _last_deleted(versions: Sequence[Version]) -> Version | None:
     """The last deletion that was not restored. None: the last contents of the path were renamed away."""
     deleted = sorted((each for each in versions if each.ended_s), key=lambda each: -each.ended_seq)
     if deleted and deleted[0].is_restored and (left := [each for each in deleted if not each.is_restored]):

@@ -1,21 +1,47 @@
-"""Turns the purge of a path into requests to the metaserver. A preview sends the same requests."""
+"""Turns the purge of a path into requests to the metaserver. A preview sends the same requests.
+
+The metaserver takes a large folder in steps, so one purge can be many requests. All of them name the seq at which the
+user confirmed: a file that is deleted while the purge runs stays in the trash.
+"""
 
 from collections.abc import Awaitable, Callable, Sequence
 from dataclasses import dataclass, field
-from typing import Final, Self
+from typing import Final, Protocol, Self
 
 from msgspec.structs import replace
 
 from cloudverge_client.history.pastfiles import PastFiles, shown
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.messages import Purge
-from cloudverge_protocol.messages.past import Period
+from cloudverge_protocol.messages import Purge, PurgeStep
+from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
 
 AT_ONCE: Final = 100  # files and folders, so that each request ends in time
 
-Send = Callable[[Purge], Awaitable[object]]
+Send = Callable[[Purge], Awaitable[None]]
+
+
+class PurgeSource(Protocol):
+    """The part of the metaserver's client that is needed here."""
+
+    async def purge(self, request: Purge) -> object: ...
+    async def purge_step(self, request: Purge) -> PurgeStep: ...
+
+
+async def purge_in_steps(meta: PurgeSource, request: Purge, on_step: Callable[[PurgeStep], None]) -> None:
+    """Purge all that one request names."""
+    after: Cursor | None = START
+    while after is not None:
+        try:
+            step = await meta.purge_step(replace(request, after=after))
+        except ProtocolFault as error:
+            if "unknown frame type" not in error.message:
+                raise
+            await meta.purge(request)  # the metaserver is of an earlier release
+            return
+        on_step(step)
+        after = step.last
 
 
 @dataclass(slots=True)
@@ -54,8 +80,11 @@ class PurgePlan:
             inos = [ino for ino, own in self.elsewhere.items() if own == period]
             try:
                 await _send_all(send, replace(form, period=period), inos)
-            except Refused as error:
-                if error.code != Code.NOT_EMPTY:
+            except (
+                Refused,
+                ProtocolFault,
+            ) as error:  # the latter: too many files to check them for the period
+                if error.code not in (Code.NOT_EMPTY, Code.BAD_REQUEST):
                     raise
                 spared += len(inos)
         for start in range(

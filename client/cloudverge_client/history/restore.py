@@ -6,14 +6,15 @@ the journal see nothing special, and a restore can itself be undone. The history
 An existing file is replaced by a rename. It is rewritten in place if its hard links need that, or if the quota has no
 room for both versions. What does not fit is tried again when the other files have made room.
 
-The kernel does not know of these changes. ``finish`` makes it forget the names and folders that it may have cached.
+The kernel does not know of these changes: ``notices`` tells it. All that grows with the number of files is in
+``scratch`` maps and lists, so a restore of any size needs little memory.
 """
 
 import os
 import stat
 from collections import Counter
-from collections.abc import Callable, Iterable
-from contextlib import suppress
+from collections.abc import Callable, Collection, Iterable, Iterator
+from itertools import chain, filterfalse, groupby
 from typing import Final, NamedTuple
 
 import trio
@@ -22,9 +23,10 @@ from msgspec.structs import replace
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.comparing import same_attributes, same_contents, same_state
 from cloudverge_client.history.deletedlogs import DeletedLogs
-from cloudverge_client.history.opendatabases import KERNEL_PATIENCE_S, OpenDatabases, changed_meanwhile
-from cloudverge_client.history.restoredlogs import RestoredLogs, logs_last, may_be_database
-from cloudverge_client.history.restorejob import Job
+from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
+from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, may_be_database
+from cloudverge_client.history.restorejob import Job, Leftovers
+from cloudverge_client.history.restorenotices import Notices
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
@@ -46,14 +48,16 @@ from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import Pace, paced
+from cloudverge_client.progress import Progress, begin_work
+from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
+from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Operation, Setattr
 from cloudverge_protocol.plurals import count_in_words
-from cloudverge_protocol.touched import Touched
 
 TURN: Final = 50  # files restored before other tasks can run
 OWN_NAME: Final = b".cv-restore-%d"
@@ -88,7 +92,7 @@ PLAIN: Final = Manner()
 class Restoring:
     """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced.
 
-    ``on_begin`` is called just before the first change, and can prevent it by an error.
+    For ``on_begin``, see ``Notices``.
     """
 
     def __init__(
@@ -117,21 +121,21 @@ class Restoring:
         self._loader, self._attributes, self._preserver = loader, attributes, preserver
         self._copying, self._names, self._listing = copying, names, listing
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
-        self._manner, self._on_begin = manner, on_begin
+        self._manner = manner
+        self.notices = Notices(ledger.subscribers, view, on_begin, is_announced=manner.is_announced)
+        self._progress = Progress()
         self.count = 0
-        self.stayed: list[str] = []
-        self.made: dict[int, Inode] = {}  # the source of each new inode
+        self.stayed = ScratchList[str]()
+        self.made = ScratchMap[int, Inode]()  # the source of each new inode
         in_call = not manner.is_announced
         self.databases = OpenDatabases(
             runner, view, content, handles, locking, self._there, self.made, is_system_call=in_call
         )
-        self._changed: set[int] = set()  # files and folders that the kernel may know
-        self._changed_names: set[tuple[int, bytes]] = set()
-        self._new_folders: set[int] = set()
-        self._folders: dict[int, Job] = {}  # they get their attributes last: new names change their times
-        self._copies: dict[int, InodeId] = {}  # of each source, for its other names
-        self._reused: set[int] = set()  # existing files among these copies
-        self._links: dict[int, dict[bytes, InodeId]] = {}  # of deleted folders, to files that exist
+        self._new_folders = ScratchMap[int, None]()
+        self._folders = ScratchMap[int, Job]()  # they get their attributes last: new names change their times
+        self._copies = ScratchMap[int, InodeId]()  # of each source, for its other names
+        self._reused = ScratchMap[int, None]()  # existing files among these copies
+        self._links = ScratchMap[int, dict[bytes, InodeId]]()  # of deleted folders, to files that exist
         self._unchanged: dict[Place, Inode] = {}  # sources of the databases with logs that needed no change
         self._cut: set[Place] = set()  # files that lack their end, or whose log does
         self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
@@ -143,34 +147,10 @@ class Restoring:
 
     def note(self, parent: int, name: bytes) -> None:
         """This name is about to change."""
-        if not self._changed:
-            self._on_begin()
-        if parent not in self._new_folders:
-            self._changed_names.add((parent, name))
-            self._announce(Touched({parent}, {(parent, name)}))
-        self._changed.add(parent)
+        self.notices.name(parent, name, is_new=parent in self._new_folders)
 
     def _note_inode(self, ino: int) -> None:
-        if not self._changed:
-            self._on_begin()
-        if ino not in self._changed and ino not in self.made:
-            self._announce(Touched({ino}, set()))
-        self._changed.add(ino)
-
-    def _announce(self, touched: Touched) -> None:
-        if self._manner.is_announced:
-            self._ledger.subscribers.announce(touched)
-
-    def finish(self) -> None:
-        """Make the kernel forget what has changed."""
-        self._view.drop_in_kernel(self._changed, self._changed_names)
-        self._ledger.subscribers.taken_in()
-
-    async def visible(self) -> None:
-        """After ``finish``: wait until programs see the result."""
-        with trio.move_on_after(KERNEL_PATIENCE_S):
-            for ino in self._changed:
-                await self._view.settled(ino)
+        self.notices.inode(ino, is_new=ino in self.made)
 
     async def make_room(self, folder: int | None = None) -> None:
         """Wait until the quota counts what was freed, everywhere or in one folder."""
@@ -185,74 +165,99 @@ class Restoring:
         In an existing folder, files that are not in ``source`` stay.
         """
         job = Job(source, parent, name, os.fsdecode(name))
-        if left := await self.run([job, *await self.logs.jobs_for(job, old_name)]):
-            raise left[0][1]
+        if error := (await self.run(ScratchList([job, *await self.logs.jobs_for(job, old_name)]))).first:
+            raise error
 
-    async def run(self, jobs: Iterable[Job]) -> list[tuple[Job, CloudVergeError]]:
+    async def run(self, jobs: ScratchList[Job]) -> Leftovers:
         """Do as much as possible. Returns what is left."""
-        waiting, left = list(jobs), list[tuple[Job, CloudVergeError]]()
+        self._progress, left = begin_work("restoring", len(jobs)), Leftovers()
+        waiting = [iter(jobs)]  # the jobs of each folder on the way to the present one
         try:
-            waiting = await self.logs.without_outdated(waiting)
-            if not waiting:
-                return self.logs.refused(set(self.logs.outdated))
-            incomplete = [(job, why) for job in waiting if (why := await self._load_links(job.source))]
-            for job in waiting if self.logs.places else ():
-                with suppress(Refused):  # its turn reports that
-                    if (await self._runner.retry(self._view.row, job.source)).upload:
-                        self._cut.add(database_of((job.parent, job.name)))
+            logs = await self.logs.fitting_among(jobs)
+            if not logs and all(map(is_log, jobs)):
+                return self.logs.refused(jobs)
+            incomplete = [
+                (job, why) async for job in paced(jobs) if (why := await self._look_ahead(job, logs))
+            ]
+            waiting = [_logs_last(jobs, logs)]
             while waiting:
                 count = self.count
                 await self._pass(waiting, left)
-                if self.count > count and any(isinstance(error, NoRoom) for _, error in left):
+                if self.count > count and left.lacks_room:
                     await self.make_room()
-                    waiting, left = [job for job, _ in left], []
-            async for folder, job in paced(list(self._folders.items())):
+                    waiting, left = [_logs_last(left.jobs, filter(is_log, left.jobs))], Leftovers()
+            async for folder, job in paced(self._folders.between()):
                 await self.set_attributes(job.source, folder)
                 del self._folders[folder]
-            left += incomplete
+                await self.notices.keep_short()
+            left.extend(incomplete)
         except CloudVergeError as error:
-            left += [(job, error) for job in waiting or self._folders.values()]
+            left.extend((job, error) for job in (chain(*waiting) if waiting else self._folders.values()))
+            left.last = error
         finally:
             await self.databases.unlock()
-        return left + self._parts
+        left.extend(self._parts)
+        return left
+
+    async def _look_ahead(self, job: Job, logs: Collection[Job]) -> Refused | None:
+        """Learn what other jobs depend on. Returns the reason if a deleted folder cannot come back whole."""
+        try:
+            row = await self._runner.retry(self._view.row, job.source)
+        except Refused:
+            return None  # its turn reports that
+        if row.upload and logs and (not is_log(job) or job in logs):
+            self._cut.add(database_of((job.parent, job.name)))
+        if row.is_dir and moment_of(job.source) == DELETED:
+            return await self._load_links(job.source)
+        if row.is_dir:
+            self._progress.total = 0  # nobody has counted the files of this state
+        return None
 
     async def _load_links(self, source: int) -> Refused | None:
-        """Returns the reason if a deleted folder cannot come back whole."""
-        if moment_of(source) != DELETED or not (await self._runner.retry(self._view.row, source)).is_dir:
-            return None
-        reply = await self._loader.virtual.links_below(source)
-        for parent, name, ino in reply.links:
-            self._links.setdefault(at_moment(parent, DELETED), {})[name] = self._copies[ino] = ino
-        if reply.missing:
-            return LacksFiles(reply.missing)
+        missing = 0
+        after: Cursor | None = START
+        while after is not None:
+            reply = await self._loader.virtual.links_below(source, after)
+            for parent, links in groupby(reply.links, lambda link: at_moment(link[0], DELETED)):
+                found = {name: ino for _, name, ino in links}
+                self._links[parent] = self._links.get(parent, {}) | found
+                self._copies.update((ino, ino) for ino in found.values())
+            missing, after = missing + reply.missing, reply.last
+            self._progress.total += reply.names if self._progress.total else 0
+        if missing:
+            return LacksFiles(missing)
         return None if reply.is_complete else Refused(Code.TOO_MANY_LINKS, MANY_LINKS)
 
-    async def _pass(self, waiting: list[Job], left: list[tuple[Job, CloudVergeError]]) -> None:
-        done, pace, refused = 0, Pace(), dict[Place, CloudVergeError]()
-        waiting[:] = logs_last(waiting)
+    async def _pass(self, waiting: list[Iterator[Job]], left: Leftovers) -> None:
+        pace, refused = Pace(), dict[Place, CloudVergeError]()
         while waiting:
             await pace.give_way()
-            job = waiting[-1]
+            if (job := next(waiting[-1], None)) is None:
+                waiting.pop()
+                continue
             if error := refused.get(database_of((job.parent, job.name))):
-                left.append((waiting.pop(), error))  # it must not come beside the database that has stayed
+                left.add(job, error)  # it must not come beside the database that has stayed
                 continue
             has_logs = bool(self.logs.places) and not self.logs.places.isdisjoint(
                 logs_of((job.parent, job.name))
             )
             try:
-                waiting[-1:] = logs_last(reversed(await self._do(job)))
-            except (Refused, NoRoom) as refusal:
-                left.append((waiting.pop(), refusal.with_traceback(None)))
+                waiting += filter(None, [await self._do(job)])
+            except CloudVergeError as refusal:
+                left.add(job, refusal.with_traceback(None))
+                if not isinstance(refusal, Refused | NoRoom):
+                    raise
                 if has_logs:
                     refused[job.parent, job.name] = refusal
             if has_logs:
                 await self.databases.lock_new(job.parent, job.name)
             await self.databases.end_step(keeps=has_logs and (job.parent, job.name) not in refused)
-            done += 1
-            if done % TURN == 0:
+            await self.notices.keep_short()
+            self._progress.done += 1
+            if self._progress.done % TURN == 0:
                 await trio.lowlevel.checkpoint()
 
-    async def _do(self, job: Job) -> list[Job]:
+    async def _do(self, job: Job) -> Iterator[Job] | None:
         """Returns the jobs below a folder."""
         (source, parent, name, path) = job
         row = await self._runner.retry(self._view.row, source)
@@ -260,12 +265,12 @@ class Restoring:
             self._cut and row.is_file and database_of((parent, name)) in self._cut
         ):
             await self._put_part(row, job)
-            return []
+            return None
         is_plain = row.nlink == 1 and not row.is_dir and not name.endswith(LOGS)
         if parent in self._new_folders and is_plain and source not in self._copies:
             self._copies[source] = await self._make(source, parent, name)  # most files: nothing to compare
-            self._changed.add(parent)
-            return []
+            self.notices.inodes.add(parent)
+            return None
         there = await (
             self._runner.retry(self._there, parent, name)
             if name
@@ -274,10 +279,10 @@ class Restoring:
         if there is not None and not self._manner.replaces and not (row.is_dir and there.is_dir):
             if not await self._runner.retry(same_contents, self._ledger, self._content, row, there):
                 self.stayed.append(path)
-            return []
+            return None
         if not row.is_dir:
             await self._do_file(job, row, there)
-            return []
+            return None
         return await self._do_folder(job, row, there)
 
     async def _do_file(self, job: Job, row: Inode, there: Inode | None) -> None:
@@ -313,18 +318,19 @@ class Restoring:
             if there is None or not same_contents(self._ledger, self._content, row, there):
                 raise changed_meanwhile(database)
 
-    async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> list[Job]:
+    async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> Iterator[Job]:
         source, parent, name, path = job
-        below, cut, pace = dict[bytes, InodeId](), set[bytes](), Pace()
+        below, cut, pace = ScratchList[tuple[bytes, int]](), set[bytes](), Pace()
+        links = self._links.get(source, {})
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
                 continue  # ``_load_links`` has counted it
-            if inode.ino not in self._manner.without:
-                below[each] = inode.ino
+            if inode.ino not in self._manner.without and each not in links:
+                below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
             await pace.give_way()
-        below |= self._links.get(source, {})
+        below.extend(links.items())
         if there is None or not there.is_dir:
             if there is not None:
                 await self.remove(parent, name, there)
@@ -337,13 +343,13 @@ class Restoring:
                 self.count += 1
         if self._manner.replaces or folder in self._new_folders:
             self._folders[folder] = job
-        jobs = [
-            Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}")
-            async for each, ino in paced(below.items())
-        ]
-        jobs = await self.logs.without_outdated(jobs)
-        self._cut.update(database_of((folder, job.name)) for job in jobs if job.name in cut)
-        return jobs
+        jobs = ScratchList[Job]()
+        async for each, ino in paced(below):
+            jobs.append(Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}"))
+        logs = await self.logs.fitting_among(jobs)
+        restored = (each for each in cut if not each.endswith(LOGS) or (folder, each) in self.logs.places)
+        self._cut.update(database_of((folder, each)) for each in restored)
+        return _logs_last(jobs, logs)
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
@@ -423,7 +429,7 @@ class Restoring:
         twin = self._copies.get(row.ino) or await self._survivor(row, there)
         if there is not None and (there.ino == twin if twin else await self._reuse(row, there)):
             self._copies[row.ino] = there.ino
-            self._reused.add(there.ino)
+            self._reused[there.ino] = None
             return
         if there is not None:  # another device may be uploading it, and then nothing must be left behind
             await self._runner.change(self._check_replaceable, parent, name, there.ino)
@@ -497,7 +503,7 @@ class Restoring:
     def _fits(self, row: Inode) -> bool:
         return self._ledger.quota.has_room(_stored(row))
 
-    async def tree(self, parent: int, name: bytes, there: Inode) -> list[tuple[int, bytes, Inode]]:
+    async def _tree(self, parent: int, name: bytes, there: Inode) -> list[tuple[int, bytes, Inode]]:
         """This name and all below it, each folder before its contents."""
         found = [(parent, name, there)]
         for _, _, inode in found:  # the list grows
@@ -505,13 +511,9 @@ class Restoring:
                 found.extend([(inode.ino, *each) async for each in self._listing.children(inode.ino)])
         return found
 
-    async def names_in(self, folder: int) -> dict[int, bytes]:
-        """One name of each inode in a folder."""
-        return {inode.ino: name async for name, inode in self._listing.children(folder)}
-
     async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
         """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
-        found = await self.tree(parent, name, there)
+        found = await self._tree(parent, name, there)
         if not twin:
             names = Counter(inode for _, _, inode in found)
             freed = [inode for inode, count in names.items() if inode.is_dir or count >= inode.nlink]
@@ -535,14 +537,14 @@ class Restoring:
 
     async def _let_go(self, ino: int) -> None:
         """The kernel never forgets an inode that it has not seen, so it would count for the quota until the unmount."""
-        self._changed.add(ino)
+        self.notices.inodes.add(ino)
         await self._names.forget([(ino, 1)])
 
     async def link(self, ino: int, parent: int, name: bytes) -> None:
         """Give an existing file another name."""
         self.note(parent, name)
         await self._names.link(ino, parent, name)
-        self._changed.add(ino)
+        self.notices.inodes.add(ino)
         self.count += 1
 
     async def make_folder(self, source: int, parent: int, name: bytes) -> InodeId:
@@ -550,7 +552,7 @@ class Restoring:
         await self._leases.room()
         self.note(parent, name)
         folder = await self._make(source, parent, name)
-        self._new_folders.add(folder)
+        self._new_folders[folder] = None
         return folder
 
     async def _make(self, source: int, parent: int, name: bytes) -> InodeId:
@@ -634,6 +636,11 @@ class Restoring:
         for op in ops:
             self._note_inode(ino)
             self._ledger.accept(op)
+
+
+def _logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
+    """The jobs that are no logs, and then ``logs``: a log must stay away if its database cannot come back."""
+    return chain(filterfalse(is_log, jobs), logs)
 
 
 def _stored(row: Inode) -> int:

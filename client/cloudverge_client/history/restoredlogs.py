@@ -1,15 +1,17 @@
 """Chooses the logs that a restore brings back with a database, and those that it leaves out. It changes no file."""
 
 import os
-from collections.abc import Callable, Collection, Iterable, Mapping
+from collections.abc import Callable, Iterable, Mapping
 
 from cloudverge_client.history.deletedlogs import DeletedLogs
-from cloudverge_client.history.restorejob import Job
+from cloudverge_client.history.restorejob import Job, Leftovers
 from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, PAGE_BYTES_MIN, database_of, logs_of
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.runner import Runner
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_client.pacing import paced
+from cloudverge_client.scratch import ScratchList
+from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
 
@@ -55,21 +57,27 @@ class RestoredLogs:
         """Whether a present log goes with a database from the trash. It can be an outdated one that was restored."""
         return not await self._deleted_logs.is_outdated(log, name, database)
 
-    def refused(self, jobs: Collection[Job]) -> list[tuple[Job, CloudVergeError]]:
+    def refused(self, jobs: Iterable[Job]) -> Leftovers:
         """After the restore: those of these jobs that were left out."""
-        return [(job, _outdated(job)) for job in self.outdated if job in jobs]
+        outdated = set(self.outdated)
+        left_out = dict.fromkeys(job for job in jobs if job in outdated) if outdated else {}
+        return Leftovers((job, _outdated(job)) for job in left_out)
 
-    async def without_outdated(self, jobs: list[Job]) -> list[Job]:
-        """The jobs of one folder, or of the whole restore. sqlite would apply any log to the database beside it."""
-        logs = [job for job in jobs if job.name.endswith(LOGS)]
+    async def fitting_among(self, jobs: ScratchList[Job]) -> list[Job]:
+        """The logs to restore, of the jobs of one folder or the whole restore. sqlite would apply an outdated one."""
+        logs = list({job: None async for job in paced(jobs) if is_log(job)})
         if not logs:
-            return jobs
-        sources = {(job.parent, job.name): job.source for job in jobs}
-        outdated = {job for job in logs if await self._is_outdated(job, sources)}
+            return []
+        databases = {database_of((job.parent, job.name)) for job in logs}
+        sources = {
+            place: job.source async for job in paced(jobs) if (place := (job.parent, job.name)) in databases
+        }
+        is_named = self._replaces and len(jobs) == 1
+        outdated = {job for job in logs if await self._is_outdated(job, sources, is_named=is_named)}
         self.outdated += outdated
-        left_out = outdated | {job for job in logs if await self._is_cut_index(job, sources)}
-        self.places.update((job.parent, job.name) for job in logs if job not in left_out)
-        return [job for job in jobs if job not in left_out]
+        fitting = [job for job in logs if job not in outdated and not await self._is_cut_index(job, sources)]
+        self.places.update((job.parent, job.name) for job in fitting)
+        return fitting
 
     async def _is_cut_index(self, job: Job, sources: Mapping[Place, int]) -> bool:
         """sqlite builds its index again, so a part of one must not keep the database from coming back."""
@@ -82,7 +90,7 @@ class RestoredLogs:
             return False  # its turn reports that
         return bool(index.upload) and may_be_database(row)
 
-    async def _is_outdated(self, job: Job, sources: Mapping[Place, int]) -> bool:
+    async def _is_outdated(self, job: Job, sources: Mapping[Place, int], *, is_named: bool) -> bool:
         place = database_of((job.parent, job.name))
         if moment_of(job.source) != DELETED and place in sources:
             return False  # both are from one moment
@@ -95,7 +103,6 @@ class RestoredLogs:
             return False  # its turn reports that
         if database is None or not log.is_file or not may_be_database(database):
             return False
-        is_named = self._replaces and len(sources) == 1
         return await self._deleted_logs.is_outdated(log, job.name, database, is_named=is_named)
 
 
@@ -104,9 +111,9 @@ def may_be_database(row: Inode) -> bool:
     return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
 
 
-def logs_last(jobs: Iterable[Job]) -> list[Job]:
-    """Jobs are taken from the end of the list."""
-    return sorted(jobs, key=lambda job: not job.name.endswith(LOGS))
+def is_log(job: Job) -> bool:
+    """Whether its name can be that of a database's log."""
+    return job.name.endswith(LOGS)
 
 
 def _outdated(log: Job) -> Refused:

@@ -1,6 +1,10 @@
-"""The unit of work of a restore."""
+"""The unit of work of a restore, and the work that is left."""
 
+from collections.abc import Iterable
 from typing import NamedTuple
+
+from cloudverge_client.scratch import ScratchList
+from cloudverge_protocol.errors import CloudVergeError, NoRoom
 
 
 class Job(NamedTuple):
@@ -10,3 +14,23 @@ class Job(NamedTuple):
     parent: int
     name: bytes
     path: str
+
+
+class Leftovers:
+    """The jobs that have failed, with the error of the first and of the last one."""
+
+    def __init__(self, failures: Iterable[tuple[Job, CloudVergeError]] = ()) -> None:
+        self.jobs = ScratchList[Job]()
+        self.first: CloudVergeError | None = None
+        self.last: CloudVergeError | None = None
+        self.lacks_room = False
+        self.extend(failures)
+
+    def add(self, job: Job, error: CloudVergeError) -> None:
+        self.jobs.append(job)
+        self.first, self.last = self.first or error, error
+        self.lacks_room |= isinstance(error, NoRoom)
+
+    def extend(self, failures: Iterable[tuple[Job, CloudVergeError]]) -> None:
+        for job, error in failures:
+            self.add(job, error)

@@ -5,20 +5,19 @@ purges it all. A purge of each file would be slow, and would take its hard links
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final
 
-from cachetools import LRUCache
+import trio
 
 from cloudverge_client.metadata.virtualfolders import FILES
 from cloudverge_client.operations.filesystem import FileSystem, Layer
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.listing import Given, Listing
 from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.pacing import paced
+from cloudverge_client.scratch import ScratchMap
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, PRESENT_END, moment_of
-
-HIDDEN_MAX: Final = 200_000  # the metaserver purges no larger folder
 
 
 class TrashEmptying(Layer):
@@ -35,12 +34,12 @@ class TrashEmptying(Layer):
         super().__init__(files)
         self._files, self._view, self._handles, self._listing = files, view, handles, listing
         self._erase = erase
-        self._hidden: LRUCache[tuple[int, bytes], int] = LRUCache(HIDDEN_MAX)  # the inode, if it is a folder
+        self._hidden: ScratchMap[bytes, int] = ScratchMap()  # by ``_key``: the inode, if it is a folder
         self.lookup, self.listdir, self.readdir = self._lookup, self._listdir, self._readdir
         self.unlink, self.rmdir = self._unlink, self._rmdir
 
     async def _lookup(self, parent: int, name: bytes) -> Inode:
-        if parent >= PRESENT_END and (parent, name) in self._hidden:
+        if parent >= PRESENT_END and _key(parent, name) in self._hidden:
             raise Refused(Code.NOT_FOUND, "no such name")
         return await self._files.lookup(parent, name)
 
@@ -49,7 +48,7 @@ class TrashEmptying(Layer):
 
     async def _listdir(self, ino: int, after: int, budget: int) -> Sequence[Given]:
         while (page := await self._files.listdir(ino, after, budget)) and ino >= PRESENT_END:
-            if shown := [each for each in page if (ino, each[0]) not in self._hidden]:
+            if shown := [each for each in page if _key(ino, each[0]) not in self._hidden]:
                 return shown
             after = page[-1][2]
         return page
@@ -58,7 +57,7 @@ class TrashEmptying(Layer):
         if parent == FILES:
             await self._erase(name)
         elif moment_of(parent) == DELETED:
-            self._hidden[parent, name] = 0
+            self._hidden[_key(parent, name)] = 0
         else:
             await self._files.unlink(parent, name)
 
@@ -67,25 +66,29 @@ class TrashEmptying(Layer):
             return await self._files.rmdir(parent, name)
         folder = (await self._files.lookup(parent, name)).ino
         if [
-            child async for child, _ in self._listing.children(folder) if (folder, child) not in self._hidden
+            child
+            async for child, _ in self._listing.children(folder)
+            if _key(folder, child) not in self._hidden
         ]:
             raise Refused(Code.NOT_EMPTY, "the folder is not empty")
         if parent != FILES:
-            self._hidden[parent, name] = folder
+            self._hidden[_key(parent, name)] = folder
             return None
         try:
             await self._erase(name)
         finally:
-            self._show_again(folder)
+            with trio.CancelScope(shield=True):
+                await self._show_again(folder)
 
-    def _show_again(self, top: int) -> None:
-        """The folder is gone now, or still has all its files."""
-        inside: dict[int, list[bytes]] = {}
-        for parent, name in self._hidden:
-            inside.setdefault(parent, []).append(name)
+    async def _show_again(self, top: int) -> None:
+        """The folder is gone now, or still has files."""
         folders = [top]
         for folder in folders:
-            folders.extend(
-                filter(None, [self._hidden.pop((folder, name)) for name in inside.pop(folder, ())])
-            )
+            async for key, below in paced(self._hidden.between(_key(folder), _key(folder + 1))):
+                del self._hidden[key]
+                folders.extend(filter(None, [below]))
         self._view.drop_in_kernel(folders, [])
+
+
+def _key(folder: int, name: bytes = b"") -> bytes:
+    return folder.to_bytes(8, "big") + name

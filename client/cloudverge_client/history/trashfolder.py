@@ -17,11 +17,19 @@ from cloudverge_client.history.restore import Manner, Restoring
 from cloudverge_client.history.trashing import Trashing
 from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.merging.programfiles import logs_of
-from cloudverge_client.metadata.virtualfolders import EXPUNGED, FILES, INFO, TRASH, VirtualFolders
+from cloudverge_client.metadata.virtualfolders import (
+    EXPUNGED,
+    FILES,
+    INFO,
+    MORE,
+    MORE_TEXT,
+    TRASH,
+    VirtualFolders,
+)
 from cloudverge_client.operations.context import past_is_fixed
 from cloudverge_client.operations.filesystem import Caller, Layer, SetattrRequest
 from cloudverge_client.operations.inodeview import InodeView
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, make_error
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
@@ -108,6 +116,10 @@ class TrashFolder(Layer):
             await self._files.forget([(deleted, 1)])
 
     async def _item(self, name: bytes) -> Deleted:
+        if (
+            name == MORE and name not in self._folders.items
+        ):  # emptying a part of the trash must not look complete
+            raise Denied(Code.FORBIDDEN, MORE_TEXT)
         if name not in self._folders.items:  # the kernel may know newer names than the last list has
             await self._folders.load(FILES)
         found = self._folders.items.get(name)
@@ -125,7 +137,7 @@ class TrashFolder(Layer):
             try:
                 await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
             except CloudVergeError as error:
-                for ino, source in restoring.made.items():
+                for ino, source in restoring.made.between():
                     if source.ino == item.inode.ino:
                         self._failed[source.ino, ino] = error.code, error.message
                 # The kernel takes it that nothing has changed, but a part may be back.

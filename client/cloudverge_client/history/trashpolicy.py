@@ -1,43 +1,73 @@
 """What the metaserver lets this mount do with the trash: put files there, list them, and delete them for good."""
 
+from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
 from typing import Final, Protocol
 
 import trio
 
+from cloudverge_client.history.purging import PurgeSource, purge_in_steps
+from cloudverge_client.history.trashpages import TrashPages
+from cloudverge_client.history.trashpurging import entries_named
 from cloudverge_client.metadata.virtualfolders import FRESH_S
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
-from cloudverge_protocol.messages import Deleted, Purge, Retention, RetentionReply, Trash, TrashReply
-from cloudverge_protocol.moments import present
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.messages import (
+    Deleted,
+    Purge,
+    PurgeStep,
+    Retention,
+    RetentionReply,
+    Trash,
+    TrashReply,
+)
 from cloudverge_protocol.retention import retention_of
 
 NOTE: Final = "keeps-no-trash"  # an empty file in the cache folder, for a start without servers
+LISTED_MAX: Final = (
+    30_000  # entries, which the mount has in memory; a note in the folder says if there are more
+)
+FORGET_AFTER_S: Final = 1.0  # a file manager empties the trash file by file
 
 
-class TrashSource(Protocol):
+class TrashSource(PurgeSource, Protocol):
     """The part of the metaserver's client that is needed here."""
 
     async def trash(self, request: Trash) -> TrashReply: ...
-    async def purge(self, request: Purge) -> object: ...
     async def retention(self, request: Retention) -> RetentionReply: ...
 
 
 class TrashPolicy:
-    """While the servers are away, their last answer counts. Without any answer, the space is taken to keep a trash."""
+    """While the servers are away, their last answer counts. Without any answer, the space is taken to keep a trash.
 
-    def __init__(self, rights: Rights, meta: TrashSource, folder: Path) -> None:
+    ``forget_past`` makes this mount drop the earlier states that it has read. ``steps`` grows during a long purge.
+    """
+
+    def __init__(
+        self, rights: Rights, meta: TrashSource, folder: Path, forget_past: Callable[[], Awaitable[None]]
+    ) -> None:
+        self._forget_past, self._purged, self.steps = forget_past, trio.Event(), 0
         self._rights, self._meta, self._note = rights, meta, folder / NOTE
         self._has_trash = not self._note.exists()
         self._fresh_until = float("-inf")
         self.mounted = trio.Event()
 
     async def run(self) -> None:
-        """Ask once in a mount, because its first move to the trash may be offline."""
+        """Ask once in a mount, because its first move to the trash may be offline. Then forget what it purges."""
         await self.mounted.wait()
         with suppress(CloudVergeError):
             await self._learn()
+        while True:
+            await self._purged.wait()
+            await RetryPolicy(FORGET_AFTER_S).pause()
+            self._purged = trio.Event()
+            try:
+                await self._forget_past()
+            except CloudVergeError:  # the local disk is full
+                self._purged.set()
 
     async def check(self) -> None:
         """Raise Refused if the space keeps no trash. A move there would erase a file without a question."""
@@ -51,12 +81,24 @@ class TrashPolicy:
 
     async def listed(self) -> TrashReply | None:
         """The items; None while the servers are away. The trash of a machine token takes files, and looks empty."""
+        if self._rights.contact.is_away:
+            return None
+        pages, deleted, folders = (
+            TrashPages(self._meta, Trash(self._rights.space)),
+            list[Deleted](),
+            dict[InodeId, bytes](),
+        )
         try:
-            return None if self._rights.contact.is_away else await self._meta.trash(Trash(self._rights.space))
+            async for _ in pages:
+                deleted += pages.reply.deleted
+                folders.update(pages.reply.folders)
+                if len(deleted) >= LISTED_MAX:
+                    break
         except Refused as error:
             if error.code != Code.NOT_FOUND or self._rights.read_only:
                 raise
             return TrashReply((), True)
+        return TrashReply(tuple(deleted), pages.reply.is_complete, tuple(folders.items()))
 
     async def purge(self, entry: Deleted) -> None:
         """Delete an item for good."""
@@ -64,10 +106,14 @@ class TrashPolicy:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
         if self._rights.confined:  # the metaserver would say NOT_FOUND, which programs take for success
             raise Denied(Code.FORBIDDEN, "only an owner of the space can remove files from its past")
-        inodes, items = (present(entry.inode.ino),), (entry.item,)
-        await self._meta.purge(
-            Purge(self._rights.space, self._rights.session, inodes, snapshots=False, items=items)
-        )
+        form = Purge(self._rights.space, self._rights.session, (), snapshots=False)
+        try:
+            await purge_in_steps(self._meta, entries_named(form, [entry]), self._count_step)
+        finally:
+            self._purged.set()
+
+    def _count_step(self, _: PurgeStep) -> None:
+        self.steps += 1
 
     async def _learn(self) -> None:
         if self._rights.contact.is_away or self._rights.read_only:

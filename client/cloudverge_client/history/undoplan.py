@@ -25,7 +25,6 @@ class Step(NamedTuple):
     then: Inode | None
     now: Inode | None
     place: Place = (0, b"")
-    path: str = ""
 
 
 class Wanted(NamedTuple):
@@ -43,6 +42,9 @@ class Wanted(NamedTuple):
 class NamePlan:
     """``found``: what the names have now. ``leaving``: which of that may go. ``gone``: deleted folders with names.
 
+    The last two arguments are about the other parts of a large undo. ``returning``: deleted folders that these bring
+    back. ``emptied``: by how many names they make each folder shorter.
+
     Afterwards, ``wanted`` and ``leaving`` have only what is possible.
     """
 
@@ -53,11 +55,20 @@ class NamePlan:
         leaving: Collection[Place],
         created: Collection[int],
         gone: Collection[int],
+        returning: Collection[int] = (),
+        emptied: Mapping[int, int] | None = None,
     ) -> None:
         self.wanted, self.leaving = dict(wanted), {place: found[place] for place in leaving}
         self._found, self._created, self._gone = found, created, gone
+        self._returning, self._emptied = returning, emptied or {}
         while self._drop_arrivals() | self._drop_departures():
             pass
+
+    def emptied(self) -> Counter[int]:
+        """By how many names this plan makes each folder shorter; negative: longer."""
+        counts = Counter(parent for parent, _ in self.leaving)
+        counts.subtract(parent for parent, _ in self.wanted)
+        return counts
 
     def _drop_arrivals(self) -> bool:
         returning = {each.ino for each in self.wanted.values()}
@@ -65,7 +76,7 @@ class NamePlan:
         dropped = [
             place
             for place, each in self.wanted.items()
-            if (place[0] in self._gone and place[0] not in returning)
+            if (place[0] in self._gone and place[0] not in returning and place[0] not in self._returning)
             or (each.alive is not None and each.alive.is_dir and each.ino not in movable)
             or (place in self._found and place not in self.leaving and not self._merges(place))
         ]
@@ -80,8 +91,8 @@ class NamePlan:
     def _drop_departures(self) -> bool:
         returning = {each.ino for each in self.wanted.values() if each.alive is not None}
         lost = Counter(inode.ino for inode in self.leaving.values())
-        emptied = Counter(parent for parent, _ in self.leaving)
-        emptied.subtract(parent for parent, _ in self.wanted)
+        emptied = self.emptied()
+        emptied.update(self._emptied)
         count = len(self.leaving)
         for place, inode in list(self.leaving.items()):
             if inode.is_dir:

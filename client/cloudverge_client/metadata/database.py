@@ -17,7 +17,7 @@ a time, on a separate connection. Only ``write`` makes checkpoints of the write-
 import contextlib
 import json
 import sqlite3
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
@@ -25,7 +25,7 @@ from cloudverge_host.files import sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
-from cloudverge_protocol.moments import PRESENT_END
+from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 from cloudverge_protocol.packedextents import MARK, PackedExtents
 
 EXTENTS: Final = 1
@@ -49,6 +49,10 @@ create table region (ino integer not null, region integer not null, extents blob
 create table xattr (ino integer primary key, row blob not null);
 create table orphan (ino integer primary key);
 """
+_PAST_NAMES: Final = (
+    "select parent, name from dentry where (parent, name) > (?, ?) and parent < ? order by 1, 2 limit ?"
+)
+_PAST_INODES: Final = "select ino from inode where ino > ? and ino < ? order by ino limit ?"
 
 Listed = tuple[int, bytes, int, int, bytes | None, int]  # dentry, name, ino, kind, row, known
 
@@ -227,6 +231,17 @@ class Replica:
         inodes = {row[0] for row in self._select("select ino from inode where ino >= ?", (start,))}
         names = self._select("select parent, name from dentry where parent >= ?", (start,))
         return inodes, {(row[0], row[1]) for row in names}
+
+    def past_rows(self, count: int) -> Iterator[tuple[set[int], set[tuple[int, bytes]]]]:
+        """The stored inodes and names of the past, in parts that ``forget`` takes. Each part is read when it is due."""
+        last: tuple[int, bytes] = PRESENT_END, b""
+        while names := [(row[0], row[1]) for row in self._select(_PAST_NAMES, (*last, VIRTUAL_START, count))]:
+            yield {parent for parent, _ in names}, set(names)
+            last = names[-1]
+        after = PRESENT_END - 1
+        while inodes := {row[0] for row in self._select(_PAST_INODES, (after, VIRTUAL_START, count))}:
+            yield inodes, set()
+            after = max(inodes)
 
     # --- writing (worker thread) -------------------------------------------------------------------------
 

@@ -30,16 +30,24 @@ from cloudverge_client.metadata.momentnames import names_of, short_name
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import Deleted, Moment, Moments, MomentsReply, Trash, TrashReply
+from cloudverge_protocol.messages.past import Cursor
 from cloudverge_protocol.moments import VIRTUAL, VIRTUAL_START, at_moment, present
 
 SNAPSHOTS: Final = b".snapshots"
 OTHER_SNAPSHOTS: Final = b".cv-snapshots"
 FRESH_S: Final = 2.0
+LONG_LIST: Final = 1_000  # entries of the trash
+RESTS: Final = 4  # times the time that it took to read such a list
 FOLDERS_MAX: Final = 10_000
 TRASH_NAMES_MAX: Final = 100_000
 CHOSEN_MAX: Final = 10_000
 TRASH, FILES, INFO, EXPUNGED = (at_moment(number, VIRTUAL) for number in (2, 3, 4, 5))
 INFO_SUFFIX: Final = b".trashinfo"
+MORE: Final = b"Older files are in the trash, too.txt"
+MORE_TEXT: Final = (
+    "This folder shows only the files that were deleted last. "
+    "cv trash and the trash on the web page list all of them, and the page can empty the whole trash."
+)
 _TRASH_FOLDERS: Final = {b"files": FILES, b"info": INFO, b"expunged": EXPUNGED}
 _INFO_START: Final = 1 << 43  # no other inode has such a number
 _NS: Final = 10**9
@@ -146,13 +154,14 @@ class VirtualFolders:
             )
 
     async def _load_trash(self) -> None:
+        began_at = trio.current_time()
         reply = self._last = await self.ask_trash() or self._last
         deleted, folders = reply.deleted, dict(reply.folders)
         keys = {(each.parent, each.name, each.at_s): each for each in reversed(deleted)}
         if len(self._trash_names) > TRASH_NAMES_MAX:
             self._trash_names = {key: name for key, name in self._trash_names.items() if key in keys}
         self._give_chosen_names(keys)
-        taken = set(self._trash_names.values())
+        taken = {MORE, *self._trash_names.values()}
         self.items = {}
         for key, each in keys.items():
             if key not in self.taken_out:
@@ -165,12 +174,24 @@ class VirtualFolders:
         for name, each in self.items.items():
             text = _info(path_of(folders, each.parent, each.name), each.at_s)
             infos[name + INFO_SUFFIX] = (self.put_info(name + INFO_SUFFIX, text), each.at_s)
-        self._show(FILES, TRASH, 0o700, newest_s, {name: (e.inode, e.at_s) for name, e in self.items.items()})
+        files = {name: (each.inode, each.at_s) for name, each in self.items.items()}
+        if not reply.is_complete:
+            note = self.put_info(MORE, f"{MORE_TEXT}\n".encode())
+            text = _info(os.fsdecode(MORE), newest_s)
+            files[MORE], infos[MORE + INFO_SUFFIX] = (
+                (note, newest_s),
+                (self.put_info(MORE + INFO_SUFFIX, text), newest_s),
+            )
+        self._show(FILES, TRASH, 0o700, newest_s, files)
         self._show(INFO, TRASH, 0o700, newest_s, infos)
         self._show(EXPUNGED, TRASH, 0o700, newest_s, {})
         below = {name: (self._rows.node(ino), 1.0) for name, ino in _TRASH_FOLDERS.items()}
         rows = {name: (node.row, at_s) for name, (node, at_s) in below.items() if node and node.row}
         self._show(TRASH, ROOT_INODE, 0o700, newest_s, rows)
+        # A long list stays fresh for longer, or a program that goes through it would mostly wait for the next one.
+        slow_s = max(0.0, RESTS * (trio.current_time() - began_at) - FRESH_S)
+        for folder in (TRASH, FILES, INFO, EXPUNGED) if len(deleted) > LONG_LIST else ():
+            self._read_at[folder] += slow_s
 
     def _give_chosen_names(self, listed: Mapping[tuple[InodeId, bytes, float], Deleted]) -> None:
         """A program undoes its move to the trash by the name that it has chosen there."""
@@ -189,9 +210,9 @@ class VirtualFolders:
         self._rows.drop_name(FILES, name)
         self._rows.drop_name(INFO, name + INFO_SUFFIX)
 
-    async def links_below(self, folder: int) -> TrashReply:
-        """The names in a deleted folder whose files live on elsewhere. Its rows cannot have them."""
-        return await self._meta.trash(Trash(self._space, present(folder), links=True))
+    async def links_below(self, folder: int, after: Cursor) -> TrashReply:
+        """One page of the names in a deleted folder whose files live on elsewhere. Its rows cannot have them."""
+        return await self._meta.trash(Trash(self._space, present(folder), links=True, after=after))
 
     def _free_name(self, name: bytes, taken: Collection[bytes]) -> bytes:
         """Short enough for the name of its description, too."""

@@ -9,6 +9,7 @@ from cachetools import LRUCache
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import INDEX, JOURNAL, LOGS, PAGE_BYTES_MIN, database_of
+from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.operations.context import NotStored
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -19,6 +20,7 @@ from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Setattr
 
 YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash
+SAVE_GAP_NS: Final = 2 * 10**9  # between the steps of a save
 UPLOAD_WITHIN_S: Final = 5.0
 SKIP_FOR_S: Final = 60.0
 NAMES_MAX: Final = 10_000
@@ -31,20 +33,40 @@ class Preserver:
     """
 
     def __init__(
-        self, ledger: Ledger, view: InodeView, guard: LeaseGuard, content: FileData, handles: Handles
+        self,
+        ledger: Ledger,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
+        handles: Handles,
+        shipper: Shipper,
     ) -> None:
-        self._handles = handles
+        self._handles, self._shipper = handles, shipper
         self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(
             NAMES_MAX
         )  # old files that were deleted
         self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
         self._skip_until = float("-inf")
         self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)  # and when a rename met them
+        self._vacated: LRUCache[tuple[int, bytes], int] = LRUCache(
+            NAMES_MAX
+        )  # when a file that may be old left
 
     def renaming(self, parent: int, name: bytes) -> None:
         """A rename is about to change this name. Editors save in this way: the next file there is as old as this."""
         if self._old_file(parent, name) is not None:
-            self._old_names[parent, name] = self._ledger.clock_ns()
+            self._old_names[parent, name] = self._vacated[parent, name] = self._ledger.clock_ns()
+        elif self._may_be_old(parent, name) is not None:
+            self._vacated[parent, name] = self._ledger.clock_ns()
+
+    def _may_be_old(self, parent: int, name: bytes) -> Inode | None:
+        """A young file that another device has made, or that took the place of an old one, as when git saves."""
+        row = self._file(parent, name)
+        if row is None or name.endswith(LOGS):
+            return None
+        vacated_ns = self._vacated.get((parent, name))
+        is_save = vacated_ns is not None and -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS
+        return row if is_save or row.version else None  # the rows of this mount's own files have no version
 
     def _file(self, parent: int, name: bytes) -> Inode | None:
         rows = self._ledger.rows
@@ -76,7 +98,11 @@ class Preserver:
         if by_program and name.endswith(JOURNAL):
             return False  # its transaction has ended, and a restore must know that
         row = self._file(parent, name) if by_program is False else self._old_file(parent, name)
-        if row is None or row.nlink != 1:
+        if row is None:
+            await self._commit_if_old(parent, name)
+            return False
+        self._vacated[parent, name] = self._ledger.clock_ns()
+        if row.nlink != 1:
             return False
         if row.size and not row.size % PAGE_BYTES_MIN:
             self._databases[parent, name] = None
@@ -90,6 +116,24 @@ class Preserver:
             return True
         self._skip_until = trio.current_time() + SKIP_FOR_S
         return False
+
+    async def _commit_if_old(self, parent: int, name: bytes) -> None:
+        """Only the metaserver knows the age of the file's item. It can keep the last save only if it has that save."""
+        if (row := self._may_be_old(parent, name)) is None:
+            return
+        is_sent = (
+            not self._content.is_dirty(row.ino) and self._ledger.outbox.settled == self._ledger.outbox.pushed
+        )
+        if row.size and not (
+            is_sent or self._ledger.rights.contact.is_away or trio.current_time() < self._skip_until
+        ):
+            with trio.move_on_after(UPLOAD_WITHIN_S), suppress(CloudVergeError):
+                await self._content.upload(row.ino)
+                await self._shipper.barrier()
+                is_sent = True
+            if not is_sent:
+                self._skip_until = trio.current_time() + SKIP_FOR_S
+        self._vacated[parent, name] = self._ledger.clock_ns()
 
     def keep_state(self, ino: int) -> None:
         """Keep this file as it is now. For a folder, keep all that is committed in the space."""

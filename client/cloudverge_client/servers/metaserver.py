@@ -6,11 +6,14 @@ grant chunks or numbers twice, which is harmless but wasteful. All others are id
 
 from typing import TypeVar
 
+from msgspec.structs import replace
+
 from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.messages import FrameType, Message
 
 T = TypeVar("T", bound=Message)
+PURGE_STEP_S = 300.0  # a step has hundreds of transactions, which take turns with the commits of all devices
 WAIT_SPARE_S = 5.0  # for requests that the metaserver answers only when it has something to say
 
 
@@ -71,15 +74,26 @@ class MetaClient:
         return await self._ask(FrameType.LOAD, request, m.LoadReply)
 
     async def moments(self, request: m.Moments) -> m.MomentsReply:
-        """List the kept moments of an inode."""
-        return await self._ask(FrameType.MOMENTS, request, m.MomentsReply)
+        """List the kept moments of an inode, from all pages."""
+        reply = await self._ask(FrameType.MOMENTS, request, m.MomentsReply)
+        found = dict.fromkeys(reply.moments)  # later pages repeat the moments with a name
+        while reply.next:
+            reply = await self._ask(FrameType.MOMENTS, replace(request, before=reply.next), m.MomentsReply)
+            found.update(dict.fromkeys(reply.moments))
+        return m.MomentsReply(tuple(sorted(found, key=lambda moment: moment.seq)))
 
     async def versions(self, request: m.Versions) -> m.VersionsReply:
-        """List the kept versions of a name."""
-        return await self._ask(FrameType.VERSIONS, request, m.VersionsReply)
+        """List the kept versions of a name, from all pages."""
+        reply = await self._ask(FrameType.VERSIONS, request, m.VersionsReply)
+        versions, followed = list(reply.versions), set(reply.followed)
+        while reply.next is not None:
+            reply = await self._ask(FrameType.VERSIONS, replace(request, before=reply.next), m.VersionsReply)
+            versions += reply.versions
+            followed.update(reply.followed)
+        return m.VersionsReply(tuple(versions), tuple(followed))
 
     async def trash(self, request: m.Trash) -> m.TrashReply:
-        """List deleted files."""
+        """List one page of deleted files."""
         return await self._ask(FrameType.TRASH, request, m.TrashReply)
 
     async def changed_by(self, request: m.ChangedBy) -> m.ChangedByReply:
@@ -98,9 +112,13 @@ class MetaClient:
         """Remove files from the past."""
         return await self._ask(FrameType.PURGE, request, m.Empty)
 
+    async def purge_step(self, request: m.Purge) -> m.PurgeStep:
+        """Remove the next part of them."""
+        return await self._ask(FrameType.PURGE_STEP, request, m.PurgeStep, timeout_s=PURGE_STEP_S)
+
     async def purge_preview(self, request: m.Purge) -> m.PurgePreview:
         """What ``purge`` would remove."""
-        return await self._ask(FrameType.PURGE_PREVIEW, request, m.PurgePreview)
+        return await self._ask(FrameType.PURGE_PREVIEW, request, m.PurgePreview, timeout_s=PURGE_STEP_S)
 
     async def feed(self, request: m.Feed) -> m.FeedReply:
         """Read the oplog."""

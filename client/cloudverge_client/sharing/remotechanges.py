@@ -52,6 +52,7 @@ from cloudverge_protocol.touched import Touched, inodes_met, names_met, nothing_
 RETRY: Final = RetryPolicy(1.0)
 PAUSE_S: Final = 0.2  # between two looks at the changes of others
 NAMES_MAX: Final = 200  # changed names of a folder; with more, its listing is loaded again
+PAST_AT_ONCE: Final = 10_000  # rows that are forgotten
 ROWS_MAX: Final = 2000  # loaded again at once
 NOTED_MAX: Final = 5000  # batches of others; with more, the oplog is read
 CHANGED_ELSEWHERE: Final = "the space was changed elsewhere meanwhile"
@@ -318,9 +319,17 @@ class RemoteChanges(Subscriber):
     async def forget_past(self) -> None:
         """Rows of the past never change, so they are cached for good. A purge is the exception."""
         await self._writer.write()
-        known, places = self._ledger.rows.everything(PRESENT_END)
-        inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
+        known, places = self._ledger.rows.everything(
+            VIRTUAL_START
+        )  # those in memory, which can be absent ones
         names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
+        inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
+        for stored in self._ledger.rows.replica.past_rows(PAST_AT_ONCE):  # a restore can have read millions
+            await self._forget_past_rows(*stored)
+            inodes, names = inodes - stored[0], names - stored[1]
+        await self._forget_past_rows(inodes.union(parent for parent, _ in names), names)
+
+    async def _forget_past_rows(self, inodes: set[int], names: set[tuple[int, bytes]]) -> None:
         self._loader.generation += 1
         await self._writer.drop(inodes, names)
         self._loader.generation += 1

@@ -5,25 +5,34 @@ A request has the name of the command in ``do``, and the fields in ``requests``.
 """
 
 import os
-from collections.abc import Awaitable, Callable, Collection, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import wraps
+from heapq import nsmallest
+from itertools import chain, islice
 from typing import Final, TypeVar
 
-from msgspec.structs import asdict
+from msgspec.structs import asdict, replace
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
-from cloudverge_client.history.purging import PurgePlan, Send
+from cloudverge_client.history.purging import PurgePlan, Send, purge_in_steps
 from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
-from cloudverge_client.history.restorejob import Job
+from cloudverge_client.history.restorejob import Job, Leftovers
+from cloudverge_client.history.trashpages import TrashPages
+from cloudverge_client.history.trashpurging import chosen_items, empty_trash
 from cloudverge_client.history.undo import Undo
+from cloudverge_client.history.undoparts import UndoParts
+from cloudverge_client.history.undoplanner import Scope
 from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before, micros
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import CutShort
+from cloudverge_client.pacing import paced
+from cloudverge_client.progress import begin_work
+from cloudverge_client.scratch import ScratchList
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.abandonment import check_still_wanted
 from cloudverge_client.space.requests import (
@@ -32,7 +41,6 @@ from cloudverge_client.space.requests import (
     HistoryAnswer,
     HistoryRequest,
     ListedStateRequest,
-    PathRequest,
     PurgeRequest,
     R,
     RestoreRequest,
@@ -41,6 +49,7 @@ from cloudverge_client.space.requests import (
     StateRequest,
     TrashAnswer,
     TrashItem,
+    TrashRequest,
     UndoRequest,
     handler,
 )
@@ -50,17 +59,20 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.messages import (
     ChangedBy,
+    Deleted,
     Moment,
     Purge,
-    PurgePreview,
+    PurgeStep,
     Retention,
     Snapshot,
     Trash,
 )
+from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
-SHOWN_MAX: Final = 1_000  # steps of an undo that are listed
+SHOWN_MAX: Final = 1_000  # paths in the answer of a restore
+FAILED_MAX: Final = 100_000  # and in that of an undo, of the files that it could not return
 LONG_UPLOAD_BYTES: Final = 1 << 20
 LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their folder
@@ -100,7 +112,7 @@ class PastRequests:
             "history": handler(HistoryRequest, self.history),
             "restore": handler(RestoreRequest, self.restore),
             "state": handler(ListedStateRequest, self._state),
-            "trash": handler(PathRequest, self.trash),
+            "trash": handler(TrashRequest, self.trash),
             "undo": handler(UndoRequest, self._undo_or_preview),
             "snapshot": handler(SnapshotRequest, self._snapshot),
             "retention": handler(RetentionRequest, self._retention),
@@ -195,33 +207,22 @@ class PastRequests:
         }
 
     @_explained
-    async def trash(self, request: PathRequest) -> TrashAnswer:
-        """What was deleted at or below a path."""
+    async def trash(self, request: TrashRequest) -> TrashAnswer:
+        """One page of what was deleted at or below a path."""
         await self._sync_what_fits(await self._uploads_beside(request.path))
-        names, reply = _names(request.path), await self._meta.trash(Trash(self._space))
-        folders, below = dict(reply.folders), shown(names)
-        deleted, found = dict.fromkeys(reply.deleted), list[TrashItem]()
-        if names and not reply.is_complete and (folder := await self._files.now(names)) is not None:
-            own = await self._meta.trash(Trash(self._space, folder.ino))
-            folders |= dict(own.folders)
-            deleted |= dict.fromkeys(own.deleted)
-        for each in deleted:
-            path = path_of(folders, each.parent, each.name)
-            if below == "/" or path == below or path.startswith(f"{below}/"):
-                found.append(
-                    {
-                        "path": path,
-                        "item": int(each.inode.ino),
-                        "kind": "folder" if each.inode.is_dir else "file",
-                        "size": each.inode.size,
-                        "at": each.at_s,
-                        "version": exact_time(just_before(each.at_s)),
-                        "until": each.until_s,
-                        "user": each.user,
-                        "device": each.device,
-                    }
-                )
-        return {"deleted": found, "is_complete": reply.is_complete}
+        below, found = shown(_names(request.path)).rstrip("/") + "/", list[TrashItem]()
+        pages = TrashPages(self._meta, Trash(self._space, before=request.before))
+        async for page in pages:
+            found += (_trash_item(*each) for each in page if f"{each.path}/".startswith(below))
+            if len(found) >= request.count:
+                break
+        found.sort(key=lambda each: -each["at"])
+        return {
+            "deleted": found,
+            "is_complete": pages.reply.is_complete,
+            "next": pages.reply.next,
+            "seq": pages.seq,
+        }
 
     async def _state(self, request: ListedStateRequest) -> Answer:
         if not self.may_use("state"):
@@ -263,51 +264,45 @@ class PastRequests:
         moment = await self._called(request, request.at)
         sources = await self._sources(request, path, moment)
         is_timed = moment is not None or request.at is not None
-        is_version = sources[0].path == path and not sources[0].inode.is_dir
+        first = next(iter(sources))
+        is_version = first.path == path and not first.inode.is_dir
         restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.item)))
         try:
             left = await restoring.run(await self._jobs(restoring, sources, to, not path))
         finally:
-            restoring.finish()
+            restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
         outdated = {job.source for job in restoring.logs.outdated}
-        sources = [source for source in sources if source.inode.ino not in outdated]
+        told = list(islice((each for each in sources if each.inode.ino not in outdated), SHOWN_MAX))
         return {
             "restored": restoring.count,
-            "paths": [shown(source.path) for source in sources[:SHOWN_MAX]],
-            "at": sources[0].at_s or None,
+            "paths": [shown(source.path) for source in told],
+            "path_count": sum(each.inode.ino not in outdated for each in sources),
+            "at": told[0].at_s or None,
             "name": request.name if moment else "",
-            "stayed": restoring.stayed[:SHOWN_MAX],
+            "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
+            "stayed_count": len(restoring.stayed),
+            "outdated_log_count": len(restoring.logs.outdated),
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
 
-    async def undelete(
-        self,
-        items: Sequence[tuple[str, int]],
-        made: dict[int, Inode] | None = None,
-        *,
-        without: Collection[int] = (),
-    ) -> list[str]:
-        """Bring items of the trash back to their paths, and replace nothing. Returns the paths that are in use."""
+    async def undelete(self, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> list[str]:
+        """Bring items of the trash back, and replace nothing. Returns the first of the paths that are in use."""
         manner = Manner(replaces=False, relinks=True, without=frozenset(without))
-        return await self._holding(self._undelete, items, made, manner)
+        return await self._holding(self._undelete, items, manner)
 
-    async def _undelete(
-        self, items: Sequence[tuple[str, int]], made: dict[int, Inode] | None, manner: Manner
-    ) -> list[str]:
-        restoring, jobs = self._restoring(manner), []
+    async def _undelete(self, items: Iterable[tuple[str, int]], manner: Manner) -> list[str]:
+        restoring, jobs = self._restoring(manner), ScratchList[Job]()
         try:
-            for path, item in items:
+            async for path, item in paced(items):
                 if names := _names(path):
-                    jobs.append(Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names)))
-                    jobs += await restoring.logs.jobs_for(jobs[-1], names[-1])
-            left = await restoring.run(dict.fromkeys(jobs)) or restoring.logs.refused(set(jobs))
+                    job = Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names))
+                    jobs.extend([job, *await restoring.logs.jobs_for(job, names[-1])])
+            left = await restoring.run(jobs)
         finally:
-            restoring.finish()
-            if made is not None:
-                made.update(restoring.made)
-        await self._commit(restoring, "restore", left)
-        return restoring.stayed
+            restoring.notices.finish()
+        await self._commit(restoring, "restore", left if left.jobs else restoring.logs.refused(jobs))
+        return list(islice(restoring.stayed, SHOWN_MAX))
 
     async def _called(self, request: StateRequest, time_s: float | None) -> Moment | None:
         name = request.name
@@ -322,7 +317,7 @@ class PastRequests:
 
     async def _sources(
         self, request: RestoreRequest, path: tuple[bytes, ...], moment: Moment | None
-    ) -> list[Source]:
+    ) -> ScratchList[Source]:
         if item := request.item:  # one of those that ``trash`` or ``history`` has listed
             source = Source(path, await self._files.listed(item))
             if may_be_database(source.inode):
@@ -333,26 +328,26 @@ class PastRequests:
             source = await self._files.at(path, request.at)
         else:
             return await self._files.lost(path)
-        return [source if moment_of(source.inode.ino) else await self._files.recorded(source)]
+        return ScratchList([source if moment_of(source.inode.ino) else await self._files.recorded(source)])
 
     async def _jobs(
-        self, restoring: Restoring, sources: list[Source], to: tuple[bytes, ...] | None, is_root: bool
-    ) -> list[Job]:
-        is_whole = not sources[0].path
+        self, restoring: Restoring, sources: ScratchList[Source], to: tuple[bytes, ...] | None, is_root: bool
+    ) -> ScratchList[Job]:
+        first, jobs = next(iter(sources)), ScratchList[Job]()
+        is_whole = not first.path
         is_needed = not is_whole and (len(sources) > 1 or is_root)
         is_folder = to is not None and await self._is_folder(restoring, to, is_needed)
         if is_whole and is_folder:
-            children = self._vfs.listing.children(sources[0].inode.ino)
-            sources = [Source((name,), inode) async for name, inode in children]
-        jobs = []
-        for source in sources:
+            sources = ScratchList[Source]()
+            async for name, inode in self._vfs.listing.children(first.inode.ino):
+                sources.append(Source((name,), inode))
+        async for source in paced(sources):
             place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
             moment = moment_of(source.inode.ino) if to is None else 0
             folder = await self._folder(restoring, place[:-1], moment)
-            jobs.append(Job(source.inode.ino, folder, place[-1] if place else b"", shown(place)))
-            if place:
-                jobs += await self._logs(restoring, source, jobs[-1])
-        return list(dict.fromkeys(jobs))
+            job = Job(source.inode.ino, folder, place[-1] if place else b"", shown(place))
+            jobs.extend([job, *await self._logs(restoring, source, job)] if place else [job])
+        return jobs
 
     async def _logs(self, restoring: Restoring, source: Source, job: Job) -> list[Job]:
         """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
@@ -372,39 +367,21 @@ class PastRequests:
         self,
         restoring: Restoring,
         what: str,
-        left: Sequence[tuple[Job, CloudVergeError]] = (),
+        left: Leftovers | None = None,
         but: Collection[int] = (),
     ) -> None:
         """Wait until the changes are committed and visible. Raises an error that lists what is ``left``."""
-        await restoring.visible()
+        await restoring.notices.visible()
         try:
             await self._vfs.barriers.sync(but)
         except CloudVergeError as error:
-            if not left:
+            if left is None or not left.jobs:
                 raise make_error(
                     error.code,
                     f"the servers do not have all of the {what}: {error.message}. See cv status, then run it again",
                 ) from None
-        if left:
-            paths = ", ".join(sorted(job.path for job, _ in left)[:LEFT_MAX])
-            more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
-            is_cut = isinstance(left[-1][1], CutShort)
-            advice = (
-                "cv history lists the other versions, and cv restore --at TIME brings one back"
-                if is_cut
-                else "Remove the cause, then run it again"
-            )
-            if isinstance(left[-1][1], LacksFiles):
-                advice = "A snapshot or a backup may still have the missing files"
-            whole = restoring.whole
-            back = {0: "", 1: "1 file or folder is back, "}.get(
-                whole, f"{whole} files and folders are back, "
-            )
-            raise make_error(
-                left[-1][1].code,
-                f"the {what} is incomplete: {left[-1][1].message}. {back}"
-                f"{len(left)} {'are' if left[1:] else 'is'} left: {paths}{more}. {advice}",
-            )
+        if left is not None and left.last is not None:
+            raise _incomplete(what, left.last, left.jobs, restoring.whole)
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:
         """Whether there is a folder at this path. If it is needed, it is made."""
@@ -454,57 +431,55 @@ class PastRequests:
         since_s = request.since if moment is None else moment.at_s
         if since_s is None:
             raise Refused(Code.INVALID, "an undo needs the time since which changes count: use --since")
-        changed = await self._meta.changed_by(ChangedBy(self._space, request.device, since_s, exact=True))
-        if not changed.now_s:
-            raise Refused(
-                Code.NOT_SUPPORTED, "the servers are older than this mount: upgrade them to use cv undo"
-            )
+        parts, vfs = UndoParts(self._meta, ChangedBy(self._space, request.device, since_s)), self._vfs
+        await parts.read()
         root, above = await self._files.now(path), await self._files.now(path[:-1])
         top = (above.ino, path[-1]) if path and above is not None else None
-        if root is None and not any(each[:2] == top for each in changed.before):
-            raise Refused(Code.NOT_FOUND, f"there is no file or folder {shown(path)}: name a folder above it")
         restoring = self._restoring()
         undo = Undo(
-            self._vfs.ledger,
-            self._vfs.runner,
-            self._vfs.view,
-            self._vfs.guard,
-            self._vfs.content,
-            self._vfs.loader,
-            self._vfs.names,
+            vfs.ledger,
+            vfs.runner,
+            vfs.view,
+            vfs.guard,
+            vfs.content,
+            vfs.loader,
+            vfs.names,
+            vfs.listing,
             restoring,
-            self._is_below(root),
-            top,
         )
-        steps = await undo.plan(changed)
+        summary = await undo.plan(parts, Scope(self._is_below(root), top))
+        if root is None and not summary.names_top:
+            raise Refused(Code.NOT_FOUND, f"there is no file or folder {shown(path)}: name a folder above it")
         answer: dict[str, object] = {
-            "moment_at": changed.at_s,
-            "theirs": len(undo.staying),
-            "staying": undo.staying[:SHOWN_MAX],
-            "count": len(steps),
-            "began": exact_time(changed.now_s),
-            "caller": changed.caller,
+            "moment_at": parts.head.at_s,
+            "theirs": summary.theirs,
+            "staying": summary.staying,
+            "count": summary.count,
+            "began": exact_time(parts.head.now_s),
+            "caller": parts.head.caller,
         }
         if not request.go:
-            told = [{"do": _TOLD.get(each.kind, each.kind), "path": each.path} for each in steps[:SHOWN_MAX]]
-            return answer | {"steps": told, "failed": await undo.impossible()}
+            told = [{"do": _TOLD.get(kind, kind), "path": place} for kind, place in summary.steps]
+            return answer | {"steps": told} | _failures(await undo.impossible())
         try:
-            failed = await undo.run(steps)
+            failed, unsent = await undo.run(), []
         finally:
-            restoring.finish()
+            restoring.notices.finish()
         try:
             await self._commit(restoring, "undo")
         except CloudVergeError as error:
             if not failed:
                 raise
-            failed.insert(0, error.message)
-        return answer | {"failed": await undo.impossible() + failed}
+            unsent.append(error.message)
+        return answer | _failures(await undo.impossible(), ScratchList(unsent), failed)
 
     def _is_below(self, root: Inode | None) -> Callable[[int], Awaitable[bool]]:
         is_all = root is not None and root.ino == ROOT_INODE
         known = {0: is_all, int(ROOT_INODE): is_all} | ({} if root is None else {int(root.ino): True})
 
         async def is_below(ino: int) -> bool:
+            if is_all:
+                return True
             above = []
             while ino not in known:
                 above.append(ino)
@@ -512,7 +487,7 @@ class PastRequests:
                     ino = (await self._vfs.runner.retry(self._vfs.view.row, ino)).parent
                 except Refused:
                     ino = 0  # it was deleted
-            known.update(dict.fromkeys(above, known[ino]))
+            known.update(dict.fromkeys(above[1:], known[ino]))  # only folders, because files can be millions
             return known[ino]
 
         return is_below
@@ -572,24 +547,53 @@ class PastRequests:
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
         try:
-            return await self._purge(request, self._meta.purge)
+            return await self._purge(request, self._purge_in_steps())
         finally:
             await self._vfs.changes.forget_past()
+
+    async def empty_trash(self, until: int) -> None:
+        """Purge all entries that were deleted up to this seq; with 0, up to now."""
+        await self._sync_what_fits()
+        form = Purge(
+            self._space, self._vfs.ledger.rights.session, (), False, until=await self._seq_up_to(until)
+        )
+        try:
+            await empty_trash(self._meta, self._purge_in_steps(), form)
+        finally:
+            await self._vfs.changes.forget_past()
+
+    async def _seq_up_to(self, until: int = 0) -> int:
+        now = (await self._vfs.loader.look((ROOT_INODE,), ())).seq
+        return min(until or now, now)
+
+    def _purge_in_steps(self) -> Send:
+        progress = begin_work("purging")
+
+        def count(step: PurgeStep) -> None:
+            progress.done, progress.total = progress.done + step.names, progress.total + step.total
+
+        return lambda message: purge_in_steps(self._meta, message, count)
 
     @_explained
     async def _purge_preview(self, request: PurgeRequest) -> Answer:
         """A request of its own, because a released mount would ignore a new field of ``purge``, and remove."""
-        previews: list[PurgePreview] = []
+        paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
 
         async def look(message: Purge) -> None:
-            previews.append(await self._meta.purge_preview(message))
+            nonlocal more
+            after: Cursor | None = START
+            while after is not None:
+                preview = await self._meta.purge_preview(replace(message, after=after))
+                paths.update(map(os.fsdecode, preview.paths))
+                more, after = more + preview.more, preview.last
+                progress.done = len(paths) + more
 
         await self._purge(request, look)
-        paths = sorted({os.fsdecode(path) for each in previews for path in each.paths})
-        return {"paths": paths, "more": sum(each.more for each in previews)}
+        return {"paths": sorted(paths), "more": more}
 
     async def _purge(self, request: PurgeRequest, send: Send) -> Answer:
         refusal, path = await self._sync_what_fits(), _names(request.path)
+        until = await self._seq_up_to()
         if request.items:
             plan = PurgePlan(path, set(map(present, request.items)))
         else:
@@ -603,41 +607,50 @@ class PastRequests:
             raise Refused(Code.INVALID, "a purge needs one path for each entry of the trash, or none")
         chosen = list(zip(request.items or (), request.paths, strict=False))
         unnamed = None if request.items else ()  # without paths, the request cannot tell hard links apart
-        links = await self._items_in_trash(chosen) if chosen else unnamed
+        if chosen:
+            await self._vfs.changes.forget_past()
+        links = await chosen_items(self._meta, self._files, self._space, chosen) if chosen else unnamed
         check_still_wanted()
-        form = Purge(self._space, self._vfs.ledger.rights.session, (), not request.items, items=links)
+        form = Purge(
+            self._space, self._vfs.ledger.rights.session, (), not request.items, items=links, until=until
+        )
         purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
 
-    async def _items_in_trash(self, chosen: Sequence[tuple[int, str]]) -> tuple[int, ...]:
-        """The items of the entries that a user chose by inode and path, perhaps from an old list.
 
-        Raises Refused(NOT_FOUND) for an entry that is gone, because its inode would lead to another hard link.
-        """
-        trash = await self._meta.trash(Trash(self._space))
-        folders = dict(trash.folders)
-        listed = {
-            (present(each.inode.ino), path_of(folders, each.parent, each.name)): each
-            for each in trash.deleted
-        }
-        tops = [(f"{path}/", each.inode.ino) for (_, path), each in listed.items() if each.inode.is_dir]
-        items = []
-        await self._vfs.changes.forget_past()
-        for number, path in chosen:
-            if entry := listed.get((present(number), path)):
-                items.append(entry.item)
-                continue
-            above = ((top, ino) for top, ino in tops if path.startswith(top))
-            found = [await self._files.now(_names(path.removeprefix(top)), ino) for top, ino in above]
-            if all(each is None or present(each.ino) != present(number) for each in found):
-                raise Refused(
-                    Code.NOT_FOUND, f"{path} is no longer in the trash at this path: list the trash again"
-                )
-            if any(ino == present(number) for ino, _ in listed):
-                raise Refused(
-                    Code.NOT_SUPPORTED, f"{path} has another name in the trash: delete its whole folder"
-                )
-        return tuple(items)
+def _trash_item(path: str, deleted: Deleted) -> TrashItem:
+    return {
+        "path": path,
+        "item": int(deleted.inode.ino),
+        "kind": "folder" if deleted.inode.is_dir else "file",
+        "size": deleted.inode.size,
+        "at": deleted.at_s,
+        "version": exact_time(just_before(deleted.at_s)),
+        "until": deleted.until_s,
+        "user": deleted.user,
+        "device": deleted.device,
+    }
+
+
+def _failures(*lists: ScratchList[str]) -> dict[str, object]:
+    return {"failed": list(islice(chain(*lists), FAILED_MAX)), "failed_count": sum(map(len, lists))}
+
+
+def _incomplete(what: str, error: CloudVergeError, left: ScratchList[Job], whole: int) -> CloudVergeError:
+    """The error of a restore that has brought back ``whole`` files and folders, and left others."""
+    paths = ", ".join(nsmallest(LEFT_MAX, (job.path for job in left)))
+    more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
+    advice = "Remove the cause, then run it again"
+    if isinstance(error, CutShort):
+        advice = "cv history lists the other versions, and cv restore --at TIME brings one back"
+    if isinstance(error, LacksFiles):
+        advice = "A snapshot or a backup may still have the missing files"
+    back = {0: "", 1: "1 file or folder is back, "}.get(whole, f"{whole} files and folders are back, ")
+    return make_error(
+        error.code,
+        f"the {what} is incomplete: {error.message}. {back}"
+        f"{len(left)} {'are' if len(left) > 1 else 'is'} left: {paths}{more}. {advice}",
+    )
 
 
 def _names(path: str) -> tuple[bytes, ...]:

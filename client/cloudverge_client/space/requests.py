@@ -8,6 +8,7 @@ from typing import TypedDict, TypeVar
 
 import msgspec
 
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, ProtocolFault
 
 Request = Mapping[str, object]  # as it has arrived
@@ -26,6 +27,13 @@ class HistoryRequest(PathRequest, frozen=True):
     """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
 
     keep: bool = False
+
+
+class TrashRequest(PathRequest, frozen=True):
+    """``before``: the ``next`` of the previous answer. Each answer but the last has at least ``count`` entries."""
+
+    before: int = 0
+    count: int = cap(10_000, tiny=3)
 
 
 class StateRequest(PathRequest, frozen=True):
@@ -128,10 +136,15 @@ class HistoryAnswer(TypedDict):
 
 
 class TrashAnswer(TypedDict):
-    """The newest deleted item of each name, and whether these are all."""
+    """The newest deleted item of each name, and whether these are all.
+
+    ``next``: asks for older ones; 0: there is no further answer. ``seq``: of the space's last change.
+    """
 
     deleted: list[TrashItem]
     is_complete: bool
+    next: int
+    seq: int
 
 
 R = TypeVar("R", bound=PathRequest)

@@ -171,7 +171,9 @@ class Vfs:
         self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard, catch_up)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
-        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)
+        self.preserver = Preserver(
+            self.ledger, self.view, self.guard, self.content, self.handles, self.shipper
+        )
         self.attributes = Attributes(
             self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside, self.acls
         )
@@ -342,7 +344,9 @@ class Vfs:
     def _build_trash(self, setup: Setup) -> None:
         """The API and the web server only move files there. All other calls in the trash are for a kernel."""
         view, folders = self.view, self.loader.virtual
-        policy = self._trash_policy = TrashPolicy(self.ledger.rights, setup.meta, setup.folder)
+        policy = self._trash_policy = TrashPolicy(
+            self.ledger.rights, setup.meta, setup.folder, self.changes.forget_past
+        )
         folders.ask_trash = policy.listed
         trashing = Trashing(self.ledger, self.barriers, self.shipper, self.names, self.listing, policy)
         self._plain = Layer(self)
@@ -500,7 +504,12 @@ class Vfs:
             return self.loader.replies
         if call == "read":
             return self.content.received_bytes
-        return self.content.progress + self.ledger.outbox.settled + self.incomplete.progress
+        return (
+            self.content.progress
+            + self.ledger.outbox.settled
+            + self.incomplete.progress
+            + self._trash_policy.steps
+        )
 
     def reopened(self) -> None:
         """The session has been opened again, with a new incarnation."""

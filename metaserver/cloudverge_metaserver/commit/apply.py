@@ -50,7 +50,7 @@ from cloudverge_protocol.ids import (
     Seq,
     SessionId,
 )
-from cloudverge_protocol.inodes import Extents
+from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
@@ -69,6 +69,7 @@ from cloudverge_protocol.operations import (
     Write,
     preserved_by,
 )
+from cloudverge_protocol.undolog import LOG_ENDINGS
 
 _log = structlog.get_logger()
 
@@ -232,7 +233,10 @@ class Applier:
     def _change_name(self, op: NameChange) -> None:
         inodes = self._ws.inodes
         inode, target = inodes.get(op.ino), inodes.get(op.target) if type(op) is Rename else None
+        deleted = _deleted_file(self._ws, op, inode, target)
         self._apply(op)
+        if deleted:
+            self._ws.item_births[deleted[0]] = deleted[1]
         self._ws.items.apply(
             op, Seq(self.result.seq + 1), self._standing.session, inode or inodes[op.ino], target
         )
@@ -348,6 +352,26 @@ class Applier:
             for ino, region in self._ws.changed_regions
         )
         return total - self._ws.bytes_grown()
+
+
+def _deleted_file(
+    ws: BatchSet, op: NameChange, inode: Inode | None, target: Inode | None
+) -> tuple[InodeId, int] | None:
+    """The file whose item ``op`` will end, with the birth of that item, if the item may be older than the file."""
+    if type(op) is Unlink:
+        place, file = (op.parent, op.name), inode
+    elif type(op) is Rename and inode is not None and not inode.is_file:
+        place, file = (op.new_parent, op.new_name), target
+    else:
+        return None
+    item = ws.items.names.get(place)
+    # A database makes its log anew for each transaction, and the mount says which of these logs matter.
+    if item is None or item.number is None or file is None or not file.size or place[1].endswith(LOG_ENDINGS):
+        return None
+    if item.born_ns is None:  # a restored copy has the birth of its last save, not that of its item
+        return (file.ino, 0) if item.number > 0 else None
+    is_backup = ws.changed_dentries.get(place, ws.versions.dentries.get(place, 0)) < item.generation
+    return None if is_backup else (file.ino, item.born_ns)
 
 
 def check_chunks(extents: Extents, chunks: Mapping[ChunkId, ChunkFacts], session: SessionId) -> None:

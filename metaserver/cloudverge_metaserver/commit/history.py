@@ -5,13 +5,18 @@ row stays if a moment lies in the time in which it was true, that is, if it is n
 state of a deleted file stays in any case, because it is in the trash, unless the file existed for less than a minute.
 If it is still open, its contents follow when they are changed or it is closed.
 
+The age of a file is that of its item. Example: an editor saves last year's ``report.txt`` by rename, and three seconds
+later another device deletes it. The inode is three seconds old, and the trash must still have it. But git saves by
+deleting the file first, and that deletion looks the same. So such a young inode is kept as *brief*, and ``thinning``
+removes it if a later save continues its item.
+
 The list of the extents of a region can be long, and each change of the region after a moment keeps a copy of it. So the
 next moment comes later if much was kept (``delay_s``).
 
 Invariant: a moment is the seq between two transactions. So the history needs no states from within a batch.
 """
 
-from collections.abc import Callable, Mapping
+from collections.abc import Callable, Collection, Mapping
 from typing import Final, NamedTuple, TypeVar
 
 from cloudverge_metaserver.access.admission import LastMoment
@@ -34,9 +39,10 @@ _INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, delete
     cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # a list of columns
 _NAME: Final = "space, parent, name, ino, kind, dentry, version, item, generation"
-_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, ended_at)
-    select d.*, k.until, k.deleted, (select now())
-    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[]) k(parent, name, until, deleted)
+_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, is_brief, ended_at)
+    select d.*, k.until, k.deleted, nullif(k.is_brief, false), (select now())
+    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[], {{4}}::boolean[])
+        k(parent, name, until, deleted, is_brief)
     cross join lateral (
         select {_NAME} from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
 """  # noqa: S608
@@ -61,6 +67,7 @@ class Past(NamedTuple):
     dentries: Ended[Name]
     regions: Ended[Region]
     attributes: Ended[Attribute]
+    brief: Collection[Name] = ()  # of ``dentries``
 
     def delay_s(self, ws: BatchSet) -> float:
         """By how much the next moment comes later, because of long lists of extents."""
@@ -80,11 +87,14 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         """A birth in the future tells nothing about the age, because one of the two dates is wrong."""
         return abs(now_ns - born_ns) >= last.every_s * 1e9
 
+    of_old_items = {ino for ino, born_ns in ws.item_births.items() if is_old(born_ns)}
+    brief = {ino for ino in of_old_items - ws.trashed if ino in ws.ended and not is_old(ws.ended[ino])}
+    kept_anyway = ws.trashed | of_old_items
     ended = {
         ino
         for ino, born_ns in ws.ended.items()
         if ino not in ws.nameless
-        and (is_old(born_ns) or ino in ws.trashed)
+        and (is_old(born_ns) or ino in kept_anyway)
         and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
     ws.in_trash |= ended
@@ -93,7 +103,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
 
     def is_name_deleted(key: Name) -> bool:
         if key in ws.unlinked and key in left and (inode := ws.inodes.get(left[key])):
-            return is_old(inode.btime_ns) or inode.ino in ws.trashed
+            return is_old(inode.btime_ns) or inode.ino in kept_anyway
         return left.get(key) in ended
 
     def is_in_trash(ino: InodeId, version: Seq) -> bool:
@@ -115,6 +125,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
             last.seq,
             lambda key: is_in_trash(key[0], versions.attributes[key]),
         ),
+        {key for key, ino in left.items() if ino in brief} if brief else (),
     )
 
 
@@ -135,7 +146,8 @@ def _kept(
 def write_past(statement: Statement, past: Past) -> None:
     """Add the rows. The other parts of the statement may replace them: all parts see the state before it."""
     statement.add_rows(_INODES, [(ino, *end) for ino, end in past.inodes.items()])
-    for template, rows in ((_DENTRIES, past.dentries), (_REGIONS, past.regions), (_XATTRS, past.attributes)):
+    statement.add_rows(_DENTRIES, [(*key, *end, key in past.brief) for key, end in past.dentries.items()])
+    for template, rows in ((_REGIONS, past.regions), (_XATTRS, past.attributes)):
         statement.add_rows(template, _columns(rows))
 
 

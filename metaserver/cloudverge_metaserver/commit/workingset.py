@@ -66,6 +66,7 @@ class BatchSet:
         # files and folders that have lost their last name, or were deleted without one: when they were created
         self.ended: dict[InodeId, int] = {}
         self.trashed: set[InodeId] = set()  # the user has moved them to the trash
+        self.item_births: dict[InodeId, int] = {}  # of deleted files whose item is older than they are
         self.nameless: set[InodeId] = set()  # had no name before the batch
         self.in_trash: set[InodeId] = set()  # of these, whose last state with a name is in the trash
         self.trash_versions: dict[InodeId, Seq] = {}  # and the version of that state
@@ -147,6 +148,7 @@ class BatchSet:
         self.items.settle()
         self.ended.clear()
         self.trashed.clear()
+        self.item_births.clear()
         self.unlinked.clear()
         self.left.clear()
         for changed in (

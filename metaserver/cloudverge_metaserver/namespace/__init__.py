@@ -2,7 +2,7 @@
 
 Reading order: ``read`` (TREE and LOAD) with ``listings``, ``treewalk`` (selects the folders for one reply, pure),
 ``singlerows`` and ``past`` (earlier states) with ``guestreading`` and ``missingfiles``;
-``versions``, ``changedby`` with ``undolog``; ``feed`` (changes
+``versions`` with ``trashentries`` and ``deletedtrees``; ``changedby``; ``feed`` (changes
 since a point in the oplog) with ``feedfilter`` (the same for a session confined to one folder, pure); ``paths``;
 ``finding`` with ``nameindex`` and ``following``; ``itemholders`` (the files of shares, links and favourites).
 """

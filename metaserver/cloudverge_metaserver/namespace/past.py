@@ -12,12 +12,13 @@ import asyncpg
 from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.admission import check_past
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import record_moment
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
 from cloudverge_metaserver.database.rows import INODE, KEPT_COLUMNS, Connection, inode_of
-from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode, Upload, is_partial
 from cloudverge_protocol.messages import (
     Folder,
@@ -31,7 +32,7 @@ from cloudverge_protocol.messages import (
 )
 from cloudverge_protocol.moments import at_moment, moment_of, present
 
-MOMENTS_MAX: Final = 20_000  # in one reply
+MOMENTS_MAX: Final = cap(20_000, tiny=7)  # in one page
 
 # A row was true from its version to its end, so the first one that ends after a moment is the only candidate.
 _MOMENTS: Final = f"""
@@ -44,11 +45,11 @@ _MOMENTS: Final = f"""
         union all select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = $2 limit 1
     ) i
     left join meta.snapshots s on s.space = $1 and s.folder = $2 and s.number = m.number
-    where m.space = $1 and i.version <= m.seq and i.nlink > 0 {{}} order by m.seq desc limit {MOMENTS_MAX}
+    where m.space = $1 and i.version <= m.seq and i.nlink > 0 {{}} order by m.seq desc {{}}
 """  # noqa: S608  # column lists are constants
-_LATEST: Final = _MOMENTS.format("")
+_LATEST: Final = _MOMENTS.format("and m.seq < $3", f"limit {MOMENTS_MAX}")
 _NAMED: Final = _MOMENTS.format(
-    "and m.number = any(array(select number from meta.snapshots where space = $1 and folder = $2))"
+    "and m.number = any(array(select number from meta.snapshots where space = $1 and folder = $2))", ""
 )
 
 
@@ -63,12 +64,15 @@ class History:
         check_past(identity, message.space)
         await record_moment(self._database, message.space)
         async with self._database.snapshot() as connection:
-            rows = await connection.fetch(_LATEST, message.space, present(message.ino))
-            if len(rows) == MOMENTS_MAX:  # snapshots with a name can be older
-                named = await connection.fetch(_NAMED, message.space, present(message.ino))
-                rows += [row for row in named if row["seq"] < rows[-1]["seq"]]
-            rows += await _inherited(connection, message.space, present(message.ino), rows)
-        return MomentsReply(tuple(_moment(row) for row in sorted(reversed(rows), key=lambda row: row["seq"])))
+            ino = present(message.ino)
+            rows = await connection.fetch(_LATEST, message.space, ino, message.before or ID_MAX)
+            older = rows[-1]["seq"] if len(rows) == MOMENTS_MAX else 0
+            if not message.before:
+                if older:  # released mounts read only this page, and snapshots with a name can be older
+                    named = await connection.fetch(_NAMED, message.space, ino)
+                    rows += [row for row in named if row["seq"] < older]
+                rows += await _inherited(connection, message.space, ino, rows)
+        return MomentsReply(tuple(map(_moment, sorted(reversed(rows), key=lambda row: row["seq"]))), older)
 
 
 async def _inherited(

@@ -13,14 +13,15 @@ import asyncpg
 from msgspec.structs import replace
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.admission import check_past, check_space
-from cloudverge_metaserver.access.guestpast import deleted_inside, visible_past
+from cloudverge_metaserver.access.guestpast import MOMENTS_MAX, deleted_inside, visible_past
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
+from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR
 from cloudverge_metaserver.database.places import last_paths, names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
@@ -30,30 +31,24 @@ from cloudverge_metaserver.database.rows import (
     Connection,
     unpack_operation,
 )
-from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
+from cloudverge_metaserver.namespace.deletedtrees import links_below
+from cloudverge_metaserver.namespace.listings import seq_of
 from cloudverge_metaserver.namespace.past import inode_then
+from cloudverge_metaserver.namespace.trashentries import HAS_SUCCESSOR, WHO, entry_called, trash_page
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
+from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Unlink, preserved_by
 from cloudverge_protocol.retention import retention_of
 
-ROWS_MAX: Final = 5_000
-TRASH_MAX: Final = 10_000
-LINKS_MAX: Final = 25_000  # with the longest names, they fit a frame
+ROWS_MAX: Final = cap(5_000, tiny=3)  # in one page of versions
+PAGE_BYTES: Final = 6 * 1024 * 1024  # of the trash, so that long paths and targets fit a frame
+ENTRY_BYTES: Final = 200  # without its texts
 
 _COLUMNS: Final = len(INODE_FIELDS)
-_WHO: Final = """
-    left join lateral (
-        select extract(epoch from meta.date_of(o.at))::float8 as at_s, coalesce(ss.user_name, '') as user_name,
-            coalesce(ss.device_name, '') as device_name
-        from meta.oplog o left join meta.authors ss on ss.incarnation = o.incarnation
-        where o.space = $1 and o.seq = {} offset 0
-    ) who on true
-"""
-_HAS_SUCCESSOR: Final = f"exists (select from {SUCCESSOR} offset 0)"  # our own text
 # ``holders``: the folders that have the name, or were deleted with it. A folder that was restored and has
 # moved on is none, like any folder that was renamed. ``sources``: the deleted folders from which holders were restored.
 # ``followed``: the items of files whose last name this is.
@@ -79,14 +74,15 @@ _VERSIONS: Final = f"""
         ) found window inode as (partition by ino)
     ), rows as (
         select distinct on (i.version, i.ino) i.*, n.parent as folder, n.name, n.item, n.is_here, n.named_since,
-            n.named_until, i.deleted and n.kind <> 16384 and {_HAS_SUCCESSOR.format("n")} as is_restored
+            n.named_until, i.deleted and n.kind <> 16384 and {HAS_SUCCESSOR.format("n")} as is_restored
         from names n cross join lateral (
             select {KEPT_COLUMNS}, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
             from meta.inodes where space = $1 and ino = n.ino and n.is_now
             union all
             select {KEPT_COLUMNS}, until, deleted, ended_at from meta.past_inodes
             where space = $1 and ino = n.ino and version < n.until and version >= n.version offset 0
-        ) i order by i.version desc, i.ino, n.is_here desc limit {ROWS_MAX}
+        ) i where i.version < $5 or i.version = $5 and i.ino > $6
+        order by i.version desc, i.ino, n.is_here desc limit $7
     )
     select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.named_since, i.named_until, i.is_restored,
         i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
@@ -99,8 +95,8 @@ _VERSIONS: Final = f"""
             select m.number from meta.moments m where m.space = $1 and m.seq >= i.version and m.seq < i.until
             order by m.seq desc limit 1
         ) as number
-    from rows i {_WHO.format("i.version")}
-    order by i.version desc
+    from rows i {WHO.format("i.version")}
+    order by i.version desc, i.ino
 """  # noqa: S608  # column lists and our own numbers
 # When the contents or extended attributes of these files changed. Size and mtime do not always show it.
 _CHANGES: Final = """
@@ -112,80 +108,6 @@ _CHANGES: Final = """
         order by 1
     ) from unnest($2::bigint[]) k(ino)
 """
-_TREE: Final = """
-    with recursive below(parent, name, ino, kind) as (
-        select 0::bigint, ''::bytea, $2::bigint, 16384
-        union
-        select d.parent, d.name, d.ino, d.kind from below b
-        cross join lateral (select * from meta.names_deleted where space = $1 and parent = b.ino offset 0) d
-        where b.kind = 16384
-    )
-"""
-_LINKS: Final = f"""{_TREE}
-    select parent, name, ino from below d where kind <> 16384 and {LIVES_ELSEWHERE} limit {LINKS_MAX}
-"""  # noqa: S608
-_MISSING_FILES: Final = f"{_TREE} select count(*) from below d where {WENT_EARLY}"  # noqa: S608
-# The trash has the last deleted state of each item that is gone.
-_IS_GONE: Final = f"{WAS_LAST} and not {_HAS_SUCCESSOR}"
-_IS_FREE: Final = """not exists (
-    select from meta.dentries n where n.space = $1 and n.parent = {} and n.name = d.name
-        and (n.kind = 16384 or d.kind <> 16384)  -- a file is no newer version of a folder
-)"""
-_NAMESAKE: Final = """cross join lateral (
-    select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
-) n"""
-_BELOW: Final = "(select * from meta.past_dentries where space = $1 and parent = p.earlier offset 0) d"
-_ITEMS: Final = f"""
-    select {INODE}, d.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
-        extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
-        extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
-        d.until, who.user_name, who.device_name
-    from found d
-    cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
-    {_WHO.format("d.until")}
-    order by d.ended_at desc
-"""  # noqa: S608
-# "case" keeps the slower tests from the many names in deleted folders.
-_TRASH: Final = f"""
-    with found as (
-        select *, parent as folder from meta.past_dentries d where {{}} and deleted and case
-            when not exists (select from meta.inodes where space = $1 and ino = d.parent and nlink > 0) then false
-            when not {_IS_FREE.format("d.parent")} then false
-            else {_IS_GONE.format("d")} and not exists (
-                select from meta.past_dentries n
-                where n.space = $1 and n.parent = d.parent and n.name = d.name and n.until > d.until
-                    and {_IS_GONE.format("n")} offset 0
-            ) end
-        order by d.ended_at desc limit {TRASH_MAX}
-    )
-    {_ITEMS}
-"""  # noqa: S608
-# What a deleted folder still has is listed in the folder that has its item now, or else its path.
-# ``pairs`` has each such deleted folder with the present one.
-_LEFT_BEHIND: Final = f"""
-    with recursive folders as (
-        select * from meta.past_dentries where space + 0 = $1 and deleted and kind = 16384
-    ), pairs(earlier, item, folder) as (
-        select d.ino, null::bigint, n.ino from folders d cross join lateral (
-            select ino from meta.dentries where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) offset 0
-        ) n
-        union
-        select d.ino, d.item, n.ino from folders d {_NAMESAKE.format("d.parent")} where {_IS_GONE.format("d")}
-        union
-        select more.* from pairs p cross join lateral (
-            select d.ino, d.item, n.ino from {_BELOW} {_NAMESAKE.format("p.folder")}
-            where d.kind = 16384 and {_IS_GONE.format("d")}
-            union all
-            select ino, null, p.folder from meta.names_of_item($1, p.item) where ino <> p.earlier
-        ) more
-    ), newest as (
-        select distinct on (p.folder, d.name) d.*, p.folder from pairs p cross join lateral {_BELOW}
-        where {_IS_FREE.format("p.folder")} and {_IS_GONE.format("d")} order by p.folder, d.name, d.until desc
-    ), found as (select * from newest order by ended_at desc limit {TRASH_MAX})
-    {_ITEMS}
-"""  # noqa: S608
-_EVERYWHERE: Final = _TRASH.format("d.space + 0 = $1 and $2 = 0")
-_IN_FOLDER: Final = _TRASH.format("d.space = $1 and d.parent = $2")
 _POLICY: Final = "select retention from meta.spaces where space = $1"
 
 
@@ -203,22 +125,15 @@ class PastFiles:
                 await announce_restore(connection, message.space)
         parent = Scope(identity.root).inward(message.parent)
         async with self._database.snapshot() as connection:
-            rows = await connection.fetch(_VERSIONS, message.space, parent, message.name, message.follows)
+            groups, last = await _page_of_versions(connection, identity, parent, message)
+            kept = list(chain.from_iterable(groups))
             authors = await authors_of(connection, message.space, identity.name)
-            kept = list(filter(_is_version, rows))
-            if identity.is_confined:
-                kept = await _versions_inside(connection, identity, parent, kept)
-            alike = {one["ino"] for one, other in pairwise(kept) if _contents(one) == _contents(other)}
-            changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, message.space, list(alike))}
             paths = await _earlier_paths(connection, identity, message.name, kept)
-
-        def state(row: asyncpg.Record) -> tuple[int, ...]:
-            return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
-
-        versions = (_version(list(same), authors, paths) for _, same in groupby(kept, state))
+        versions = (_version(same, authors, paths) for same in groups)
         return VersionsReply(
             tuple(_for_guest(each, identity) if identity.is_confined else each for each in versions),
             tuple({row["item"] for row in kept if row["is_followed"]}),
+            last,
         )
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
@@ -227,17 +142,21 @@ class PastFiles:
         scope = Scope(identity.root)
         async with self._database.snapshot() as connection:
             if message.links:
-                return await _links_below(connection, identity, message.space, present(message.folder))
-            rows = await _entries(connection, message.space, scope.inward(message.folder))
-            is_complete = len(rows) < TRASH_MAX
+                return await _links_below(connection, identity, message)
+            seq, folder = await seq_of(connection, message.space), scope.inward(message.folder)
+            if message.name:
+                page = await entry_called(connection, message.space, folder, message.name)
+            else:
+                page = await trash_page(connection, message.space, folder, message.before)
             authors = await authors_of(connection, message.space, identity.name)
             own = await connection.fetchval(_POLICY, message.space)
             kept_s = retention_of(own or await cluster_policy(connection, self._policy)).trash_s
             if identity.is_confined:
-                rows = await _trash_inside(connection, identity, rows)
+                page = page._replace(rows=await _trash_inside(connection, identity, page.rows))
             folders = await names_above(
-                connection, message.space, list({row["folder"] for row in rows}), scope.root
+                connection, message.space, list({row["folder"] for row in page.rows}), scope.root
             )
+        page = page.first(_fitting(page.rows, folders))
         deleted = tuple(
             Deleted(
                 scope.outward(row["folder"]),
@@ -251,34 +170,77 @@ class PastFiles:
                 else authors.label(row["user_name"] or "", row["device_name"] or ""),
                 row["item"],
             )
-            for row in rows
+            for row in sorted(page.rows, key=lambda row: -row["until"])
         )
-        places = tuple((scope.outward(ino), b"/".join(names)) for ino, names in folders.items())
-        return TrashReply(deleted, is_complete, places)
+        shown = folders.keys() & {row["folder"] for row in page.rows}
+        places = tuple((scope.outward(ino), b"/".join(folders[ino])) for ino in sorted(shown))
+        return TrashReply(deleted, not page.next, places, next=page.next, seq=seq)
 
 
-async def listed_items(connection: Connection, space: SpaceId) -> set[int]:
-    """The items that the trash of the whole space lists."""
-    return {row["item"] for row in await _entries(connection, space, InodeId(0))}
+def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) -> int:
+    """How many of these entries of the trash fit one frame, with the paths of their folders. Pure."""
+    size, unsent = 0, dict(folders)
+    for count, row in enumerate(rows):
+        texts = (
+            row["name"],
+            row["target"],
+            row["user_name"],
+            row["device_name"],
+            *unsent.pop(row["folder"], ()),
+        )
+        size += ENTRY_BYTES + sum(len(text or "") + 1 for text in texts)
+        if size > PAGE_BYTES:
+            return max(1, count)
+    return len(rows)
 
 
-async def _entries(connection: Connection, space: SpaceId, folder: InodeId) -> list[asyncpg.Record]:
-    """The trash of a folder, or with 0 of the space. ``cv restore`` of a folder merges its deleted source itself."""
-    if folder:
-        return await connection.fetch(_IN_FOLDER, space, folder)
-    return _newest(await connection.fetch(_EVERYWHERE, space, 0), await connection.fetch(_LEFT_BEHIND, space))
-
-
-async def _links_below(
-    connection: Connection, identity: Identity, space: SpaceId, folder: InodeId
-) -> TrashReply:
+async def _links_below(connection: Connection, identity: Identity, message: Trash) -> TrashReply:
     """Guests get no links, because these files may lie outside."""
-    if identity.is_confined and not await deleted_inside(connection, identity, [folder]):
+    folder = present(message.folder)
+    if not identity.is_confined:
+        return await links_below(connection, message.space, folder, message.after)
+    if not await deleted_inside(connection, identity, [folder]):
         return TrashReply((), True)
-    rows = [] if identity.is_confined else await connection.fetch(_LINKS, space, folder)
-    missing = await connection.fetchval(_MISSING_FILES, space, folder)
-    is_complete = len(rows) < LINKS_MAX and not missing  # older mounts do not know ``missing``
-    return TrashReply((), is_complete, links=tuple((row[0], row[1], row[2]) for row in rows), missing=missing)
+    missing = 0
+    last: Cursor | None = START
+    while last is not None:  # a cursor would tell the guest a name
+        reply = await links_below(connection, message.space, folder, last)
+        missing, last = missing + reply.missing, reply.last
+    return TrashReply((), not missing, missing=missing)
+
+
+async def _page_of_versions(
+    connection: Connection, identity: Identity, parent: InodeId, message: Versions
+) -> tuple[list[list[asyncpg.Record]], tuple[int, InodeId] | None]:
+    """The rows of each version in one page, and the ``next`` of the reply."""
+    start, asked = (ID_MAX, InodeId(0)), (_VERSIONS, message.space, parent, message.name, message.follows)
+    before, count = message.before or start, ROWS_MAX
+    while True:
+        if identity.is_confined:  # the newer rows decide which of the older ones a guest may see
+            everything = list(filter(_is_version, await connection.fetch(*asked, *start, ID_MAX)))
+            visible = await _versions_inside(connection, identity, parent, everything)
+            rows = [row for row in visible if (-row["version"], row["ino"]) > (-before[0], before[1])][:count]
+        else:
+            rows = await connection.fetch(*asked, *before, count)
+        groups = await _by_state(connection, message.space, list(filter(_is_version, rows)))
+        if len(rows) < count:
+            return groups, None
+        if len(groups) > 1:  # the next page may have further rows of the last version
+            return groups[:-1], (groups[-2][-1]["version"], groups[-2][-1]["ino"])
+        count *= 2
+
+
+async def _by_state(
+    connection: Connection, space: SpaceId, rows: list[asyncpg.Record]
+) -> list[list[asyncpg.Record]]:
+    """Neighbouring rows with the same contents and attributes are one version."""
+    alike = {one["ino"] for one, other in pairwise(rows) if _contents(one) == _contents(other)}
+    changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, space, list(alike))}
+
+    def state(row: asyncpg.Record) -> tuple[int, ...]:
+        return *_contents(row), bisect_right(changes.get(row["ino"], ()), row["version"])
+
+    return [list(same) for _, same in groupby(rows, state)]
 
 
 async def _earlier_paths(
@@ -296,14 +258,6 @@ def _is_version(row: asyncpg.Record) -> bool:
     if row["is_now"] or row["deleted"]:
         return True
     return bool(row["number"]) and not is_partial(row["upload"])
-
-
-def _newest(*lists: list[asyncpg.Record]) -> list[asyncpg.Record]:
-    """The newest item of each name, the newest first."""
-    found: dict[tuple[int, bytes], asyncpg.Record] = {}
-    for row in sorted(chain(*lists), key=lambda row: -row["until"]):
-        found.setdefault((row["folder"], row["name"]), row)
-    return list(found.values())[:TRASH_MAX]
 
 
 def _check(identity: Identity, space: SpaceId) -> None:
@@ -327,8 +281,11 @@ async def _versions_inside(
     is_inside = bool(await inside(connection, identity.space, identity.root, [parent]))
     deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows if row["deleted"]))
     earlier = [row for row in rows if not (row["is_now"] or row["deleted"])]
-    asked = (at_moment(ino, row["number"]) for row in earlier for ino in (row["ino"], row["folder"]))
-    seen = await visible_past(connection, identity, asked)
+    seen = set[InodeId]()
+    for start in range(0, len(earlier), MOMENTS_MAX):
+        part = earlier[start : start + MOMENTS_MAX]
+        asked = (at_moment(ino, row["number"]) for row in part for ino in (row["ino"], row["folder"]))
+        seen |= await visible_past(connection, identity, asked)
 
     def is_visible(row: asyncpg.Record) -> bool:
         if row["is_source"] and row["deleted"] and is_inside:

@@ -7,6 +7,10 @@ An inode can have belonged to several items, as a hard link or the backup of an 
 its path, one rule holds: it keeps its time with each item that *stands*, and goes as a whole if none does. When the
 trash is emptied, an item stands if it exists or stays in the trash. In other purges, it stands if it has contents
 that the purged items do not have.
+
+A folder can have more files than fit the memory, or the time of a request. So a purge goes in steps. Each step knows
+all the folders, and takes the files of the next names in them, with all other names that these files have there. The
+folders keep their own rows until the last step, so an interrupted purge can be repeated with the same path.
 """
 
 from collections.abc import Collection, Iterable
@@ -15,16 +19,18 @@ from typing import Final
 
 import asyncpg
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.namespace.versions import listed_items
+from cloudverge_metaserver.namespace.trashentries import listed_among
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId
 from cloudverge_protocol.messages import Purge
-from cloudverge_protocol.messages.past import Period
+from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
 
-FILES_MAX: Final = 200_000
+STEP_NAMES: Final = cap(10_000, tiny=2)
+FILES_MAX: Final = 200_000  # for clients that take no steps; also the most folders
 NAMES_MAX: Final = 2 * FILES_MAX  # in one answer of the database
 
 _EXIST: Final = (
@@ -33,19 +39,35 @@ _EXIST: Final = (
 _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
-# ``has_ended``: the inode had no name after this one. ``has_moved``: its item has gone on in another folder.
+# The names ``d`` as they were at the seq $3. ``has_ended``: the inode had no name after this one. ``has_moved``: its
+# item has gone on in another folder.
 _CHILDREN: Final = f"""
-    select d.ino, d.kind = 16384 as is_folder, d.stated, d.is_now, not d.is_now and not exists (
+    select d.ino, d.parent, d.kind = 16384 as is_folder, d.stated, d.until > $3 as is_now,
+    d.until <= $3 and not exists (
         select from meta.inodes where space = $1 and ino = d.ino and nlink > 0 offset 0
     ) and (d.deleted or not exists (
         select from meta.names_of_inode($1, d.ino) n where n.until > d.until offset 0
-    )) as has_ended, not d.is_now and exists (
+    )) as has_ended, d.until <= $3 and exists (
         select from {SUCCESSOR.format("d")} n
         where n.parent <> d.parent and meta.item_of($1, n.parent) <> meta.item_of($1, d.parent) offset 0
     ) as has_moved
-    from unnest($2::bigint[]) k(ino)
-    cross join lateral (select * from meta.names where space = $1 and parent = k.ino offset 0) d limit {NAMES_MAX + 1}
+    from unnest($2::bigint[]) k(ino) cross join lateral {{}} d where d.version <= $3 limit {NAMES_MAX + 1}
 """  # noqa: S608  # our own texts and numbers
+_SUBFOLDERS: Final = _CHILDREN.format(
+    "(select * from meta.names where space * 1 = $1 and parent - 0 = k.ino and kind = 16384 offset 0)"
+)
+_NAMES_OF_FILES: Final = _CHILDREN.format("meta.names_of_inode($1, k.ino)")
+# The next names of files in the folders $2, after the name $4 in the folder $3. PostgreSQL keeps the folders' order.
+_NEXT_NAMES: Final = """
+    select d.parent, d.name, d.ino from unnest($2::bigint[]) k(parent) cross join lateral (
+        select * from meta.names where space = $1 and parent = k.parent and kind <> 16384
+            and name > case when k.parent = $3 then $4::bytea else '' end
+        order by name limit $5
+    ) d limit $5
+"""
+_FILES_CALLED: Final = (
+    "select ino from meta.names where space = $1 and parent = $2 and name = $3 and kind <> 16384"
+)
 _SOURCES: Final = f"""
     select s.ino, s.parent, exists (
         select from meta.inodes where space = $1 and ino = s.parent and nlink > 0
@@ -117,9 +139,16 @@ _HAS_OTHER_TIMES: Final = """
 _PRESENT_FOLDERS: Final = """
     select ino from meta.inodes where space = $1 and ino = any($2::bigint[]) and mode & 61440 = 16384 and nlink > 0
 """
-_NAMED_ELSEWHERE: Final = """
-    select distinct ino from meta.past_dentries where space + 0 = $1 and deleted
-        and ino in (select unnest($2::bigint[])) and not exists (select from unnest($2::bigint[]) k where k = parent)
+_FOLDERS_AMONG: Final = """
+    select k.ino from unnest($2::bigint[]) k(ino) cross join lateral (
+        select from meta.inodes where space = $1 and ino = k.ino and mode & 61440 = 16384
+        union all select from meta.past_inodes where space = $1 and ino = k.ino and mode & 61440 = 16384
+        union all select from meta.names where space = $1 and parent = k.ino limit 1
+    ) found
+"""
+_DELETED_FROM: Final = """
+    select distinct n.ino, n.parent from unnest($2::bigint[]) k(ino)
+    cross join lateral meta.names_of_inode($1, k.ino) n where n.deleted
 """
 
 
@@ -138,6 +167,12 @@ class Reach:
     spared: set[InodeId] = field(default_factory=set)  # their names in these folders stay
     listed: set[InodeId] = field(default_factory=set)  # of ``partly``: the trash keeps their last states
     staying: set[InodeId] = field(default_factory=set)  # folders of ``whole`` that keep their own rows
+    folders: set[InodeId] = field(default_factory=set)  # the roots, and all purged folders below them
+    # the inodes with a name in these folders, and the folders of these names
+    files_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
+    folders_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
+    names: int = 0  # of files, that this step has taken
+    last: Cursor | None = None  # the last of these, if another step must follow
 
     def divide(self, ino: InodeId, items: Iterable[int], standing: Collection[int]) -> None:
         """Let an inode of ``whole`` keep its time with the ``standing`` items."""
@@ -152,6 +187,7 @@ class Reaching:
 
     def __init__(self, connection: Connection, message: Purge) -> None:
         self._connection, self._message, self._space = connection, message, message.space
+        self._until = message.until or ID_MAX - 1  # present names end at ID_MAX
 
     async def find(self) -> Reach:
         """Raises ProtocolFault for too many files, and Refused(NOT_EMPTY) as ``Purge.period`` says."""
@@ -162,7 +198,8 @@ class Reaching:
         elif not snapshots:
             roots = await self._numbers(_IN_TRASH, roots)
         reach = Reach(bool(snapshots), roots)
-        items = await self._add_folders(reach)
+        await self._add_folders(reach)
+        items = await self._add_files(reach)
         if message.period:  # other states show the present files only with the past of their folders
             await self._check_all_had_the_path(message.period, reach.whole)
             reach.staying = await self._numbers(_PRESENT_FOLDERS, reach.whole)
@@ -170,7 +207,8 @@ class Reaching:
             await self._add_items(reach, items)
         else:
             if reach.whole != reach.roots:
-                reach.whole -= await self._numbers(_NAMED_ELSEWHERE, reach.whole) - reach.roots
+                deletions = await self._fetch(_DELETED_FROM, reach.whole)
+                reach.whole -= {ino for ino, folder in deletions if folder not in reach.whole} - reach.roots
             await self._add_saves(reach, items)
         reach.partly = {ino: lost for ino, lost in reach.partly.items() if ino not in reach.whole}
         reach.spared -= reach.whole
@@ -181,21 +219,23 @@ class Reaching:
             and _stays_in_trash(reach, row)
             and row["item"] not in reach.partly.get(row["last_ino"], ())
         }
+        if reach.last is not None:
+            reach.staying = await self._numbers(_FOLDERS_AMONG, reach.folders)
+            reach.folders_inside.clear()
         return reach
 
-    async def _add_folders(self, reach: Reach) -> set[int]:
-        """Add all below the roots. Returns the items there that may have had several inodes.
+    async def _add_folders(self, reach: Reach) -> None:
+        """Add the roots, and the folders below them.
 
         The past of a restored folder includes that of its source. But the source can have files that were never
         restored, so the trash keeps it if it can list it in its old place again.
         """
-        waiting, items, sources = set(reach.roots), set[int](), list[asyncpg.Record]()
+        waiting, sources = set(reach.roots), list[asyncpg.Record]()
         parents: dict[InodeId, InodeId] = {}
         while waiting:
             reach.whole |= waiting
             sources += await self._fetch(_SOURCES, waiting)
-            children = await self._fetch(_CHILDREN, waiting)
-            items.update(row["stated"] for row in children if row["stated"] and not row["is_folder"])
+            children = await self._fetch(_SUBFOLDERS, waiting, self._until)
             parents = {
                 ino: parent
                 for ino, parent, has_parent in sources
@@ -204,7 +244,29 @@ class Reaching:
             waiting = (_add_children(reach, children) | parents.keys()) - reach.whole
             _check_count(len(reach.whole), FILES_MAX)
         reach.roots.update(ino for ino, parent in parents.items() if parent not in reach.whole)
-        return items
+        reach.folders = set(reach.whole)
+
+    async def _add_files(self, reach: Reach) -> set[int]:
+        """Add the files of this step. Returns their items that may have had several inodes."""
+        message, fetch = self._message, self._connection.fetch
+        # A purge with a period can be refused for any of its files, so it must see all before it removes one.
+        after = None if message.period else message.after
+        # Each step finds the folders anew, which must not cost more than its files do.
+        count = NAMES_MAX + 1 if after is None else max(STEP_NAMES, len(reach.folders - reach.roots))
+        parent, name = after or START
+        folders = sorted(ino for ino in reach.folders if ino >= parent)
+        rows = await fetch(_NEXT_NAMES, self._space, folders, parent, name, count)
+        _check_count(len(rows), NAMES_MAX)
+        files, reach.names = {row["ino"] for row in rows}, len(rows)
+        if len(rows) == count:  # the page can end among the many inodes that have had one name
+            reach.last = rows[-1]["parent"], rows[-1]["name"]
+            files.update(row["ino"] for row in await fetch(_FILES_CALLED, self._space, *reach.last))
+        names = await self._fetch(_NAMES_OF_FILES, files, self._until)
+        children = [row for row in names if row["parent"] in reach.folders]
+        _add_children(reach, children)
+        if after is None:
+            _check_count(len(reach.whole), FILES_MAX)
+        return {row["stated"] for row in children if row["stated"]}
 
     async def _add_items(self, reach: Reach, below: set[int]) -> None:
         """Add the versions that the files had under earlier names."""
@@ -274,7 +336,7 @@ class Reaching:
                     Code.NOT_FOUND, "this name of the file has left the trash: list the trash again"
                 )
         elif linked & files:
-            listed = await listed_items(self._connection, self._space)
+            listed = await listed_among(self._connection, self._space, {row["item"] for row in links})
             unlisted = (linked & files) - {row["last_ino"] for row in links if row["item"] in listed}
             unclear = unlisted
             if self._message.snapshots is None:  # an old ``cv purge`` can mean a name that is not listed
@@ -300,8 +362,8 @@ class Reaching:
                 Code.NOT_EMPTY, "the folder has versions that never had this path: purge its new path"
             )
 
-    async def _fetch(self, query: str, numbers: Collection[int]) -> list[asyncpg.Record]:
-        rows = await self._connection.fetch(query, self._space, list(numbers)) if numbers else []
+    async def _fetch(self, query: str, numbers: Collection[int], *more: int) -> list[asyncpg.Record]:
+        rows = await self._connection.fetch(query, self._space, list(numbers), *more) if numbers else []
         _check_count(len(rows), NAMES_MAX)
         return rows
 
@@ -312,7 +374,8 @@ class Reaching:
 def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[InodeId]:
     """Sort the names in purged folders. Returns the subfolders that are purged, too."""
     folders = set[InodeId]()
-    for ino, is_folder, _, is_now, has_ended, has_moved in children:
+    for ino, parent, is_folder, _, is_now, has_ended, has_moved in children:
+        (reach.folders_inside if is_folder else reach.files_inside).setdefault(ino, set()).add(parent)
         if is_now or (has_ended and not has_moved):
             (folders if is_folder else reach.whole).add(ino)
         elif is_folder:

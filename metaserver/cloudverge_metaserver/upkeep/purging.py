@@ -8,6 +8,8 @@ Emptying the trash is a purge that leaves moments with a name as they are, and o
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
@@ -18,9 +20,10 @@ from cloudverge_metaserver.search.factindex import forget_earlier_facts
 from cloudverge_metaserver.upkeep.purgereach import Reach, Reaching
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied
-from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.keys import Name
-from cloudverge_protocol.messages import Empty, Purge, PurgePreview
+from cloudverge_protocol.messages import Empty, Purge, PurgePreview, PurgeStep
+from cloudverge_protocol.messages.past import START
 from cloudverge_protocol.moments import PURGED
 from cloudverge_protocol.operations import Forget, Operation
 
@@ -30,8 +33,8 @@ SHOWN_MAX: Final = 1_000
 _SESSION: Final = (
     "select exists (select from meta.sessions where session = $1 and space = $2 and user_id = $3)"
 )
-_IN_BUT: Final = "space = $1 and parent = any($2::bigint[]) and ino <> all($3::bigint[])"
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[])"
+_NAMES_IN: Final = f"{_NAMES} and parent = any($3::bigint[])"
 _NAMES_IN_PERIOD: Final = f"""{_NAMES} and exists (
     select from meta.past_dentries n
     where n.space = $1 and n.parent = p.parent and n.name = p.name and n.ino = p.ino and n.until > $3 and n.version < $4
@@ -60,6 +63,11 @@ _WITH_A_PAST: Final = """
         select from meta.past_inodes where space = $1 and ino = k.ino and until > n.version offset 0
     )
 """
+_FILE_NAMES: Final = """
+    select coalesce(sum(n.count), 0)::bigint from unnest($2::bigint[]) k(ino) cross join lateral (
+        select count(*) from meta.names where space = $1 and parent = k.ino and kind <> 16384
+    ) n
+"""
 _LOG: Final = """
     with logged as (
         insert into meta.oplog (space, seq, session, incarnation, number, op)
@@ -77,18 +85,34 @@ class Purging:
 
     async def purge(self, identity: Identity, message: Purge) -> Empty:
         """Raises Denied(FORBIDDEN) for editors, and Refused(NOT_FOUND) for callers who may not see the past."""
-        reach, space = await self._reach(identity, message), message.space
-        await self._log(space, message.session, [Forget(ino) for ino in sorted(reach.roots)])
+        await self.step(identity, replace(message, after=None))
+        return Empty()
+
+    async def step(self, identity: Identity, message: Purge) -> PurgeStep:
+        """The part of a purge that follows ``message.after``, with the same refusals."""
+        reach, space, total = await self._reach(identity, message), message.space, 0
+        if message.after in (None, START):
+            total = reach.names if reach.last is None else await self._count_names(space, reach)
+            await self._log(space, message.session, [Forget(ino) for ino in sorted(reach.roots)])
         for part in _parts(reach.whole.union(reach.partly, reach.roots)):
             async with self._database.transaction() as connection:
                 await forget_earlier_facts(connection, space, part)
         for table, which, *keys in _steps(reach, message):
-            await self._remove(table, which, space, *keys, snapshots=reach.snapshots)
+            confirmed = f"{which} and p.until - 0 <= ${len(keys) + 2}"  # "- 0": no index has this expression
+            await self._remove(
+                table, confirmed, space, *keys, message.until or ID_MAX, snapshots=reach.snapshots
+            )
         for part in _parts(set(reach.partly)):
             await take_out(self._database, "dentries", _STATELESS, space, part)
         # Emptying the trash changes the unnamed moments, too, and mounts have cached their rows.
         await self._log(space, message.session, [PURGED])
-        return Empty()
+        return PurgeStep(reach.last, reach.names, total)
+
+    async def _count_names(self, space: SpaceId, reach: Reach) -> int:
+        async with self._database.connection() as connection:
+            return sum(
+                [await connection.fetchval(_FILE_NAMES, space, part) for part in _parts(reach.folders)]
+            )
 
     async def preview(self, identity: Identity, message: Purge) -> PurgePreview:
         """The paths whose past ``purge`` would remove, with the same refusals."""
@@ -103,7 +127,7 @@ class Purging:
             # Users expect what is in a purged folder, so other names must not be the ones that are cut off.
             shown = sorted(names, key=lambda name: (name[0] in reach.whole, name))[:SHOWN_MAX]
             paths = await last_paths(connection, message.space, shown)
-        return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown))
+        return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last)
 
     async def _reach(self, identity: Identity, message: Purge) -> Reach:
         check_past(identity, message.space, "file")
@@ -132,11 +156,13 @@ def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[obje
     contents = [table for table in TABLES if table != "dentries"]
     # The roots come last, so that the user can still name them if the purge is interrupted.
     roots = reach.roots & reach.whole
-    for inos in (reach.whole - roots, roots):
-        for part in _parts(inos - reach.staying):
-            yield from ((table, _OF, part) for table in contents)
-        for part in _parts(inos):
-            yield "dentries", _IN_BUT, part, list(reach.spared)
+    for part in _parts(reach.whole - roots - reach.staying):
+        yield from ((table, _OF, part) for table in contents)
+    for inside in (reach.files_inside, reach.folders_inside):
+        for part in _parts(inside.keys() - reach.spared):
+            yield "dentries", _NAMES_IN, part, list({folder for ino in part for folder in inside[ino]})
+    for part in _parts(roots - reach.staying):
+        yield from ((table, _OF, part) for table in contents)
     for part in _parts(set(reach.partly)):
         pairs = [(ino, item) for ino in part for item in reach.partly[ino]]
         yield "dentries", _NAMES_OF_ITEMS, part, [ino for ino, _ in pairs], [item for _, item in pairs]

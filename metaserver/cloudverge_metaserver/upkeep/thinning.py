@@ -25,6 +25,7 @@ from cloudverge_metaserver.database.keptstates import (
     follow_policy,
     moments_of,
 )
+from cloudverge_metaserver.database.past import SUCCESSOR
 from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.exclusive import Selection
@@ -103,7 +104,13 @@ _FREE: Final = """
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
-_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
+# Brief saves that were no deletions, because the next save has continued their item: see ``commit.history``.
+_SUPERSEDED: Final = f"""
+    select ino from meta.past_dentries d where space + 0 = $1 and is_brief and deleted and exists (
+        select from {SUCCESSOR.format("d")} n where n.generation = d.generation offset 0
+    ) limit {AT_ONCE}
+"""  # noqa: S608
+_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS}) or exists ({_SUPERSEDED})"
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
 _NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
 # The rows of the files $2 in the trash. Their names in deleted folders stay, so that users learn what is missing.
@@ -198,8 +205,20 @@ class Thinning:
             moments = await moments_of(connection, space)
             await _forget_moments(connection, space, moments, expired(moments, now_s, kept))
         await self.empty_trash(space, max(now_s - kept.trash_s, 0.0))
+        await self._end_superseded(space)
         await self._close_gaps(space)
         return True
+
+    async def _end_superseded(self, space: SpaceId) -> None:
+        while True:
+            async with self._database.connection() as connection:
+                files = [row["ino"] for row in await connection.fetch(_SUPERSEDED, space)]
+            if not files:
+                return
+            for table in reversed(TABLES):  # the names go last, because only they lead to the other rows
+                await self._end_trash(
+                    table, _NAMES if table == "dentries" else _OF_FILES[table], space, files
+                )
 
     async def _close_gaps(self, space: SpaceId) -> None:
         async with self._database.connection() as connection:

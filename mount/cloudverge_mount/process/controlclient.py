@@ -33,7 +33,7 @@ def ask(
                 if "error" in answer:
                     raise make_error(answer["code"], answer["error"])
                 yield answer
-            if not answer or (do == "sync" and not answer.get("done")):
+            if not answer or answer.keys() == {"progress"} or (do == "sync" and not answer.get("done")):
                 raise Unavailable(Code.UNREACHABLE, "the mount ended before it had answered")
         except TimeoutError:
             raise Unavailable(Code.TIMEOUT, f"the mount did not answer within {timeout_s:g} s") from None

@@ -1,8 +1,8 @@
 """The control socket of a running mount, for ``cv status``, ``cv sync``, ``cvumount`` and others.
 
 Requests and answers are lines of JSON. A request is ``{"do": "status"}``, ``{"do": "sync"}`` or ``{"do": "end"}``.
-``pastrequests`` and ``ondevice`` have further requests. Their answer is one line, after empty objects while the mount
-is working.
+``pastrequests`` and ``ondevice`` have further requests. Their answer is one line, after others while the mount is
+working. These are empty, or have only ``progress``, with the fields of ``progress.Progress``.
 
 - "status" has one line as its answer. "progress" is the same without what only the servers know.
 - "sync" has lines of progress (the figures of the status). The last line has ``done`` true, or ``error`` with the
@@ -21,12 +21,14 @@ import select
 import socket
 import struct
 from collections.abc import Awaitable, Callable, Mapping
+from dataclasses import asdict
 from pathlib import Path
 from typing import Any, Final
 
 import structlog
 import trio
 
+from cloudverge_client.progress import Progress, watching_progress
 from cloudverge_client.space.abandonment import watching_caller
 from cloudverge_client.space.requests import Answer, Handler, Request
 from cloudverge_client.status import (
@@ -37,7 +39,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
 PROGRESS_EVERY_S: Final = 0.25
-LIFE_EVERY_S: Final = 5.0
+LIFE_EVERY_S: Final = 0.5
 REQUEST_TIMEOUT_S: Final = 5.0
 
 _log = structlog.get_logger()
@@ -119,15 +121,15 @@ class ControlServer:
     async def _answer_slowly(self, stream: trio.SocketStream, handler: Handler, request: Request) -> None:
         """Say from time to time that the mount is working, so that the client does not give up."""
 
-        async def show_life() -> None:
+        async def show_life(progress: Progress) -> None:
             with contextlib.suppress(trio.BrokenResourceError):
                 async for _ in Rounds(LIFE_EVERY_S):
-                    await _say(stream, {})
+                    await _say(stream, {"progress": asdict(progress)} if progress.work else {})
 
         async with trio.open_nursery() as nursery:
-            nursery.start_soon(show_life)
             try:
-                with watching_caller(lambda: _has_hung_up(stream)):
+                with watching_caller(lambda: _has_hung_up(stream)), watching_progress() as progress:
+                    nursery.start_soon(show_life, progress)
                     outcome = await handler(request)
             except CloudVergeError as error:
                 outcome = {"error": error.message, "code": int(error.code)}

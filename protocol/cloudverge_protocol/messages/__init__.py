@@ -74,6 +74,7 @@ from cloudverge_protocol.messages.past import (
     Named,
     Purge,
     PurgePreview,
+    PurgeStep,
     Retention,
     RetentionReply,
     Snapshot,
@@ -130,7 +131,7 @@ __all__ = [
     "EventsReply", "Feed", "FeedReply", "Folder", "FrameType", "Hello", "HelloReply", "Ids", "IdsReply",
     "IncarnationClose", "Load", "LoadReply", "Lock", "LockOwner", "LockReply", "LockedRange", "Locks",
     "LocksReply", "Message", "Moment", "Moments", "MomentsReply", "Named", "OwnedLocks", "Place", "Purge",
-    "PurgePreview",
+    "PurgePreview", "PurgeStep",
     "RangeTicket", "Read", "ReadReply", "Recall", "Receipt", "Release", "ReplicaClean", "ReplicaDelete",
     "ReplicaDigest", "ReplicaFetch", "ReplicaList", "ReplicaListed",
     "ReplicaSeal", "ReplicaStat", "ReplicaState", "ReplicaStates", "ReplicaVerified",
@@ -174,6 +175,7 @@ class FrameType(enum.IntEnum):
     RETENTION = 45
     PURGE_PREVIEW = 46
     CHUNK_PIN = 47
+    PURGE_STEP = 48
     APPEND = 60
     READ = 61
     REPLICA_SEAL = 62
@@ -220,6 +222,7 @@ REQUESTS: Final[dict[FrameType, type[Message]]] = {
     FrameType.PURGE: Purge,
     FrameType.RETENTION: Retention,
     FrameType.PURGE_PREVIEW: Purge,
+    FrameType.PURGE_STEP: Purge,
     FrameType.APPEND: Append,
     FrameType.READ: Read,
     FrameType.REPLICA_SEAL: ReplicaSeal,
@@ -266,6 +269,7 @@ REPLIES: Final[dict[FrameType, type[Message]]] = {
     FrameType.PURGE: Empty,
     FrameType.RETENTION: RetentionReply,
     FrameType.PURGE_PREVIEW: PurgePreview,
+    FrameType.PURGE_STEP: PurgeStep,
     FrameType.APPEND: AppendReply,
     FrameType.READ: ReadReply,
     FrameType.REPLICA_SEAL: ReplicaState,

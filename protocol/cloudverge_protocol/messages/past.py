@@ -9,13 +9,18 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages.base import Message
 
 PURGED_AT_ONCE = 10_000
+PLACES_AT_ONCE = 1_000
+
+Cursor = tuple[InodeId, bytes]  # the last name of a page: its folder, and the name
+START: Cursor = InodeId(0), b""
 
 
 class Moments(Message, frozen=True):
-    """The kept moments in which ``ino`` existed."""
+    """The kept moments in which ``ino`` existed. ``before``: the ``next`` of the previous page."""
 
     space: SpaceId
     ino: InodeId
+    before: int = 0
 
 
 class Moment(Message, frozen=True):
@@ -31,9 +36,13 @@ class Moment(Message, frozen=True):
 
 
 class MomentsReply(Message, frozen=True):
-    """All of them, the oldest first."""
+    """The newest ones, in the order of time. ``next``: asks for older ones; 0: there are none.
+
+    The first page also has all older moments with a name, so the later pages repeat these.
+    """
 
     moments: tuple[Moment, ...]
+    next: int = 0
 
 
 class Versions(Message, frozen=True):
@@ -41,6 +50,7 @@ class Versions(Message, frozen=True):
 
     ``restoring``: the caller is restoring, so the server keeps all states of the space for the next minutes.
     ``follows``: also list the versions that the files with this name had under earlier names.
+    ``before``: the ``next`` of the previous page.
     """
 
     space: SpaceId
@@ -48,6 +58,7 @@ class Versions(Message, frozen=True):
     name: bytes
     restoring: bool = False
     follows: bool = False
+    before: tuple[int, InodeId] | None = None
 
 
 Period = tuple[int, int]  # from one seq until another
@@ -81,22 +92,33 @@ class Version(Message, frozen=True):
 
 
 class VersionsReply(Message, frozen=True):
-    """All of them, the newest first. ``followed``: the items whose earlier names are included."""
+    """One page of them, the newest first. ``followed``: the items whose earlier names are included.
+
+    ``next``: asks for older versions; None: there are none.
+    """
 
     versions: tuple[Version, ...]
     followed: tuple[int, ...] = ()
+    next: tuple[int, InodeId] | None = None
 
 
 class Trash(Message, frozen=True):
     """What was deleted, and can be restored. Nothing that was in a deleted folder.
 
     ``folder``: only what was directly in it; 0: everywhere. ``links``: answer only with ``links``, about the
-    deleted folder ``folder``.
+    deleted folder ``folder``. ``name``: only the entry that the whole trash lists for this name in ``folder``.
+
+    ``before``: only what was deleted before this seq, which is the ``next`` of the previous page; 0: all. With None,
+    from clients that read only one page, that page is full unless it is the last one. ``after``: the same for the
+    pages of ``links``, which begin with ``START``.
     """
 
     space: SpaceId
     folder: InodeId = InodeId(0)
     links: bool = False
+    name: bytes = b""
+    before: int | None = None
+    after: Cursor | None = None
 
 
 class Deleted(Message, frozen=True):
@@ -117,7 +139,11 @@ class TrashReply(Message, frozen=True):
 
     ``links``: the names at any depth of a deleted folder whose files still exist under other names, as parent, name
     and inode, with the numbers of the present. TREE does not show them. ``missing``: how many files of that folder were
-    deleted early from the trash.
+    deleted early from the trash. ``names``: how many names this page has looked at for both. ``last``: asks for the
+    next page of links; None: there is none.
+
+    ``next``: asks for older entries; 0: there are none. A page can be empty although others follow. ``seq``: of the
+    space's last change.
     """
 
     deleted: tuple[Deleted, ...]
@@ -125,18 +151,28 @@ class TrashReply(Message, frozen=True):
     folders: tuple[tuple[InodeId, bytes], ...] = ()
     links: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
     missing: int = 0
+    next: int = 0
+    seq: int = 0
+    last: Cursor | None = None
+    names: int = 0
 
 
 class ChangedBy(Message, frozen=True):
     """What a device (empty: all) has changed since a time.
 
     ``exact``: answer with the fields from ``before`` on, in place of ``names`` and ``inodes``.
+
+    That answer has a limit. With ``after``, the answer is a page of ``operations`` instead, from which the client
+    learns the same: 0 for the first page, and then the ``last`` of the previous one. With ``places``, the answer has
+    only the paths of these inodes.
     """
 
     space: SpaceId
     device: str
     since_s: float
     exact: bool = False
+    after: int | None = None
+    places: Annotated[tuple[InodeId, ...], Meta(max_length=PLACES_AT_ONCE)] = ()
 
 
 class ChangedByReply(Message, frozen=True):
@@ -154,6 +190,10 @@ class ChangedByReply(Message, frozen=True):
     began and ended the earlier state (0: it has not ended). ``blank_logs``: new logs of databases that only undone
     operations have written, if any. ``ended_logs``: the names from which any device has removed another log, with its
     inode (0: others have changed it) and the seq.
+
+    ``operations``: of all devices, each with its seq, in its stored form, and whether it is to be undone. ``last``: the
+    seq up to which the page reaches. ``end``: the seq of the space's last change; 0: this is no page. ``moments``:
+    in the first page, the seq and number of each moment that can have an earlier state.
     """
 
     moment: int
@@ -173,6 +213,10 @@ class ChangedByReply(Message, frozen=True):
     spans: tuple[tuple[int, int], ...] = ()
     ended_logs: tuple[tuple[InodeId, bytes, InodeId, int], ...] = ()
     blank_logs: tuple[InodeId, ...] = ()
+    operations: tuple[tuple[int, bytes, bool], ...] = ()
+    last: int = 0
+    end: int = 0
+    moments: tuple[tuple[int, int], ...] = ()
 
 
 class Snapshot(Message, frozen=True):
@@ -237,6 +281,10 @@ class Purge(Message, frozen=True):
     ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
     it is refused with NOT_EMPTY. ``items``: see ``VersionsReply.followed``; their versions go, too.
     Without ``snapshots``, they tell which hard links in the trash are meant: see ``Deleted.item``.
+
+    ``until``: the seq at which the user confirmed. What was changed or deleted later stays; 0: no such limit.
+    ``after``: take only the next part of the files below the inodes: ``START``, and then the ``last`` of the previous
+    answer. With None, the request is refused if there are very many.
     """
 
     space: SpaceId
@@ -245,10 +293,24 @@ class Purge(Message, frozen=True):
     snapshots: bool | None = None
     period: Period | None = None
     items: Annotated[tuple[int, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
+    until: int = 0
+    after: Cursor | None = None
+
+
+class PurgeStep(Message, frozen=True):
+    """One part is purged. ``last``: asks for the next part; None: the purge is complete.
+
+    ``names``: how many names the part had. ``total``: in the first answer, how many all parts have.
+    """
+
+    last: Cursor | None
+    names: int
+    total: int = 0
 
 
 class PurgePreview(Message, frozen=True):
-    """The paths that would lose earlier versions, and how many ``more`` there are."""
+    """The paths that would lose earlier versions, and how many ``more`` there are. ``last``: as in ``PurgeStep``."""
 
     paths: tuple[bytes, ...]
     more: int = 0
+    last: Cursor | None = None

@@ -3,8 +3,8 @@
 from datetime import UTC, datetime
 
 from cloudverge_metaserver.audit.lines import Gathering
-from cloudverge_metaserver.namespace.undolog import UndoLog
 from cloudverge_protocol.operations import Rename, Setattr
+from cloudverge_protocol.undolog import UndoLog
 
 FOLDER, FILE = 5, 6
 RENAME = Rename(FOLDER, b"part", FOLDER, b"video", FILE, 0, 0, False, 7, 0, 100)

@@ -7,7 +7,7 @@ import pytest
 from cloudverge_metaserver.access import subtree
 from cloudverge_metaserver.commit import load, restored
 from cloudverge_metaserver.database import past
-from cloudverge_metaserver.namespace import listings, singlerows, versions
+from cloudverge_metaserver.namespace import deletedtrees, listings, singlerows, trashentries, versions
 from cloudverge_metaserver.upkeep import purgereach, thinning
 
 pytestmark = pytest.mark.anyio
@@ -96,14 +96,15 @@ async def first_deletion(world, request):
 @pytest.mark.parametrize(
     ("query", "arguments"),
     [
-        (versions._LINKS, (7,)),
-        (versions._IN_FOLDER, (7,)),
+        (deletedtrees._NAMES, ([7], 0, b"", 25_000)),
+        (trashentries._CANDIDATES, ([7], [], [], 99, 50_000)),
+        (trashentries._ENTRIES, ([2] * len(NAMES), [7] * len(NAMES), NAMES, ["{7}"] * len(NAMES))),
         (past._over(listings._PAGE, "deleted"), (7, 0, 1000)),
         ("select * from meta.inodes_deleted where space = $1 and ino = $2", (7,)),
         ("select * from meta.extents_deleted where space = $1 and ino = $2", (8,)),
         ("select * from meta.xattrs_deleted where space = $1 and ino = $2", (8,)),
     ],
-    ids=["links", "trash", "listing", "folder", "extents", "attributes"],
+    ids=["links", "names", "entries", "listing", "folder", "extents", "attributes"],
 )
 async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, query, arguments):
     ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
@@ -112,12 +113,44 @@ async def test_the_trash_is_not_read_once_for_each_of_its_files(first_deletion, 
 
 @pytest.mark.parametrize(
     ("query", "arguments"),
-    [(restored._SOURCES, ([8],)), (versions._VERSIONS, (7, b"f8", True)), (purgereach._INODES, ([8],))],
+    [
+        (restored._SOURCES, ([8],)),
+        (versions._VERSIONS, (7, b"f8", True, 99, 0, 5000)),
+        (purgereach._INODES, ([8],)),
+    ],
     ids=["restore", "versions", "purge"],
 )
 async def test_a_request_about_one_item_does_not_read_the_rest_of_the_past(first_deletion, query, arguments):
     ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
     assert rows_read(json.loads(text)[0]["Plan"]) < 100, text
+
+
+@pytest.mark.parametrize(
+    ("query", "arguments"),
+    [
+        (trashentries._FOLDERS, ()),
+        (trashentries._SOURCES, ()),
+        (deletedtrees._FOLDERS, (7,)),
+        (purgereach._SUBFOLDERS, ([7], 99)),
+    ],
+    ids=["folders", "sources", "restore", "purge"],
+)
+async def test_the_folders_of_the_trash_are_found_without_reading_their_files(
+    first_deletion, query, arguments
+):
+    ((text,),) = await first_deletion.sql(f"explain (analyze, format json) {query}", 1, *arguments)
+    assert rows_read(json.loads(text)[0]["Plan"]) < 100, text
+
+
+async def test_the_row_of_a_deleted_folder_costs_the_same_with_three_times_its_files(first_deletion):
+    query, read = (
+        "explain (analyze, format json) select * from meta.inodes_deleted where space = 1 and ino = 7",
+        [],
+    )
+    for first, last in ((100_000, 111_000), (200_000, 224_000)):
+        await first_deletion.sql(_FILL_PAST, first, last, 7, True)
+        read.append(rows_read(json.loads((await first_deletion.sql(query))[0][0])[0]["Plan"]))
+    assert read[0] == read[1]
 
 
 async def test_thinning_finds_the_old_rows_of_the_trash_by_their_age(first_deletion):

@@ -22,7 +22,7 @@ from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download, type_of
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
-from cloudverge_web.pages.past import empty_trash, item_in, item_key
+from cloudverge_web.pages.past import item_in, item_key
 from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import holding
 
@@ -49,7 +49,7 @@ def _add_trash(router: APIRouter) -> None:
     async def listed(request: Request) -> Response:
         """All that can be restored."""
         files, here = await _own(request), request.url.path.rstrip("/")
-        found = (await files.past.trash())[0]
+        found = await files.past.trash()
         return await multistatus(
             chain([(f"{here}/", {"d:resourcetype": FOLDER})], (_item(here, files, each) for each in found))
         )
@@ -58,7 +58,7 @@ def _add_trash(router: APIRouter) -> None:
     @router.delete(f"{TRASH}/")
     async def empty(request: Request) -> Response:
         """Remove everything for good. Named snapshots keep their files."""
-        await empty_trash(await _own(request))
+        await (await _own(request)).past.empty_trash()
         return Response(status_code=204)
 
     @router.api_route(f"{TRASH}/{{item}}", methods=["PROPFIND", "MOVE", "DELETE"])
@@ -80,7 +80,7 @@ def _add_trash(router: APIRouter) -> None:
 async def _listed_item(request: Request, files: Files, found: dict[str, Any]) -> Response:
     """An item of the trash, and what is in it. All have the time at which the topmost folder was deleted."""
     path, here = found["path"], request.url.path.rstrip("/")
-    trash = (await files.past.trash())[0]
+    trash = await files.past.trash("/".join(path.split("/")[:2]))
     top = next((each for each in trash if f"{path}/".startswith(f"{each['path']}/")), None)
     if top is None:
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")

@@ -3,14 +3,17 @@
 import math
 import os
 import time
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Collection, Iterable, Mapping
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Files, Path, text_of
+from cloudverge_client.api.past import TrashItem
+from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
 from cloudverge_protocol.retention import DAY_S
 from cloudverge_protocol.translation import _, ngettext
@@ -22,6 +25,7 @@ from cloudverge_web.views import place_of, shown, time_of
 from cloudverge_web.visits import visit_of
 
 LISTED_MAX: Final = 500
+SKIPPED_MAX: Final = 20_000  # more than the links of the page ever skip
 NAMED_MAX: Final = 5
 
 
@@ -71,7 +75,7 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     return [] if all(each["is_current"] for each in rows) else rows
 
 
-async def undelete(files: Files, items: Sequence[tuple[str, int]], *, without: Collection[int] = ()) -> None:
+async def undelete(files: Files, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> None:
     """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
     if stayed := await files.past.undelete(items, without=without):
         names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
@@ -82,20 +86,27 @@ async def undelete(files: Files, items: Sequence[tuple[str, int]], *, without: C
         )
 
 
-async def empty_trash(files: Files) -> None:
-    """Remove everything for good. Named snapshots keep their files."""
-    while found := (await files.past.trash())[0]:  # an answer has only the newest deleted item of each name
-        await files.past.purge([each["item"] for each in found])
+def _number(text: str) -> int:
+    """A seq or a position from a form or an address; 0: none. Raises Refused."""
+    if text and not (text.isascii() and text.isdecimal() and len(text) < len(str(ID_MAX))):
+        raise Refused(Code.INVALID, "this is no page of the trash: load the trash again")
+    return int(text or 0)
 
 
 async def _change(files: Files, form: Form) -> tuple[str, int]:
     """Returns the note, and the number of items."""
-    do = form.text("do")
+    do, until = (
+        form.text("do"),
+        _number(form.text("until")),
+    )  # what was deleted since the page was loaded stays
     if do == "empty":
-        await empty_trash(files)
+        await files.past.empty_trash(until)
         return "purged", 1
     if form.text("everything") and not form.has("only"):
-        items: Sequence[Mapping[str, Any]] = (await files.past.trash())[0]
+        if do == "purge":
+            await files.past.empty_trash(until)
+            return "purged", 1
+        items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(until=until)
     else:
         items = [item_in(key) for key in form.texts("only") or form.texts("item")]
     if not items:
@@ -103,14 +114,12 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     if any(moment_of(each["item"]) != DELETED for each in items):
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")
     if do == "purge":
-        before, is_complete = await files.past.trash()
-        listed = {each["item"] for each in before}
+        listed = ScratchMap[int, None]()
+        listed.update((each["item"], None) for each in await files.past.trash())
         await files.past.purge([each["item"] for each in items], [each["path"] for each in items])
-        has_earlier = is_complete and any(
-            each["item"] not in listed for each in (await files.past.trash())[0]
-        )
+        has_earlier = any(each["item"] not in listed for each in await files.past.trash())
         return "purged-newest" if has_earlier else "purged", len(items)
-    await undelete(files, [(each["path"], each["item"]) for each in items])
+    await undelete(files, ((each["path"], each["item"]) for each in items))
     return "restored", len(items)
 
 
@@ -141,12 +150,22 @@ def make_trash_routes(pages: Pages) -> APIRouter:
 
     async def page(request: Request, place: str, message: str = "", status: int = 200) -> Response:
         visit, here = visit_of(request), place_of(place)
-        deleted, is_complete = await (await visit.files(here)).past.trash()
+        before, skip = (_number(request.query_params.get(key, "")) for key in ("before", "skip"))
+        found = await (await visit.files(here)).past.trash_page(
+            before, min(skip, SKIPPED_MAX) + LISTED_MAX + 1
+        )
+        deleted, end = found["deleted"], skip + LISTED_MAX
+        older = None
+        if end < len(deleted) <= end + LISTED_MAX and found["next"]:  # the next rows begin a new answer
+            end, older = len(deleted), (found["next"], 0)
+        elif end < len(deleted):  # ``before`` keeps new deletions from shifting the next rows
+            older = before or found["seq"] + 1, end
         role = getattr(dict(await visit.places()).get(here), "role", "")
         return await pages.page(
             visit, "trash.html", status, place=here, section="trash", message=message, **notice_in(request),
-            name=await visit.name_of(here), rows=[_row(each) for each in deleted[:LISTED_MAX]], count=len(deleted),
-            is_complete=is_complete and len(deleted) <= LISTED_MAX, may_purge=role == "owner",
+            name=await visit.name_of(here), rows=[_row(each) for each in deleted[skip:end]], until=found["seq"],
+            count=len(deleted) if found["is_complete"] and not before else 0, older=older, is_first=not before,
+            may_purge=role == "owner",
         )  # fmt: skip
 
     @router.get("/trash/{place}")

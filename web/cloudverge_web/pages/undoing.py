@@ -66,7 +66,7 @@ def _has(selection: Selection, path: Path) -> bool:
 async def _trashed_in(files: Files, selection: Selection) -> tuple[int, ...]:
     if not any([(await files.find((*selection.folder, name))).is_dir for name in selection.items]):
         return ()
-    trash, _ = await files.past.trash()
+    trash = await files.past.trash(text_of(selection.folder))
     return tuple(each["item"] for each in trash if _has(selection, names_in(each["path"])))
 
 

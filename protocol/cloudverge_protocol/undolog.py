@@ -5,10 +5,13 @@ only if a moment was recorded while it lasted. An older moment will not do: it l
 """
 
 from bisect import bisect_left
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cloudverge_protocol.ids import ID_MAX, InodeId
+from cloudverge_protocol.messages import ChangedByReply
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     CloneRange,
@@ -51,7 +54,7 @@ class UndoLog:
 
     def add(self, op: Operation, seq: int, *, is_undone: bool) -> None:
         """The next operation."""
-        edited, names = edited_by(op), _names(op)
+        edited, names = edited_by(op), changed_names(op)
         if isinstance(op, Setattr) and sets_only_mtime(op) and self._turns.get(edited) == is_undone:
             edited = NONE  # it is a part of those changes
         self._turns.pop(edited, None)
@@ -69,6 +72,20 @@ class UndoLog:
             self._mtimes.update({parent: op.now_ns for parent, _ in names})
         elif isinstance(op, Setattr) and op.mtime_ns is not None:
             self._mtimes[op.ino] = op.mtime_ns
+
+    def add_to_folders(self, op: Operation, *, is_undone: bool) -> None:
+        """The next operation, if another log follows its files. This log has the times of their folders."""
+        if not isinstance(op, Create | Link | Unlink | Rmdir | Rename):
+            return
+        folders = {folder for folder, _ in changed_names(op)}
+        for folder in folders:
+            self._turns[folder] = is_undone
+            if is_undone:
+                self.mtimes.setdefault(folder, self._mtimes.get(folder))
+                self._meet(folder, ID_MAX)
+            else:
+                self.mtimes.pop(folder, None)
+            self._mtimes[folder] = op.now_ns
 
     def _follow_logs(
         self, op: Operation, seq: int, names: dict[Name, tuple[InodeId, InodeId]], *, is_undone: bool
@@ -142,6 +159,31 @@ class UndoLog:
         index = bisect_left(seqs, low)
         return index if index < len(seqs) and seqs[index] < high else None
 
+    def moment_numbers(self, moments: Iterable[tuple[int, int]]) -> dict[InodeId, int]:
+        """The moment with the earlier state of each inode; 0: none. ``moments``: their seqs and numbers, in order."""
+        numbers = dict(moments)
+        seqs = list(numbers)
+        found = {ino: self.moment_with(ino, seqs) for ino in self.spans}
+        return {ino: 0 if index is None else numbers[seqs[index]] for ino, index in found.items()}
+
+    def told_in(self, reply: ChangedByReply, moments: Iterable[tuple[int, int]]) -> ChangedByReply:
+        """``reply`` with the fields that ``ChangedBy.exact`` asks for."""
+        return replace(
+            reply,
+            theirs=tuple(self.theirs),
+            before=tuple((*name, ino) for name, ino in self.before.items()),
+            states=tuple(
+                (ino, number, self.is_edited(ino)) for ino, number in self.moment_numbers(moments).items()
+            ),
+            name_seqs=tuple(self.first[name] for name in self.before),
+            spans=tuple((low, high if self.is_edited(ino) else 0) for ino, (low, high) in self.spans.items()),
+            ended_logs=tuple((*name, *end) for name, end in self.ended_logs.items()),
+            blank_logs=tuple(self.blank_logs),
+            created=tuple(self.created),
+            moved=tuple(self.moved),
+            mtimes=tuple(each for each in self.mtimes.items() if each[0] not in self.created),
+        )
+
 
 def edited_by(op: Operation) -> InodeId:
     """The inode whose contents or attributes an operation changes; 0: none."""
@@ -152,7 +194,7 @@ def edited_by(op: Operation) -> InodeId:
     return op.ino if isinstance(op, Write | Truncate | PunchHole | Setxattr | Removexattr) else NONE
 
 
-def _names(op: Operation) -> dict[Name, tuple[InodeId, InodeId]]:
+def changed_names(op: Operation) -> dict[Name, tuple[InodeId, InodeId]]:
     """The inode of each changed name, before and after."""
     if isinstance(op, Rename):
         left = op.target if op.flags & RENAME_EXCHANGE else NONE

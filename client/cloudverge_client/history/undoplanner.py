@@ -1,0 +1,262 @@
+"""Compares one part of the changes (``undoparts``) with the present, and plans the steps that lead back.
+
+What others have changed later is left alone, and so is a file whose earlier state is not kept: damaged contents never
+get the name of the good ones back. ``undoplan`` decides about the names.
+"""
+
+import os
+from collections import Counter
+from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
+from contextlib import suppress
+from dataclasses import dataclass, field
+from typing import NamedTuple
+
+from msgspec.structs import replace
+
+from cloudverge_client.history.undodatabases import Mismatches, places_of
+from cloudverge_client.history.undoplan import NamePlan, Place, Step, Wanted
+from cloudverge_client.history.undorows import UndoRows
+from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.pacing import paced
+from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.inodes import Inode, root_inode
+from cloudverge_protocol.messages import ChangedByReply
+from cloudverge_protocol.moments import DELETED, at_moment
+
+Compare = Callable[[Inode, Inode], Awaitable[bool]]
+
+
+class Scope(NamedTuple):
+    """What the user means. ``is_below``: whether an inode is at or below the path. ``top``: the path's last name."""
+
+    is_below: Callable[[int], Awaitable[bool]]
+    top: Place | None = None
+
+
+class Folders(NamedTuple):
+    """What one part must know of the others, beside ``emptied``.
+
+    ``needed``: they have names to undo. ``inside``: they were below the user's path. ``returning``: they have their
+    old names after the undo.
+    """
+
+    needed: Collection[int] = ()
+    inside: Collection[int] = ()
+    returning: Collection[int] = ()
+
+
+class Failure(NamedTuple):
+    """Why a step was refused."""
+
+    code: Code
+    message: str
+
+
+@dataclass(slots=True)
+class Plan:
+    """One part of an undo. It holds only values, so that it can wait on the disk."""
+
+    waiting: dict[Step, Failure | None] = field(default_factory=dict)  # in the order in which they are tried
+    created: set[int] = field(default_factory=set)
+    old_places: dict[int, Place] = field(default_factory=dict)
+    paths: dict[InodeId, bytes] = field(default_factory=dict)  # from before the undo
+    mtimes: dict[int, int] = field(default_factory=dict)  # that folders get in the end
+    to_rewrite: set[int] = field(default_factory=set)  # files
+    rewritten: set[int] = field(default_factory=set)
+    aside: dict[Place, bytes] = field(default_factory=dict)
+    staying: list[Place] = field(default_factory=list)  # because of others; an inode alone has an empty name
+    lost_names: list[Place] = field(default_factory=list)  # of deleted files whose earlier state is not kept
+    not_kept: dict[int, None] = field(default_factory=dict)  # existing inodes of that kind
+    mismatches: list[Place] = field(default_factory=list)  # databases
+
+    def is_log(self, step: Step) -> bool:
+        """Whether a step is about a file that will have the name of a database's log."""
+        row = step.then or step.now
+        return row is not None and row.is_file and places_of(step, self.old_places)[1][1].endswith(LOGS)
+
+
+class Planner:
+    """For one part. ``places`` asks the metaserver for paths. ``emptied``: see ``NamePlan``."""
+
+    def __init__(
+        self,
+        rows: UndoRows,
+        loader: Loader,
+        same_state: Compare,
+        same_contents: Compare,
+        places: Callable[[Iterable[InodeId]], Awaitable[dict[InodeId, bytes]]],
+        scope: Scope,
+        changed: ChangedByReply,
+        folders: Folders,
+        emptied: Mapping[int, int] | None = None,
+    ) -> None:
+        self._rows, self._loader, self._places = rows, loader, places
+        self._same_state, self._same_contents = same_state, same_contents
+        self._scope, self._changed, self._folders, self._emptied = scope, changed, folders, emptied
+        self._states: dict[int, tuple[int, bool]] = {
+            ino: (moment, edited) for ino, moment, edited in changed.states
+        }
+        old_places: dict[int, Place] = {ino: (parent, name) for parent, name, ino in changed.before if ino}
+        self._plan = Plan(created=set(changed.created), old_places=old_places)
+
+    async def folders(self) -> Folders:
+        """For the frame: what the other parts can rely on."""
+        before = await self._meant()
+        names, _ = await self._name_steps(before, set(self._changed.theirs), set(self._changed.moved))
+        return self._folders._replace(
+            inside=set(before.values()), returning={each.ino for each in names.wanted.values()}
+        )
+
+    async def plan(self) -> tuple[Plan, Counter[int]]:
+        """Also returns ``NamePlan.emptied``."""
+        changed, plan, theirs = self._changed, self._plan, set[int](self._changed.theirs)
+        before = await self._meant()
+        names, staying = await self._name_steps(before, theirs, set(changed.moved))
+        meant = {ino async for ino in paced((*self._states, *theirs)) if await self._scope.is_below(ino)}
+        meant.update(before.values())
+        meant |= await self._linked_below(meant)
+        async for ino, mtime_ns in paced(changed.mtimes):
+            if ino in meant:
+                await self._plan_mtime(ino, mtime_ns)
+        edited = [ino for ino, (_, is_edited) in self._states.items() if is_edited and ino in meant]
+        plan.staying = list(({ino: (ino, b"") for ino in theirs.intersection(edited)} | staying).values())
+        places = *before, *plan.staying, *(plan.old_places.values() if before else ())
+        shown = *(parent for parent, _ in places), *edited, *plan.not_kept
+        plan.paths = await self._places(map(InodeId, shown))
+        rewrites = [
+            step async for ino in paced(edited) if ino not in theirs and (step := await self._rewrite(ino))
+        ]
+        plan.to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
+        # Rewrites come first: after a rename, the history would need another moment to keep the file.
+        plan.waiting = dict.fromkeys(await self._with_whole_databases(rewrites + names.steps()))
+        return plan, names.emptied()
+
+    async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:
+        """Logs come last, because they must stay as they are if their database does."""
+        mismatches = Mismatches(
+            self._changed,
+            self._plan.old_places,
+            self._loader,
+            self._rows.named,
+            self._then,
+            self._same_contents,
+        )
+        found = await mismatches.find(steps)
+        self._plan.mismatches = list(found)
+        left_out = {step for group in found.values() for step in group}
+        return sorted((step for step in steps if step not in left_out), key=self._plan.is_log)
+
+    async def _meant(self) -> dict[Place, int]:
+        """The names below the user's path, now or then, and the other end of a folder's move out of it."""
+        before: dict[Place, int] = {(parent, name): ino for parent, name, ino in self._changed.before}
+        meant = {
+            place: ino
+            async for place, ino in paced(before.items())
+            if place[0] in self._folders.inside or await self._scope.is_below(place[0])
+        }
+        if (top := self._scope.top) in before:
+            now = await self._rows.named(*top)
+            if before[top] or now is None or not now.is_dir:
+                meant[top] = before[top]
+        while True:
+            inside = set(meant.values())
+            more = {place: ino for place, ino in before.items() if place[0] in inside and place not in meant}
+            if not more:
+                break
+            meant |= more
+        for place in before.keys() - meant.keys() if inside else ():
+            now = await self._rows.named(*place)
+            if now is not None and now.is_dir and now.ino in inside:
+                meant[place] = 0
+        return meant
+
+    async def _linked_below(self, meant: set[int]) -> set[int]:
+        """Other edited files with a name below the user's path. An inode knows only one of its folders."""
+        top, others = (
+            self._scope.top,
+            {ino for ino, (_, is_edited) in self._states.items() if is_edited} - meant,
+        )
+        if top is None or not others or (root := await self._rows.named(*top)) is None:
+            return set()
+        return others.intersection(await self._rows.linked_below(top[0], root))
+
+    async def _name_steps(
+        self, before: dict[Place, int], theirs: set[int], moved: set[int]
+    ) -> tuple[NamePlan, dict[int, Place]]:
+        """Also returns the inodes that stay because of others, each with its place for ``_path``."""
+        folders = {parent for parent, _ in before}
+        gone = {folder for folder in folders if await self._rows.row(folder) is None}
+        named = {place: None if place[0] in gone else await self._rows.named(*place) for place in before}
+        found = {place: now for place, now in named.items() if now is not None and now.ino != before[place]}
+        leaving = {place: now for place, now in found.items() if now.is_dir or now.ino not in theirs}
+        movable, wanted = {now.ino for now in leaving.values()}, dict[Place, Wanted]()
+        for place, ino in before.items():
+            if not ino or (named[place] is not None and place not in found):
+                continue
+            if moment := self._states.get(ino, (0,))[0]:  # loads all files of the folder with one request
+                await self._rows.named(at_moment(place[0], moment), place[1])
+            alive, then = await self._rows.row(ino), await self._then(ino)
+            is_elsewhere = ino not in movable and (
+                ino in theirs or ino in moved or self._scope.top is not None
+            )
+            if is_elsewhere and alive and then and not alive.is_dir and alive.nlink >= then.nlink:
+                alive = None  # it stays where it has gone, and the name gets a copy
+            is_damaged = alive is not None and not alive.is_dir and self._states.get(ino, (0, False))[1]
+            if then is None and (alive is None or is_damaged):
+                if is_damaged:
+                    self._plan.not_kept[ino] = None
+                else:
+                    self._plan.lost_names.append(place)
+                if ino not in folders and ino not in self._folders.needed:
+                    if place in found and found[place].ino in self._plan.created:  # perhaps its only version
+                        del found[place], leaving[place]
+                    continue
+                then = replace(root_inode(0, 0o700), ino=InodeId(ino))  # what was in it needs a folder
+            wanted[place] = Wanted(ino, alive, then)
+        found = {place: now for place, now in found.items() if now.ino not in self._plan.not_kept}
+        leaving = {place: now for place, now in leaving.items() if place in found}
+        plan = NamePlan(
+            wanted, found, leaving, self._plan.created, gone, self._folders.returning, self._emptied
+        )
+        staying = {each.ino: (each.ino, b"") for place, each in wanted.items() if place not in plan.wanted}
+        staying |= {now.ino: at for at, now in found.items() if at not in plan.leaving and at not in wanted}
+        return plan, staying
+
+    async def _plan_mtime(self, ino: int, mtime_ns: int | None) -> None:
+        then = await self._then(ino)
+        row = then or await self._rows.row(ino)
+        if mtime_ns is None and then is not None:
+            mtime_ns = then.mtime_ns
+        if row is not None and row.is_dir and mtime_ns is not None:
+            self._plan.mtimes[ino] = mtime_ns
+
+    async def _rewrite(self, ino: int) -> Step | None:
+        then, now = await self._then(ino), await self._rows.row(ino)
+        if now is None:
+            return None
+        if then is None:
+            self._plan.not_kept[ino] = None
+            return None
+        if then.is_dir:
+            then = replace(then, mtime_ns=self._plan.mtimes.get(ino, now.mtime_ns))
+        if await self._same_state(then, now):
+            return None
+        name = os.path.basename(self._plan.paths.get(now.ino, b""))
+        if now.is_file and not name:
+            with suppress(Refused, KeyError):  # a file with hard links can have left its folder
+                name = await self._rows.name_in(now.parent, ino)
+        return Step("rewrite", now.parent, name, then, now)
+
+    async def _then(self, ino: int) -> Inode | None:
+        """The earlier state. If the inode was only deleted, the trash has it, too."""
+        moment, is_edited = self._states.get(ino, (0, True))
+        then = await self._whole(at_moment(ino, moment)) if moment else None
+        if then is None and not is_edited and await self._rows.row(ino) is None:
+            return await self._whole(at_moment(ino, DELETED))
+        return then
+
+    async def _whole(self, ino: int) -> Inode | None:
+        row = await self._rows.row(ino)
+        return None if row is None or row.upload else row

@@ -1,0 +1,224 @@
+"""Does the steps of one part of an undo, as ordinary changes.
+
+The order of the steps depends on what is in which folder, and on the quota. So those that are refused are tried again
+after the others. If names wait for each other, one of them moves aside.
+"""
+
+import stat
+from contextlib import suppress
+from typing import Final
+
+import trio
+
+from cloudverge_client.history.restore import TURN, Restoring
+from cloudverge_client.history.restoredlogs import may_be_database
+from cloudverge_client.history.undodatabases import concerns_database, places_of
+from cloudverge_client.history.undoplan import Place, Step
+from cloudverge_client.history.undoplanner import Failure, Plan
+from cloudverge_client.history.undorows import UndoRows
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.programfiles import LOGS, database_of
+from cloudverge_client.operations.filesystem import Caller
+from cloudverge_client.operations.inodeview import InodeView
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.names import Names
+from cloudverge_client.operations.runner import Runner
+from cloudverge_client.progress import Progress
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.moments import moment_of, present
+from cloudverge_protocol.operations import RENAME_NOREPLACE
+
+LEFT_ALONE: Final = (
+    Code.NOT_EMPTY,
+    Code.NOT_FOUND,
+    Code.STALE,
+    Code.EXISTS,
+    Code.IS_DIR,
+    Code.NOT_DIR,
+    Code.INVALID,  # a folder would be moved into itself, as long as its sub-folder is above it
+    Code.QUOTA,
+)
+ASIDE: Final = b".cv-undo-%d-%d"
+
+
+class Stepping:
+    """It notes its results in ``plan``. ``successors``: the new folder for each deleted one; all parts share it."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        runner: Runner,
+        view: InodeView,
+        guard: LeaseGuard,
+        names: Names,
+        rows: UndoRows,
+        restoring: Restoring,
+        successors: dict[int, int],
+        plan: Plan,
+        progress: Progress,
+    ) -> None:
+        self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
+        self._names, self._rows, self._restoring = names, rows, restoring
+        self._successors, self._plan, self._progress = successors, plan, progress
+
+    async def run(self) -> None:
+        """Do all steps that are possible now. Raises CloudVergeError if the whole undo must stop."""
+        waiting = self._plan.waiting
+        while waiting and (await self._try(waiting) or await self._move_aside(waiting)):
+            if any(error and error.code == Code.QUOTA for error in waiting.values()):
+                await self._restoring.make_room()
+
+    async def put_back(self) -> None:
+        """In the end: give what has moved aside in vain its name again, if that is still free."""
+        for place, name in list(self._plan.aside.items()):
+            with suppress(Refused):  # it stays in ``aside``, and is reported
+                await self._rename((place[0], name), place)
+                del self._plan.aside[place]
+
+    async def _try(self, waiting: dict[Step, Failure | None]) -> bool:
+        """Returns whether a step was done."""
+        steps, staying = list(waiting), set[Place]()
+        with_logs = {place for step in steps if self._plan.is_log(step) for place in self._databases_of(step)}
+        for count, step in enumerate(steps):
+            if count % TURN == 0:
+                await trio.lowlevel.checkpoint()
+            databases = self._databases_of(step)
+            try:
+                if self._plan.is_log(step) and databases & staying:
+                    raise Refused(Code.STALE, "it stays as it is, because its database does")
+                await self._do(step)
+                if databases & with_logs and step.kind in ("restore", "replace"):
+                    await self._restoring.databases.lock_new(
+                        self._successors.get(step.parent, step.parent), step.name
+                    )
+                del waiting[step]
+                self._progress.done += 1
+            except CloudVergeError as error:
+                if error.code not in LEFT_ALONE:
+                    raise
+                waiting[step] = Failure(error.code, error.message)
+                if concerns_database(step) and not self._plan.is_log(step):
+                    staying |= databases
+            await self._restoring.databases.end_step(
+                keeps=bool(databases & with_logs) and step not in waiting
+            )
+            await self._restoring.notices.keep_short()
+        return len(waiting) < len(steps)
+
+    def _databases_of(self, step: Step) -> set[Place]:
+        return set(map(database_of, places_of(step, self._plan.old_places)))
+
+    async def _move_aside(self, waiting: dict[Step, Failure | None]) -> bool:
+        """Free the names that steps wait for, if other steps will take their inodes away. Returns whether any was."""
+        needed = {
+            (self._successors.get(step.parent, step.parent), step.name)
+            for step, error in waiting.items()
+            if error and error.code == Code.EXISTS
+        }
+        count = len(self._plan.aside)
+        for step, error in waiting.items():
+            if step.kind in ("rename", "remove") and step.now and error and error.code != Code.STALE:
+                place = _source(step)
+                if place in needed and place not in self._plan.aside:
+                    name = ASIDE % (step.now.ino, self._ledger.clock_ns())
+                    await self._rename(place, (place[0], name))
+                    self._plan.aside[place] = name
+        return len(self._plan.aside) > count
+
+    async def _do(self, step: Step) -> None:
+        kind, then, now = step.kind, step.then, step.now
+        place = self._successors.get(step.parent, step.parent), step.name
+        if now is not None:
+            if kind == "remove" and await self._rows.row(now.ino) is None:
+                return  # its program has deleted it
+            await self._runner.change(self._check, now)
+        if await self._lock_database(step) and now is not None:
+            await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
+        if then is None:
+            assert now is not None
+            if now.ino in self._plan.to_rewrite and now.ino not in self._plan.rewritten and kind != "remove":
+                raise Refused(Code.STALE, "it keeps this name, because its contents are not back")
+            await (self._restoring.link(now.ino, *place) if kind == "link" else self._take_away(step, place))
+        elif kind == "rewrite":
+            assert now is not None
+            if now.is_dir:
+                await self._restoring.set_attributes(then.ino, now.ino, then.mtime_ns)
+            else:
+                await self._restoring.rewrite(then.ino, now.ino)
+            self._plan.rewritten.add(now.ino)
+        else:
+            there = await self._rows.named(*place)
+            if there is not None and (now is None or there.ino != now.ino):
+                raise Refused(Code.EXISTS, "another file has this name now")
+            if then.is_dir:
+                self._successors[present(then.ino)] = await self._folder(then, place, there)
+            else:
+                await self._restoring.put_file(then, *place)
+
+    async def _lock_database(self, step: Step) -> bool:
+        """A database that is in use stays as it is, and so do its logs. Returns whether the step may concern one."""
+        parent, name = _source(step)
+        place, databases = (self._successors.get(parent, parent), name), self._restoring.databases
+        try:
+            if name.endswith(LOGS):
+                await databases.lock(*place)
+            elif step.now is not None and may_be_database(step.now):
+                await databases.lock_file(step.now.ino, place)
+            else:
+                return False
+        except Refused as error:
+            if error.code == Code.BUSY:  # that code would end the other steps, too
+                raise Refused(Code.STALE, error.message) from None
+            if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
+                raise
+        return True
+
+    async def _folder(self, then: Inode, place: Place, there: Inode | None) -> int:
+        is_kept = moment_of(then.ino)
+        if there is not None:
+            if is_kept:
+                await self._restoring.set_attributes(then.ino, there.ino)
+            return there.ino
+        if is_kept:
+            return await self._restoring.make_folder(then.ino, *place)
+        above = await self._runner.retry(self._view.row, place[0])
+        self._restoring.note(*place)
+        return (
+            await self._names.mkdir(*place, stat.S_IMODE(then.mode), Caller(above.uid, above.gid, 0, 0))
+        ).ino
+
+    async def _take_away(self, step: Step, to: Place) -> None:
+        parent, name = _source(step)
+        place = parent, self._plan.aside.get((parent, name), name)
+        there = await self._rows.named(*place)
+        if there is None or step.now is None or there.ino != step.now.ino:
+            raise Refused(Code.STALE, "it was renamed or deleted meanwhile")
+        if step.kind == "rename":
+            if await self._rows.named(*to) is not None:
+                raise Refused(Code.EXISTS, "another file has this name now")
+            await self._rename(place, to)
+        elif there.ino in self._plan.created or (there.nlink > 1 and not there.is_dir):
+            await self._restoring.remove(*place, there)
+        else:
+            raise Refused(Code.INVALID, "this is the last name of a file that existed before")
+        self._plan.aside.pop((parent, name), None)
+
+    async def _rename(self, place: Place, to: Place) -> None:
+        self._restoring.note(*place)
+        self._restoring.note(*to)
+        await self._names.rename(*place, *to, RENAME_NOREPLACE)
+
+    def _check(self, now: Inode) -> None:
+        """Take the lease of this file. Raise Refused if it has changed since the plan was made."""
+        if not now.is_dir:
+            self._guard.check_writable(now.ino)
+        row = self._view.shown(self._view.row(now.ino))
+        is_changed = row.is_file and (row.size, row.mtime_ns) != (now.size, now.mtime_ns)
+        if not row.nlink or (is_changed and now.ino not in self._plan.rewritten):
+            raise Refused(Code.STALE, "it was changed meanwhile")
+
+
+def _source(step: Step) -> Place:
+    """The name that a rename or removal takes away."""
+    return step.place if step.kind == "rename" else (step.parent, step.name)

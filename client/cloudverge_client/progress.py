@@ -1,0 +1,36 @@
+"""Tells the command that waits for a long request, such as a restore, how far that request is."""
+
+from collections.abc import Iterator
+from contextlib import contextmanager
+from contextvars import ContextVar
+from dataclasses import dataclass
+from typing import Final
+
+
+@dataclass(slots=True)
+class Progress:
+    """``work``: what is being done, for people; empty: nothing that is counted. ``total``: 0 if it is not known."""
+
+    work: str = ""
+    done: int = 0
+    total: int = 0
+
+
+_WATCHED: Final = ContextVar[Progress | None]("the progress that a command shows", default=None)
+
+
+@contextmanager
+def watching_progress() -> Iterator[Progress]:
+    """Surrounds the handling of one request."""
+    token = _WATCHED.set(progress := Progress())
+    try:
+        yield progress
+    finally:
+        _WATCHED.reset(token)
+
+
+def begin_work(work: str, total: int = 0) -> Progress:
+    """The counter for the next phase of this request. Without a waiting command, nobody reads it."""
+    progress = _WATCHED.get() or Progress()
+    progress.work, progress.done, progress.total = work, 0, total
+    return progress

@@ -1,0 +1,53 @@
+"""Finds what a restore of a deleted folder cannot see in TREE: hard links of files that still exist, and lost files."""
+
+from typing import Final
+
+from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
+from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.messages import TrashReply
+from cloudverge_protocol.messages.past import START, Cursor
+
+LINKS_MAX: Final = cap(25_000, tiny=3)  # names in one page; with the longest ones, their links fit a frame
+
+_FOLDERS: Final = """
+    with recursive below(ino) as (
+        select $2::bigint
+        union
+        select d.ino from below b cross join lateral (
+            select ino from meta.names_deleted where space * 1 = $1 and parent - 0 = b.ino and kind = 16384 offset 0
+        ) d
+    ) select ino from below order by ino
+"""
+# The next names in the folders $2, after the name $4 in the folder $3. PostgreSQL takes the folders in their order.
+_NAMES: Final = f"""
+    select parent, name, ino, kind <> 16384 and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing from (
+        select d.* from unnest($2::bigint[]) k(parent) cross join lateral (
+            select * from meta.names_deleted
+            where space = $1 and parent = k.parent and name > case when k.parent = $3 then $4::bytea else '' end
+            order by name limit $5
+        ) d limit $5
+    ) d
+"""  # noqa: S608  # our own texts
+
+
+async def links_below(
+    connection: Connection, space: SpaceId, top: InodeId, after: Cursor | None
+) -> TrashReply:
+    """One page of the names below a deleted folder. Without a cursor, as released mounts ask, all that fits."""
+    folders = [row[0] for row in await connection.fetch(_FOLDERS, space, top)]
+    links, missing, names = list[tuple[InodeId, bytes, InodeId]](), 0, 0
+    last: Cursor | None = after or START
+    while last is not None:
+        rest = [ino for ino in folders if ino >= last[0]]
+        rows = await connection.fetch(_NAMES, space, rest, *last, LINKS_MAX)
+        links += ((row["parent"], row["name"], row["ino"]) for row in rows if row["is_link"])
+        missing, names = missing + sum(row["is_missing"] for row in rows), names + len(rows)
+        last = (rows[-1]["parent"], rows[-1]["name"]) if len(rows) == LINKS_MAX else None
+        if after is not None or len(links) > LINKS_MAX:
+            break
+    is_complete = len(links) <= LINKS_MAX and not missing  # older mounts do not know ``missing``
+    return TrashReply(
+        (), is_complete, links=tuple(links[:LINKS_MAX]), missing=missing, last=last, names=names
+    )

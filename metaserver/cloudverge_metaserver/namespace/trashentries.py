@@ -1,0 +1,178 @@
+"""Chooses the entries of the trash, for each list and for ``cv restore PATH`` (I12).
+
+A name can have been deleted many times, and not each deletion was that of a file: a save by rename deletes an inode,
+too, and its item lives on. So the entry of a name is its newest deleted item that is *gone*, and only while the name
+is free. Example: ``scan.pdf`` is deleted; a second ``scan.pdf`` is saved twice, and renamed to ``invoice.pdf``. The
+entry of ``scan.pdf`` is the first file. ``_ENTRIES`` is the only place with this rule.
+
+The trash lists the names in folders that exist. A deleted folder is one entry, so a list reads none of the names in
+it. But when a folder has come back, or a new one has its path, the files that it lacks are listed there. The deleted
+folder is then a *source* of the present one.
+
+Pages go back in time. Each name has its place at the seq of its last deletion, and a page ends at such a seq.
+"""
+
+from collections.abc import Collection, Iterator, Sequence
+from typing import Final, NamedTuple
+
+import asyncpg
+
+from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
+from cloudverge_metaserver.database.rows import INODE, Connection
+from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
+
+TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
+EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names for one page; most of them may be back
+
+# SQL that tells who made the change with a seq
+WHO: Final = """
+    left join lateral (
+        select extract(epoch from meta.date_of(o.at))::float8 as at_s, coalesce(ss.user_name, '') as user_name,
+            coalesce(ss.device_name, '') as device_name
+        from meta.oplog o left join meta.authors ss on ss.incarnation = o.incarnation
+        where o.space = $1 and o.seq = {} offset 0
+    ) who on true
+"""
+HAS_SUCCESSOR: Final = f"exists (select from {SUCCESSOR} offset 0)"  # our own text
+_IS_GONE: Final = f"{WAS_LAST} and not {HAS_SUCCESSOR}".format("d")
+_DELETED_NAMES: Final = "from meta.past_dentries where space * 1 = $1 and deleted"
+_DELETED_FOLDERS: Final = f"select * {_DELETED_NAMES} and kind = 16384 and parent - 0"
+_EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = {} and nlink > 0 offset 0)"
+# The present folders from which names were deleted. The index leads from one folder to the next in one step.
+_FOLDERS: Final = f"""
+    with recursive folders(ino) as (
+        select 0::bigint
+        union all
+        select (select parent {_DELETED_NAMES} and parent * 1 > f.ino order by parent * 1 limit 1)
+        from folders f where f.ino is not null
+    ) select ino from folders f where {_EXISTS.format("f.ino")}
+"""  # noqa: S608  # our own texts
+_NAMESAKE: Final = """cross join lateral (
+    select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
+) n"""
+# A deleted folder is a source of the folder that has its item now, or else its path.
+_SOURCES: Final = f"""
+    with recursive folders as ({_DELETED_FOLDERS} is not null), pairs(earlier, item, folder) as (
+        select d.ino, null::bigint, n.ino from folders d cross join lateral (
+            select ino from meta.dentries where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) offset 0
+        ) n
+        union
+        select d.ino, d.item, n.ino from folders d {_NAMESAKE.format("d.parent")} where {_IS_GONE}
+        union
+        select more.* from pairs p cross join lateral (
+            select d.ino, d.item, n.ino from ({_DELETED_FOLDERS} = p.earlier offset 0) d {_NAMESAKE.format("p.folder")}
+            where {_IS_GONE}
+            union all
+            select ino, null, p.folder from meta.names_of_item($1, p.item) where ino <> p.earlier
+        ) more
+    ) select distinct folder, earlier from pairs
+"""  # noqa: S608
+# The names that were last deleted before the seq $5: in the folders $2, and in the folders $3 with their sources $4.
+_CANDIDATES: Final = f"""
+    select d.until as seq, k.folder, d.name, array[k.folder]::text as parents from unnest($2::bigint[]) k(folder)
+    cross join lateral (
+        select until, name {_DELETED_NAMES} and parent * 1 = k.folder and until * 1 < $5
+        order by until * 1 desc fetch first ($6::bigint) rows with ties
+    ) d
+    union all
+    select max(d.until), k.folder, d.name, array_agg(distinct k.parent)::text
+    from unnest($3::bigint[], $4::bigint[]) k(folder, parent)
+    cross join lateral (select until, name {_DELETED_NAMES} and parent * 1 = k.parent offset 0) d
+    group by k.folder, d.name having max(d.until) < $5
+    order by seq desc fetch first ($6::bigint) rows with ties
+"""  # noqa: S608
+# "case" keeps the slower test from the names that are in use. A file is no newer version of a folder.
+_ENTRIES: Final = f"""
+    select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
+        extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
+        extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
+        d.until, who.user_name, who.device_name
+    from (
+        select * from unnest($2::bigint[], $3::bigint[], $4::bytea[], $5::text[]) k(seq, folder, name, parents)
+        where not exists (
+            select from meta.past_dentries
+            where space = $1 and parent = k.folder and name = k.name and until > k.seq and deleted offset 0
+        ) offset 0
+    ) k cross join lateral (
+        select * from (
+            select n.* from unnest(k.parents::bigint[]) s(parent) cross join lateral (
+                select * from meta.past_dentries
+                where space = $1 and parent = s.parent and name = k.name and deleted offset 0
+            ) n order by n.until desc offset 0
+        ) d where case when exists (
+            select from meta.dentries n
+            where n.space = $1 and n.parent = k.folder and n.name = k.name and (n.kind = 16384 or d.kind <> 16384)
+            offset 0
+        ) then false else {_IS_GONE} end limit 1
+    ) d
+    cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
+    {WHO.format("d.until")}
+    order by k.seq desc
+"""  # noqa: S608
+_IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
+
+
+class Page(NamedTuple):
+    """Entries by their ``seq``, the highest first. ``next``: older ones lie before this seq; 0: there are none."""
+
+    rows: list[asyncpg.Record]
+    next: int
+
+    def first(self, count: int) -> "Page":
+        """A shorter page. It has further entries if they share the last seq."""
+        rows = next(_parts(self.rows, count), [])
+        return self if len(rows) == len(self.rows) else Page(rows, rows[-1]["seq"])
+
+
+async def trash_page(connection: Connection, space: SpaceId, folder: InodeId, before: int | None) -> Page:
+    """One page of the space's trash, or of a ``folder`` without its sources. For ``before``, see ``Trash``."""
+    pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space)]
+    if folder:
+        folders = {folder} if await connection.fetchval(_IS_FOLDER, space, folder) else set()
+    else:
+        folders = {row[0] for row in await connection.fetch(_FOLDERS, space)}
+    merged = {present for present, _ in pairs}
+    pairs += ((present, present) for present in merged)
+    where = list(folders - merged), [present for present, _ in pairs], [source for _, source in pairs]
+    rows, end = list[asyncpg.Record](), before or ID_MAX
+    while True:
+        candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX)
+        is_last = len(candidates) < EXAMINED_MAX
+        for part in _parts(candidates, TRASH_MAX):
+            rows += await connection.fetch(_ENTRIES, space, *map(list, zip(*part, strict=True)))
+            end = part[-1]["seq"]
+            if len(rows) >= TRASH_MAX and not (is_last and part[-1] is candidates[-1]):
+                return Page(rows, end).first(TRASH_MAX)
+        if is_last or before is not None:
+            return Page(rows, 0 if is_last else end).first(TRASH_MAX)
+
+
+async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:
+    """The entry that the pages of the whole space have for this name, if any."""
+    if not await connection.fetchval(_IS_FOLDER, space, folder):
+        return Page([], 0)
+    sources = [source for present, source in await connection.fetch(_SOURCES, space) if present == folder]
+    parents = "{" + ",".join(map(str, (folder, *sources))) + "}"
+    return Page(await connection.fetch(_ENTRIES, space, [ID_MAX], [folder], [name], [parents]), 0)
+
+
+async def listed_among(connection: Connection, space: SpaceId, items: Collection[int]) -> set[int]:
+    """Those of these items that the trash of the whole space lists."""
+    found, before = set[int](), ID_MAX
+    while before:
+        rows, before = await trash_page(connection, space, InodeId(0), before)
+        found.update(row["item"] for row in rows if row["item"] in items)
+    return found
+
+
+def _parts(rows: Sequence[asyncpg.Record], count: int) -> Iterator[list[asyncpg.Record]]:
+    """One rename can end two names. A page that ended between them would make the next page skip one."""
+    part = list[asyncpg.Record]()
+    for row in rows:
+        if len(part) >= count and row["seq"] != part[-1]["seq"]:
+            yield part
+            part = []
+        part.append(row)
+    if part:
+        yield part
