@@ -44,7 +44,7 @@ from cloudverge_protocol.messages import (
     Hello,
     SessionOpen,
 )
-from cloudverge_protocol.operations import ChunkDone, Create, Entry, Write
+from cloudverge_protocol.operations import ChunkDone, Create, Entry, Rename, Unlink, Write
 
 BATCH_ENTRIES = 4000
 DATA_BYTES = 1 << 20
@@ -63,12 +63,15 @@ class Filler:
         self._chunk = 0
         self._receipts = ()
         self.inodes = 0
+        self.data = b""
+        self.last_extent = Extent(0, 0, 0, 0)  # of the file that was written last
         self._started = time.monotonic()
         self._told = 0.0
 
     async def write_data(self, cluster: str, nursery: trio.Nursery) -> None:
         """The one chunk whose bytes all files share."""
         session, data = self._session, self._random.randbytes(DATA_BYTES)
+        self.data = data
         (grant,) = (await self._meta.allocate(ChunkAllocate(*_ref(session)))).grants
         crcs = tuple(crc32c(data[at : at + BLOCK_BYTES]) for at in range(0, DATA_BYTES, BLOCK_BYTES))
         first, *onward = grant.places
@@ -87,17 +90,33 @@ class Filler:
 
     async def create(self, parent: int, name: str, mode: int) -> int:
         """One more inode; its number."""
-        if len(self._entries) >= BATCH_ENTRIES - 2:
+        if len(self._entries) >= BATCH_ENTRIES - 3:
             await self.ship()
         await self._session.ensure_ids(2)
         now_ns, ino, dentry = time.time_ns(), self._session.take_id(), self._session.take_id()
         self._add(Create(parent, name.encode(), ino, dentry, mode, 0, 0, now_ns))
         if stat.S_ISREG(mode):
-            size = self._random.randint(SMALLEST_BYTES, LARGEST_BYTES)
-            extent = Extent(0, size, self._chunk, self._random.randrange(DATA_BYTES - size))
-            self._add(Write(ino, (extent,), size, now_ns, now_ns))
+            self._write(ino, self._random.randint(SMALLEST_BYTES, LARGEST_BYTES))
         self.inodes += 1
         return ino
+
+    async def encrypt(self, parent: int, name: str, ino: int, *, in_place: bool) -> None:
+        """As ransomware does: overwrite a file and rename it, or write a new one and delete this one."""
+        if not in_place:
+            await self.create(parent, f"{name}.locked", FILE)
+            return self._add(Unlink(parent, name.encode(), ino, False, time.time_ns()))
+        if len(self._entries) >= BATCH_ENTRIES - 2:
+            await self.ship()
+        await self._session.ensure_ids(1)
+        self._write(ino, LARGEST_BYTES + 1)
+        locked, dentry = f"{name}.locked".encode(), self._session.take_id()
+        return self._add(
+            Rename(parent, name.encode(), parent, locked, ino, 0, 0, False, dentry, 0, time.time_ns())
+        )
+
+    def _write(self, ino: int, size: int) -> None:
+        self.last_extent = Extent(0, size, self._chunk, self._random.randrange(DATA_BYTES - size))
+        self._add(Write(ino, (self.last_extent,), size, time.time_ns(), time.time_ns()))
 
     def _add(self, operation: object) -> None:
         self._entries.append(Entry(self._session.incarnation, next(self._numbers), operation))

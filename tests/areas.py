@@ -30,6 +30,7 @@ AREAS = {
     "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
     "client/filedata/download/": "faults/test_cached_files faults/test_damage budgets/test_disk",
     "client/history/": HISTORY,
+    "client/scratch": "history/test_many_files",
     "client/journal/": "simulation/test_world_fsyncs "
     "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",
     "client/journal/merging/": "simulation/test_results devices/test_returning",

@@ -1,5 +1,6 @@
 """The trash of desktops: files that ``gio trash`` or ``rm`` deleted, moved out of it or deleted for good."""
 
+import json
 import os
 import shutil
 import subprocess
@@ -7,9 +8,9 @@ from pathlib import Path
 
 import pytest
 
-from tests.fixtures.cluster import Cluster, Mount
+from tests.fixtures.cluster import Cluster, Mount, program
 from tests.fixtures.waiting import wait_until
-from tests.history.conftest import ask, space_of
+from tests.history.conftest import space_of
 
 TRASH = f".Trash-{os.getuid()}"
 
@@ -123,4 +124,4 @@ def test_a_long_trash_is_listed_completely(mount: Mount, trash: Path) -> None:
     assert len(os.listdir(trash / "files")) == 2_001
     assert os.listdir(mount / ".snapshots")
     assert os.listdir(mount / "more" / ".snapshots")
-    assert ask(mount, "trash", path="more")["is_complete"]
+    assert len(json.loads(program("cv", "trash", mount / "more", "--json"))) == 2_000

@@ -13,6 +13,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_host.caps import TINY_CAPS
 from tests.life.plan import KINDS
 
 ENDS_WITHIN_S = 1200
@@ -37,6 +38,12 @@ def live(seed, *options, within_s=ENDS_WITHIN_S):
 @pytest.mark.timeout(2 * ENDS_WITHIN_S)
 def test_nothing_is_lost_in_the_life_of_a_space():
     assert live(1, *(f"--without={kind}" for kind in KINDS if kind != "everyday")) == 0
+
+
+@pytest.mark.timeout(2 * ENDS_WITHIN_S)
+def test_nothing_is_lost_with_tiny_caps(monkeypatch):
+    monkeypatch.setenv(TINY_CAPS, "1")
+    assert live(2, *(f"--without={kind}" for kind in KINDS if kind != "everyday")) == 0
 
 
 @pytest.mark.timeout(2 * ENDS_WITHIN_S)

@@ -13,6 +13,7 @@ from cloudverge_client.history.trashpurging import entries_named
 from cloudverge_client.metadata.virtualfolders import FRESH_S
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.waiting import RetryPolicy
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import (
@@ -27,9 +28,7 @@ from cloudverge_protocol.messages import (
 from cloudverge_protocol.retention import retention_of
 
 NOTE: Final = "keeps-no-trash"  # an empty file in the cache folder, for a start without servers
-LISTED_MAX: Final = (
-    30_000  # entries, which the mount has in memory; a note in the folder says if there are more
-)
+LISTED_MAX: Final = cap(30_000, tiny=2_100)  # entries in memory; a note says if there are more
 FORGET_AFTER_S: Final = 1.0  # a file manager empties the trash file by file
 
 

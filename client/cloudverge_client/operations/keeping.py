@@ -48,9 +48,9 @@ class Preserver:
         self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
         self._skip_until = float("-inf")
         self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)  # and when a rename met them
-        self._vacated: LRUCache[tuple[int, bytes], int] = LRUCache(
-            NAMES_MAX
-        )  # when a file that may be old left
+        self._had_old_files: LRUCache[int, None] = LRUCache(NAMES_MAX)  # folders from which such were deleted
+        # when a file that may be old left a name
+        self._vacated: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)
 
     def renaming(self, parent: int, name: bytes) -> None:
         """A rename is about to change this name. Editors save in this way: the next file there is as old as this."""
@@ -67,6 +67,13 @@ class Preserver:
         vacated_ns = self._vacated.get((parent, name))
         is_save = vacated_ns is not None and -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS
         return row if is_save or row.version else None  # the rows of this mount's own files have no version
+
+    def keeps_folder(self, parent: int, folder: int) -> bool:
+        """Whether a young folder must go to the trash: an old file that was deleted in it is listed only there."""
+        if folder not in self._had_old_files:
+            return False
+        self._had_old_files[parent] = None
+        return self._view.row(folder).btime_ns > self._ledger.clock_ns() - YOUNG_NS
 
     def _file(self, parent: int, name: bytes) -> Inode | None:
         rows = self._ledger.rows
@@ -101,7 +108,7 @@ class Preserver:
         if row is None:
             await self._commit_if_old(parent, name)
             return False
-        self._vacated[parent, name] = self._ledger.clock_ns()
+        self._vacated[parent, name], self._had_old_files[parent] = self._ledger.clock_ns(), None
         if row.nlink != 1:
             return False
         if row.size and not row.size % PAGE_BYTES_MIN:
@@ -121,17 +128,19 @@ class Preserver:
         """Only the metaserver knows the age of the file's item. It can keep the last save only if it has that save."""
         if (row := self._may_be_old(parent, name)) is None:
             return
-        is_sent = (
-            not self._content.is_dirty(row.ino) and self._ledger.outbox.settled == self._ledger.outbox.pushed
-        )
-        if row.size and not (
-            is_sent or self._ledger.rights.contact.is_away or trio.current_time() < self._skip_until
+        outbox, is_away = self._ledger.outbox, self._ledger.rights.contact.is_away
+        is_unsent = self._content.is_dirty(row.ino) or outbox.settled < outbox.pushed
+        if (
+            is_unsent
+            and self._view.shown(row).size
+            and not is_away
+            and trio.current_time() >= self._skip_until
         ):
             with trio.move_on_after(UPLOAD_WITHIN_S), suppress(CloudVergeError):
                 await self._content.upload(row.ino)
                 await self._shipper.barrier()
-                is_sent = True
-            if not is_sent:
+                is_unsent = False
+            if is_unsent:
                 self._skip_until = trio.current_time() + SKIP_FOR_S
         self._vacated[parent, name] = self._ledger.clock_ns()
 

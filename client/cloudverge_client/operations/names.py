@@ -281,6 +281,7 @@ class Names:
         ino = self._entry(parent, name).ino
         self._guard.check_writable(parent, ino)
         keep = self._orphans.must_outlive_name(ino)
+        trashed = trashed or self._preserver.keeps_folder(parent, ino)
         self._ledger.accept(Rmdir(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed))
         self._orphans.pin_nameless(ino)
 

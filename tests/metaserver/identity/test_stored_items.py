@@ -3,6 +3,7 @@
 import contextlib
 import random
 import stat
+from unittest.mock import patch
 
 import pytest
 from msgspec.structs import replace
@@ -11,11 +12,12 @@ from cloudverge_metaserver.commit.recentrows import KeptSpaces
 from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.namespace.itemholders import ItemHolders, SharedFile
 from cloudverge_metaserver.namespace.versions import PastFiles
+from cloudverge_metaserver.upkeep import purgereach
 from cloudverge_metaserver.upkeep.exclusive import Selection
 from cloudverge_metaserver.upkeep.purging import Purging
 from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_protocol.errors import Refused
-from cloudverge_protocol.messages import Purge, Trash, Versions
+from cloudverge_protocol.messages import Purge, Trash, Versions, past
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_protocol.operations import preserved_by
 from cloudverge_protocol.retention import POLICY
@@ -153,6 +155,15 @@ class Run:
         reply = await self.past.trash(self.owner, Trash(self.space))
         return {(each.parent, each.name): each.inode for each in reply.deleted}
 
+    async def purge(self, message):
+        """With an odd seed it takes steps, each with as few names as possible."""
+        purging, after = Purging(self.world.database, ignore), past.START
+        if not self.space % 2:
+            return await purging.purge(self.owner, message)
+        with patch.object(purgereach, "STEP_NAMES", 1):
+            while after is not None:
+                after = (await purging.step(self.owner, replace(message, after=after))).last
+
     # --- commands that need the server ---
 
     async def do_share(self, path):
@@ -195,7 +206,7 @@ class Run:
         preview = await purging.preview(self.owner, message)
         assert await self.kept() == before, "a preview has removed versions"
         shown, trash = {each.rpartition(b"/")[2] for each in preview.paths}, await self.trash()
-        await purging.purge(self.owner, message)
+        await self.purge(message)
         assert {name for _, name in trash.keys() - await self.trash()} <= shown, "the preview lacks an entry"
         places = {place} | self._below({present(inode.ino) for inode in own if stat.S_ISDIR(inode.mode)})
         for each in places:
@@ -224,7 +235,7 @@ class Run:
             Purge(self.space, self.mounts["ann"].opened.session, (entry.ino,), False, items=()),
         )
         others = {each.ino: each.entries for each in (await self.trash()).values() if each.ino != entry.ino}
-        await Purging(self.world.database, ignore).purge(self.owner, message)
+        await self.purge(message)
         # The list has only the newest entry of each name, and the source of a restore may have returned to it.
         left = dict(
             await self.world.sql("select ino, entries from meta.inodes_deleted where space = $1", self.space)
@@ -271,7 +282,7 @@ class Run:
         while entries := await self.trash():
             inos = tuple(present(each.ino) for each in entries.values())
             message = Purge(self.space, self.mounts["ann"].opened.session, inos, False)
-            await Purging(self.world.database, ignore).purge(self.owner, message)
+            await self.purge(message)
             assert await self.trash() != entries, "the trash cannot be emptied"
         ties = [{name, ino, *docs} for ((_, name), ino), docs in self.had.items()]
         tied, count = set(self.model.docs.values()), 0

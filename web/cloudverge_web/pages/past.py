@@ -4,6 +4,7 @@ import math
 import os
 import time
 from collections.abc import Collection, Iterable, Mapping
+from itertools import islice
 from typing import Any, Final
 
 from fastapi import APIRouter, Request
@@ -14,6 +15,7 @@ from cloudverge_client.api.past import TrashItem
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ID_MAX
+from cloudverge_protocol.messages import PURGED_AT_ONCE
 from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
 from cloudverge_protocol.retention import DAY_S
 from cloudverge_protocol.translation import _, ngettext
@@ -103,9 +105,6 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
         await files.past.empty_trash(until)
         return "purged", 1
     if form.text("everything") and not form.has("only"):
-        if do == "purge":
-            await files.past.empty_trash(until)
-            return "purged", 1
         items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(until=until)
     else:
         items = [item_in(key) for key in form.texts("only") or form.texts("item")]
@@ -116,7 +115,12 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     if do == "purge":
         listed = ScratchMap[int, None]()
         listed.update((each["item"], None) for each in await files.past.trash())
-        await files.past.purge([each["item"] for each in items], [each["path"] for each in items])
+        if isinstance(items, list):
+            await files.past.purge([each["item"] for each in items], [each["path"] for each in items])
+        else:  # all listed entries, so no path must tell hard links apart
+            numbers = (each["item"] for each in items)
+            while part := list(islice(numbers, PURGED_AT_ONCE)):
+                await files.past.purge(part)
         has_earlier = any(each["item"] not in listed for each in await files.past.trash())
         return "purged-newest" if has_earlier else "purged", len(items)
     await undelete(files, ((each["path"], each["item"]) for each in items))

@@ -1,0 +1,56 @@
+"""The trash on the page and in apps, with more entries than one page shows."""
+
+import html
+import re
+
+import pytest
+
+from tests.history.conftest import record_always
+from tests.web.browsing import mount_of
+
+COUNT = 520
+
+
+def until_of(page):
+    return re.search(r'name="until" value="(\d+)"', page.text)[1]
+
+
+def paths_on(page):
+    return re.findall(r'name="item" value="[^"]*" aria-label="Select ([^"]*)"', page.text)
+
+
+@pytest.mark.slow
+def test_each_entry_is_on_one_page_and_all_come_back(cluster, ann):
+    mount = mount_of(cluster, ann.name)
+    record_always(cluster, mount)
+    files = [mount / f"{number}.txt" for number in range(COUNT)]
+    for change in (lambda file: file.write_text("x"), lambda file: file.unlink()):
+        for file in files:
+            change(file)
+        mount.sync()
+    pages = [ann.get(f"/trash/{ann.space}")]
+    while older := re.search(r'href="([^"]*)" rel="next"', pages[-1].text):
+        pages.append(ann.get(html.unescape(older[1])))
+    assert len(pages) == 2
+    assert sorted(path for page in pages for path in paths_on(page)) == sorted(
+        f"/{file.name}" for file in files
+    )
+    ann.post(f"/trash/{ann.space}", data={"do": "restore", "everything": "1", "until": until_of(pages[0])})
+    assert ann.trash() == {}
+    assert all(file.read_text() == "x" for file in files)
+
+
+@pytest.mark.parametrize("form", [{"do": "empty"}, {"do": "purge", "everything": "1"}], ids=["empty", "all"])
+def test_what_is_deleted_after_the_page_was_loaded_stays_in_the_trash(ann, form):
+    for name in "ab":
+        ann.upload(name, b"x")
+    ann.do("delete-selected", item=["a"])
+    until = until_of(ann.get(f"/trash/{ann.space}"))
+    ann.do("delete-selected", item=["b"])
+    ann.post(f"/trash/{ann.space}", data=form | {"until": until})
+    assert list(ann.trash()) == ["/b"]
+
+
+@pytest.mark.parametrize("query", ["before=x", "skip=-1", "before=" + "9" * 30])
+def test_a_forged_address_of_a_page_is_refused(ann, query):
+    assert ann.get(f"/trash/{ann.space}?{query}").status_code == 400
