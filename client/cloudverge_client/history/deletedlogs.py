@@ -9,22 +9,19 @@ from itertools import product
 from math import inf
 from typing import Final, Protocol
 
-from cloudverge_client.history.trashpages import TrashPages
-from cloudverge_client.journal.merging.programfiles import INDEX, LOGS, database_of, logs_of
+from cloudverge_client.journal.merging.programfiles import INDEX, database_of, logs_of
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.messages import Trash, TrashReply, Version, Versions, VersionsReply
+from cloudverge_protocol.messages import Version, Versions, VersionsReply
 from cloudverge_protocol.moments import moment_of, present
 
 FINISH_S: Final = 60.0  # a program deletes its log within this time after it has changed the database
-SEARCHED_MAX: Final = 5  # files of one restore; further ones get only logs that the trash lists
 
 
 class LogSource(Protocol):
     """The part of the metaserver's client that is needed here."""
 
     async def versions(self, request: Versions) -> VersionsReply: ...
-    async def trash(self, request: Trash) -> TrashReply: ...
 
 
 def belongs(log: Version, database: Version, history: Sequence[Version], *, is_named: bool = False) -> bool:
@@ -76,15 +73,10 @@ class DeletedLogs:
 
     def __init__(self, meta: LogSource, space: SpaceId, root: int) -> None:
         self._meta, self._space, self._root = meta, space, root
-        self._searched = 0
-        self._trash: dict[InodeId, set[bytes]] = {}  # the names of logs in each folder
 
     async def of(self, database: Inode, name: bytes) -> dict[bytes, Inode]:
         """The logs of a deleted database that had this name, by the ends of their names."""
         folder, found = self._folder_of(database), dict[bytes, Inode]()
-        self._searched += 1
-        if self._searched > SEARCHED_MAX and not await self._has_listed_log(folder, name):
-            return found
         logs = [
             (log_name.removeprefix(name), log)
             for _, log_name in logs_of((folder, name))
@@ -118,13 +110,6 @@ class DeletedLogs:
 
     async def _versions(self, folder: int, name: bytes) -> tuple[Version, ...]:
         return (await self._meta.versions(Versions(self._space, InodeId(folder), name))).versions
-
-    async def _has_listed_log(self, folder: InodeId, name: bytes) -> bool:
-        if folder not in self._trash:
-            pages = TrashPages(self._meta, Trash(self._space, folder))
-            names = (each.deleted.name async for page in pages for each in page)
-            self._trash[folder] = {each async for each in names if each.endswith(LOGS)}
-        return any(log in self._trash[folder] for _, log in logs_of((folder, name)))
 
 
 def _like(inode: Inode, versions: Sequence[Version]) -> list[Version]:

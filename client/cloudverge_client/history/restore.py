@@ -10,11 +10,11 @@ The kernel does not know of these changes: ``notices`` tells it. All that grows 
 ``scratch`` maps and lists, so a restore of any size needs little memory.
 """
 
+import itertools
 import os
 import stat
 from collections import Counter
 from collections.abc import Callable, Collection, Iterable, Iterator
-from itertools import chain, filterfalse, groupby
 from typing import Final, NamedTuple
 
 import trio
@@ -192,7 +192,9 @@ class Restoring:
                 await self.notices.keep_short()
             left.extend(incomplete)
         except CloudVergeError as error:
-            left.extend((job, error) for job in (chain(*waiting) if waiting else self._folders.values()))
+            left.extend(
+                (job, error) for job in (itertools.chain(*waiting) if waiting else self._folders.values())
+            )
             left.last = error
         finally:
             await self.databases.unlock()
@@ -218,7 +220,7 @@ class Restoring:
         after: Cursor | None = START
         while after is not None:
             reply = await self._loader.virtual.links_below(source, after)
-            for parent, links in groupby(reply.links, lambda link: at_moment(link[0], DELETED)):
+            for parent, links in itertools.groupby(reply.links, lambda link: at_moment(link[0], DELETED)):
                 found = {name: ino for _, name, ino in links}
                 self._links[parent] = self._links.get(parent, {}) | found
                 self._copies.update((ino, ino) for ino in found.values())
@@ -503,23 +505,29 @@ class Restoring:
     def _fits(self, row: Inode) -> bool:
         return self._ledger.quota.has_room(_stored(row))
 
-    async def _tree(self, parent: int, name: bytes, there: Inode) -> list[tuple[int, bytes, Inode]]:
-        """This name and all below it, each folder before its contents."""
-        found = [(parent, name, there)]
-        for _, _, inode in found:  # the list grows
-            if inode.is_dir:
-                found.extend([(inode.ino, *each) async for each in self._listing.children(inode.ino)])
-        return found
-
     async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
         """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
-        found = await self._tree(parent, name, there)
+        found = ScratchMap[
+            int, tuple[int, bytes, Inode]
+        ]()  # the keys fall, so each folder follows its contents
+        found[0], keys, folders = (
+            (parent, name, there),
+            itertools.count(-1, -1),
+            [there.ino] if there.is_dir else [],
+        )
+        while folders:
+            async for each, inode in self._listing.children(folder := folders.pop()):
+                found[next(keys)] = folder, each, inode
+                folders += [inode.ino] if inode.is_dir else []
         if not twin:
-            names = Counter(inode for _, _, inode in found)
-            freed = [inode for inode, count in names.items() if inode.is_dir or count >= inode.nlink]
-            await self._runner.retry(self._check_room, _stored(row) - sum(map(_stored, freed)), not freed)
-        for each in reversed(found):
-            await self.remove(*each)
+            links, freed_bytes, frees_inode = Counter[int](), 0, False
+            async for _, (_, _, inode) in paced(found.between()):
+                links.update([inode.ino] if inode.nlink > 1 and not inode.is_dir else [])
+                if inode.ino not in links or links[inode.ino] == inode.nlink:
+                    freed_bytes, frees_inode = freed_bytes + _stored(inode), True
+            await self._runner.retry(self._check_room, _stored(row) - freed_bytes, not frees_inode)
+        async for _, place in paced(found.between()):
+            await self.remove(*place)
 
     def _check_room(self, growth: int, is_new: bool) -> None:
         if is_new:
@@ -640,7 +648,7 @@ class Restoring:
 
 def _logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
     """The jobs that are no logs, and then ``logs``: a log must stay away if its database cannot come back."""
-    return chain(filterfalse(is_log, jobs), logs)
+    return itertools.chain(itertools.filterfalse(is_log, jobs), logs)
 
 
 def _stored(row: Inode) -> int:

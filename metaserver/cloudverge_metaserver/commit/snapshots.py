@@ -51,7 +51,7 @@ _ALL: Final = """
     where s.space = $1 order by s.made_at desc
 """
 _UPLOADING: Final = """
-    select ino, upload from meta.inodes where space + 0 = $1 and upload <> '' and nlink > 0 limit 5000
+    select ino, upload from meta.inodes where space + 0 = $1 and upload <> '' and nlink > 0
 """
 
 
