@@ -22,10 +22,12 @@ class Capacity:
     cap_bytes: int  # 0: the whole file system
     stored_bytes: int = 0
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
+    freed_bytes: int = 0  # since the start; writes can hide what was freed in ``stored_bytes``
 
     def freed(self, size_bytes: int) -> None:
         """Unlike ``stored_bytes -= await ...``, this reads the count after the wait, and so loses no other change."""
         self.stored_bytes = max(0, self.stored_bytes - size_bytes)
+        self.freed_bytes += max(0, size_bytes)
 
     def total_bytes(self, room: Room) -> int:
         """The reported size."""

@@ -67,6 +67,8 @@ class Report(msgspec.Struct, frozen=True):
     last_chunk: int = 0  # the highest id here, while nothing else shows which database is ours
     bucket: BucketReport | None = None
     over_limit_bytes: int = 0
+    freed_bytes: int = 0  # since this process started
+    available_bytes: int | None = None  # on the file system, including the reserve
 
 
 class Address(msgspec.Struct, frozen=True):

@@ -241,6 +241,8 @@ class ChunkServer(Member):
             stored_bytes=store.capacity.stored_bytes,
             last_chunk=0 if self.home.membership and self.home.marks.seen.mark else store.last_loaded,
             over_limit_bytes=store.capacity.over_limit_bytes(room, claimed),
+            freed_bytes=store.capacity.freed_bytes,
+            available_bytes=room.free_bytes,
         )
 
     def figures(self) -> dict[str, float]:

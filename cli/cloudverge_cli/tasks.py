@@ -12,7 +12,9 @@ TASKS: Final = {
     "Sharing": "grant grants link links revoke who why log space member volume",
     "Accounts": "signup login logout whoami passwd 2fa devices profiles admin",
     "Setting up this machine": "up down autostart adopt install-helper upgrade-database",
-    "Storage": "nodes metaservers repairs doctor fsck copies add-disk bucket add-node join drain remove-node",
+    "Storage": (
+        "nodes metaservers repairs doctor fsck copies full-disk add-disk bucket add-node join drain remove-node"
+    ),
     "Backups": "offsite backup backups restore-backup export new-history",
 }
 OTHERS: Final = "Other commands"  # any installed package can add a verb

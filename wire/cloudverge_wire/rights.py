@@ -153,6 +153,7 @@ METASERVER: Final = _routes(
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
         GET /v1/servers/metaservers  GET,PUT /v1/servers/copies
+        GET,PUT /v1/servers/full-disk  POST /v1/servers/full-disk/retry
         GET /v1/servers/buckets  GET,PUT /v1/servers/buckets/{name}
         POST /v1/servers/buckets/{name}/drain  POST /v1/servers/buckets/{name}/remove
     """),

@@ -78,6 +78,10 @@ class HeartbeatBody(SeenBody):
     disk_free_bytes: Bytes64 = 0
     stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
     over_limit_bytes: OverLimit = 0
+    freed_bytes: Bytes64 = pydantic.Field(default=0, description="by deleting and cleaning, since its start")
+    available_bytes: Bytes64 | None = pydantic.Field(
+        default=None, description="free on its file system, including the reserve"
+    )
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
     bucket: GatewayBody | None = None

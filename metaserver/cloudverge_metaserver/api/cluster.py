@@ -19,7 +19,7 @@ from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.earlylosses import Reason, is_at_risk, recent_loss
+from cloudverge_metaserver.database.earlylosses import Outlook, Reason, outlook, recent_loss
 from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
@@ -175,6 +175,11 @@ async def _measure_history(registry: CollectorRegistry, database: Database) -> N
     at_risk = Gauge(
         "cloudverge_history_at_risk", "1 if full disks will soon delete history early", registry=registry
     )
+    stopped = Gauge(
+        "cloudverge_history_deletion_stopped",
+        "1 if the disks lack room, and deleting history has made none",
+        registry=registry,
+    )
     deleted = Gauge(
         "cloudverge_history_deleted_early",
         "What full disks have deleted recently",
@@ -182,8 +187,10 @@ async def _measure_history(registry: CollectorRegistry, database: Database) -> N
         registry=registry,
     )
     async with database.connection() as connection:
-        at_risk.set(await is_at_risk(connection))
+        found = await outlook(connection)
         loss = await recent_loss(connection, Reason.DISKS)
+    at_risk.set(found == Outlook.AT_RISK)
+    stopped.set(found == Outlook.STOPPED)
     deleted.labels("earlier states").set(loss.states)
     deleted.labels("items of the trash").set(loss.trash)
     deleted.labels("holds of backups").set(loss.holds)

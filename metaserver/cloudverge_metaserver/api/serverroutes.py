@@ -92,7 +92,10 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.disk_free_bytes,
         max(0, body.stored_bytes),
         body.over_limit_bytes,
-        *((body.bucket.owner, body.bucket.trouble) if body.bucket else ()),
+        body.bucket.owner if body.bucket else "",
+        body.bucket.trouble if body.bucket else "",
+        body.freed_bytes,
+        body.available_bytes,
     )
     await cluster.servers.beat(server, said)
     cluster.servers.admit(server, body.clock_ahead_s)

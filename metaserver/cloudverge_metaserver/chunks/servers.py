@@ -82,12 +82,14 @@ _OWN_GATEWAY: Final = """
 _HAS_KEY: Final = "select exists (select from meta.buckets where bucket = $1 and proof = $2)"
 _MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HAS_ROOM})"  # noqa: S608
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
+# After its restart, and if it is of an earlier release, only the fall of ``stored_bytes`` shows what a server has freed.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
         disk = $7, disk_free_bytes = $8, stored_bytes = $9, over_limit_bytes = $10,
-        bucket_owner = $11, bucket_trouble = $12,
-        last_seen = case when $13 then 'infinity' else clock_timestamp() end,
-        last_stored = case when $13 then clock_timestamp() end
+        bucket_owner = $11, bucket_trouble = $12, freed_since_start = $13, available_bytes = $14,
+        freed_bytes = freed_bytes + greatest(0, $13 - freed_since_start, stored_bytes - $9),
+        last_seen = case when $15 then 'infinity' else clock_timestamp() end,
+        last_stored = case when $15 then clock_timestamp() end
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
@@ -158,14 +160,17 @@ class Heartbeat:
     over_limit_bytes: int = 0
     bucket_owner: str = ""
     bucket_trouble: str = ""
+    freed_bytes: int = 0
+    available_bytes: int | None = None
 
     def is_like(self, other: "Heartbeat") -> bool:
         """Whether the two differ at most by a little free space."""
-        pairs = (self.free_bytes, other.free_bytes), (self.disk_free_bytes, other.disk_free_bytes)
-        is_near = all(math.isclose(*pair, rel_tol=FREE_NOISE) for pair in pairs)
-        return is_near and other == replace(
-            self, free_bytes=other.free_bytes, disk_free_bytes=other.disk_free_bytes
+        free = ("free_bytes", "disk_free_bytes", "available_bytes")
+        theirs = {name: getattr(other, name) for name in free}
+        is_near = all(
+            math.isclose(getattr(self, name) or 0, theirs[name] or 0, rel_tol=FREE_NOISE) for name in free
         )
+        return is_near and other == replace(self, **theirs)
 
 
 @dataclass(frozen=True, slots=True)

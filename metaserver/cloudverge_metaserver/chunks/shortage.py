@@ -99,6 +99,19 @@ class Shortage:
         return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
 
     @property
+    def for_a_chunk_bytes(self) -> int:
+        """The most that a server of ``refusing`` must gain, before it takes a chunk again."""
+        return max(
+            (
+                max(NEEDED_BYTES_MIN - disk.free_bytes, each.over_limit_bytes)
+                for disk in self.refusing
+                for each in disk.servers
+                if each.server not in disk.over_limit
+            ),
+            default=0,
+        )
+
+    @property
     def to_measure(self) -> set[tuple[ServerId, ...]]:
         """The groups of servers whose history decides whether ``refusing`` could take a chunk again."""
         alone = {(each.server,) for disk in self.refusing for each in disk.servers if each.over_limit_bytes}

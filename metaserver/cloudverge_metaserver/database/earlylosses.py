@@ -1,11 +1,12 @@
 """Records which history was deleted early, and tells users and operators about it (I33).
 
-The transaction that deletes history also writes its record, so no crash can make a deletion silent. The warning is in
-the database, too, because only one metaserver runs the job that decides, and all of them answer ``cv status``.
+The transaction that deletes history also writes its record, so no crash can make a deletion silent. The warnings and
+the operator's setting are in the database, too, because only one metaserver runs the job that decides, and all of them
+answer ``cv status``.
 """
 
 import time
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.database.database import Database
@@ -17,6 +18,11 @@ SHOWN_DAYS: Final = 3  # after the last deletion, so that a weekend cannot hide 
 AT_RISK: Final = (
     "the disks are almost full, so the trash and earlier versions will soon be deleted early: "
     "free some disk space, or add a disk with cv add-disk on the server"
+)
+STOPPED: Final = (
+    "the disks are almost full, and deleting history made no room, so the rest of the trash and of the earlier "
+    "versions stays. Snapshots of the file system may keep the space, or another program may have taken it: "
+    "free some disk space or add a disk, and see cv full-disk on the server"
 )
 
 _IS_SHOWN: Final = f"deleted_at > now() - interval '{SHOWN_DAYS} days'"
@@ -35,9 +41,21 @@ _LOSS: Final = f"""
         coalesce(extract(epoch from meta.date_of(max(until) filter (where space is not null))), 0)::float8, count(space)
     from meta.early_losses where reason = $1 and ($2::bigint is null or space = $2) and {_IS_SHOWN}
 """  # noqa: S608
-_IS_AT_RISK: Final = "select exists (select from meta.history_at_risk)"
-_WARN: Final = "insert into meta.history_at_risk default values on conflict do nothing"
+_IS_STOPPED: Final = "select is_stopped from meta.history_at_risk"
+_WARN: Final = """
+    with changed as (update meta.history_at_risk set is_stopped = $1 where is_stopped <> $1)
+    insert into meta.history_at_risk (is_stopped) select $1 where not exists (select from meta.history_at_risk)
+"""
 _END_WARNING: Final = "delete from meta.history_at_risk"
+_KEEP: Final = "insert into meta.keep_history default values on conflict do nothing"
+
+
+class Outlook(Enum):
+    """What the disks mean for the history that is left."""
+
+    SAFE = auto()
+    AT_RISK = auto()  # it will be deleted early if the disks get fuller
+    STOPPED = auto()  # it would be deleted now, but the last deletion has made no room
 
 
 class Reason(StrEnum):
@@ -73,15 +91,36 @@ async def recent_loss(connection: Connection, reason: Reason, space: SpaceId | N
     return Loss(*(await connection.fetch(_LOSS, reason, space))[0])
 
 
-async def set_warning(database: Database, *, is_due: bool) -> None:
-    """Begin or end the warning. This writes nothing if it stays as it is."""
+async def set_outlook(database: Database, ahead: Outlook) -> None:
+    """Begin, change or end the warning. This writes nothing if it stays as it is."""
     async with database.connection() as connection:
-        await connection.execute(_WARN if is_due else _END_WARNING)
+        if ahead == Outlook.SAFE:
+            await connection.execute(_END_WARNING)
+        else:
+            await connection.execute(_WARN, ahead == Outlook.STOPPED)
 
 
-async def is_at_risk(connection: Connection) -> bool:
-    """Whether history will be deleted early if the disks get fuller."""
-    return bool(await connection.fetchval(_IS_AT_RISK))
+async def outlook(connection: Connection) -> Outlook:
+    """As the last pass of ``makingroom`` has found it."""
+    is_stopped = await connection.fetchval(_IS_STOPPED)
+    return Outlook.SAFE if is_stopped is None else Outlook.STOPPED if is_stopped else Outlook.AT_RISK
+
+
+async def end_stop_warning(connection: Connection) -> None:
+    """The operator has allowed another deletion, so history is at risk again."""
+    await connection.execute("update meta.history_at_risk set is_stopped = false")
+
+
+async def keeps_history(connection: Connection) -> bool:
+    """Whether the operator has chosen that full disks delete neither the trash nor earlier states."""
+    return bool(await connection.fetchval("select exists (select from meta.keep_history)"))
+
+
+async def set_keeps_history(connection: Connection, *, keeps: bool) -> None:
+    """Store the operator's choice."""
+    await connection.execute(_KEEP if keeps else "delete from meta.keep_history")
+    if keeps:
+        await connection.execute(_END_WARNING)
 
 
 async def history_problems(connection: Connection, space: SpaceId | None) -> list[str]:
@@ -92,8 +131,8 @@ async def history_problems(connection: Connection, space: SpaceId | None) -> lis
             f"history was deleted early, because the disks were full: {_in_words(loss)}. Free some disk space, "
             f"or add a disk. This message ends {SHOWN_DAYS} days after the last such deletion"
         )
-    if await is_at_risk(connection):
-        found.append(AT_RISK)
+    if (ahead := await outlook(connection)) != Outlook.SAFE:
+        found.append(STOPPED if ahead == Outlook.STOPPED else AT_RISK)
     if space is not None and not (loss := await recent_loss(connection, Reason.QUOTA, space)).is_empty:
         found.append(
             f"history was deleted early, because it took too much of the quota: {_in_words(loss)}. Keep less with "

@@ -5,7 +5,7 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
 ``cleaning``, ``allextents``, ``backups``;
 ``thinning``, ``purging`` with ``purgereach``;
-``roomplan`` (decides, pure), ``exclusive``, ``freeable``, ``makingroom`` (full disks);
+``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``, ``makingroom`` (full disks);
 ``quotashare``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 

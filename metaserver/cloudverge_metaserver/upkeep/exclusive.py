@@ -1,8 +1,9 @@
 """Finds the pages that only the history of a space uses, and the states and trash entries that use them (I33).
 
 A page is *exclusive* if the deletion of history would free it on a disk with little room. It is not if a present file,
-a named snapshot or a manual backup keeps it, or if too little of its chunk is exclusive for ``cleaning``. Measuring and
-deleting both begin with these pages, so a full disk never costs a state or a trash entry that uses none of them.
+a named snapshot or a manual backup keeps it, if its chunk is pinned, or if too little of its chunk is exclusive for
+``cleaning``. Measuring and deleting both begin with these pages, so a full disk never costs a state or a trash entry
+that uses none of them.
 A quota counts each page once, whatever the disks, the backups and ``cleaning`` do with it.
 
 The pages of a chunk are the bits of an integer. All functions need a connection that sees one state of the database.
@@ -11,8 +12,9 @@ The pages of a chunk are the bits of an integer. All functions need a connection
 import asyncio
 import math
 from bisect import bisect_left
-from collections import defaultdict, deque
+from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
+from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -36,7 +38,7 @@ COPIES: Final = """greatest(
         and r.server + 0 = any($1::bigint[])),
     exists (select from meta.objects o where o.chunk = c.chunk)::int
 )"""
-MAY_BE_FREED: Final = f"""c.past_bytes > 0 and {COPIES} > 0
+MAY_BE_FREED: Final = f"""c.past_bytes > 0 and c.pinned_by is null and {COPIES} > 0
     and not {needed_since("clock_timestamp()", "not b.automatic")}"""
 # What ``cleaning`` would take for unused once all history is gone. It counts a range once for each file that names it.
 _LOOKS_UNUSED: Final = """coalesce(c.kept_bytes + c.past_bytes, c.sealed_length, c.durable_length)
@@ -70,11 +72,13 @@ _NEWEST_FIRST: Final = f"""
 """  # noqa: S608
 
 _Pages = dict[ChunkId, int]
+_Sizes = list[tuple[ChunkId, int]]
 
 
 class Exclusive(NamedTuple):
     """The exclusive pages of a space, and how many copies each chunk has on the disks with little room.
 
+    ``least_bytes``: how much of each chunk a deletion must release, before ``cleaning`` frees any of it.
     ``counted_bytes``: what one deletion of all this history frees, including unused pages that are freed with it.
     ``rest_bytes``: how much less a deletion in steps may free, if it leaves too little of a chunk for ``cleaning``.
     """
@@ -83,6 +87,7 @@ class Exclusive(NamedTuple):
     pages: _Pages
     copies: Mapping[ChunkId, int]
     has_all_chunks: bool
+    least_bytes: Mapping[ChunkId, int]
     counted_bytes: int = 0
     rest_bytes: int = 0
 
@@ -94,14 +99,23 @@ class Exclusive(NamedTuple):
         """The disk space of these pages, with all their copies."""
         return PAGE_BYTES * sum(bits.bit_count() * self.copies[chunk] for chunk, bits in pages.items())
 
+    def freed_of(self, chunk: ChunkId, released_bytes: int) -> int:
+        """What ``cleaning`` frees in each copy of a chunk, once so much of it is released."""
+        return released_bytes if released_bytes >= self.least_bytes[chunk] else 0
+
 
 class Selection(NamedTuple):
-    """Deleting these moments and these files in the trash releases ``size_bytes``. They ended before ``until_s``."""
+    """Deleting these moments and these files in the trash releases ``size_bytes``. They ended before ``until_s``.
+
+    ``freed_bytes``: the part of that which ``cleaning`` will free. ``freed``: the same for one copy of each chunk.
+    """
 
     moments: set[int]
     files: set[InodeId]
     size_bytes: int = 0
     until_s: float = 0.0
+    freed_bytes: int = 0
+    freed: Mapping[ChunkId, int] = MappingProxyType({})
 
 
 async def find_exclusive(connection: Connection, servers: Sequence[ServerId], space: SpaceId) -> Exclusive:
@@ -135,7 +149,7 @@ async def _find(
     if past:
         async for rows in all_extents(connection, space):
             _add(kept, await asyncio.to_thread(_pages_of, rows, past))
-    pages = {}
+    pages, least = {}, {}
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
         unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
@@ -143,6 +157,8 @@ async def _find(
         freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned, looks_unused[chunk])
         if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
             pages[chunk] = own
+            enough = int(least_share * chunks[chunk]["length"]) - uncleaned + 1
+            least[chunk] = min(enough, own.bit_count() * PAGE_BYTES)
     copies = {chunk: chunks[chunk]["copies"] for chunk in pages}
     counted_bytes = rest_bytes = 0
     for chunk, own in pages.items():
@@ -151,13 +167,13 @@ async def _find(
         size = own.bit_count() * PAGE_BYTES if found_bytes is None else length - found_bytes - kept_bytes
         counted_bytes += copies[chunk] * max(0, size)
         rest_bytes += copies[chunk] * int(least_share * length) if kept_bytes else 0
-    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, counted_bytes, rest_bytes)
+    return Exclusive(space, pages, copies, len(chunks) < CHUNKS_MAX, least, counted_bytes, rest_bytes)
 
 
 async def select_oldest(
     connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
 ) -> Selection:
-    """The oldest history from before a time that releases ``wanted_bytes``, or as much of that as there is."""
+    """The oldest history from before a time that frees ``wanted_bytes``, or as much of that as there is."""
     last_seq = await _enough_until(connection, exclusive, wanted_bytes, before_s)
     if last_seq is None:
         return Selection(set(), set())
@@ -172,22 +188,29 @@ async def select_oldest(
             until_s = max(until_s, row["ended_s"])
             if row["deleted"]:
                 files.add(row["ino"])
-    return Selection({moments[at].number for at in places}, files, exclusive.size_of(released), until_s)
+    freed = {chunk: exclusive.freed_of(chunk, size) for chunk, size in _sizes(released)}
+    freed_bytes = sum(size * exclusive.copies[chunk] for chunk, size in freed.items())
+    numbers = {moments[at].number for at in places}
+    return Selection(numbers, files, exclusive.size_of(released), until_s, freed_bytes, freed)
 
 
 async def _enough_until(
     connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
 ) -> int | None:
     """The seq up to which rows must go. A page is released together with the newest row that uses it."""
-    left, oldest_first = dict(exclusive.pages), deque[tuple[int, float, int]](maxlen=ROWS_MAX)
+    left, oldest_first = dict(exclusive.pages), deque[tuple[int, float, _Sizes]](maxlen=ROWS_MAX)
     async for row, used in _newest_first(connection, exclusive.space, left):
-        if size := exclusive.size_of(_take(left, used)):
-            oldest_first.appendleft((row["until"], row["ended_s"], size))
-    last_seq = None
-    for until, ended_s, size in oldest_first:
+        if sizes := _sizes(_take(left, used)):
+            oldest_first.appendleft((row["until"], row["ended_s"], sizes))
+    last_seq, released = None, Counter[ChunkId]()
+    for until, ended_s, sizes in oldest_first:
         if wanted_bytes <= 0 or ended_s >= before_s:
             break
-        last_seq, wanted_bytes = until, wanted_bytes - size
+        last_seq = until
+        for chunk, size in sizes:
+            before = exclusive.freed_of(chunk, released[chunk])
+            released[chunk] += size
+            wanted_bytes -= (exclusive.freed_of(chunk, released[chunk]) - before) * exclusive.copies[chunk]
     return last_seq
 
 
@@ -212,6 +235,10 @@ def _pages_of(rows: Iterable[asyncpg.Record], chunks: Container[ChunkId]) -> _Pa
                 end = math.ceil((extent.chunk_offset + extent.length) / PAGE_BYTES)
                 pages[extent.chunk] |= (1 << end) - (1 << first)
     return pages
+
+
+def _sizes(pages: _Pages) -> _Sizes:
+    return [(chunk, bits.bit_count() * PAGE_BYTES) for chunk, bits in pages.items() if bits]
 
 
 def _add(pages: defaultdict[ChunkId, int], more: _Pages) -> None:

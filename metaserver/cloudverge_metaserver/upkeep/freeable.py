@@ -91,6 +91,16 @@ _RELEASED: Final = f"""
 """  # noqa: S608
 
 
+async def released_bytes(connection: Connection, servers: Sequence[ServerId]) -> int:
+    """The contents on these servers that nothing keeps any more, and that the background jobs have yet to free."""
+    return int(await connection.fetchval(_RELEASED, servers))
+
+
+async def held_bytes(connection: Connection, servers: Sequence[ServerId]) -> int:
+    """The deleted contents on these servers that only daily backups still keep."""
+    return int((await connection.fetch(_HELD, servers))[0]["size"])
+
+
 class _Measured(NamedTuple):
     counters: list[object]
     size_bytes: int
@@ -106,14 +116,15 @@ class Measuring:
         self._database = database
         self._known: dict[SpaceId, _Measured] = {}  # because measuring reads all extents of a space
 
-    async def everything(self, servers: Sequence[ServerId]) -> Freeable:
-        """The holds of daily backups, the history of all spaces, and what is released already."""
+    async def everything(self, servers: Sequence[ServerId], *, with_history: bool) -> Freeable:
+        """The holds of daily backups, what is released already, and the history of all spaces if it may go."""
         async with self._database.snapshot() as connection:
-            released = await connection.fetchval(_RELEASED, servers)
+            released = await released_bytes(connection, servers)
             total, *holds = await connection.fetch(_HELD, servers)
+            spaces = await connection.fetch(_HISTORIES, servers) if with_history else []
             history = {
                 space: await self._history(connection, servers, space, counters)
-                for space, *counters in await connection.fetch(_HISTORIES, servers)
+                for space, *counters in spaces
             }
         self._known = {space: known for space, known in self._known.items() if space in history}
         return Freeable(

@@ -14,6 +14,9 @@ from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 NOTICEABLE: Final = 0.05  # of the free space, or of the space that is lacking
 REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
 WAIT_MAX_S: Final = 900.0
+# For each server with little room. It is well above the noise in the free space, so that ``stepcheck`` can see the gain.
+FIRST_STEP_BYTES: Final = 32 << 20
+STEP_GROWTH: Final = 4  # after a step that has made room, so that writers need not wait for many small ones
 
 
 class Freeable(NamedTuple):
@@ -43,7 +46,7 @@ class Freeable(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """End the ``hold`` of a backup, or delete the oldest history of ``spaces`` until ``wanted_bytes`` are released."""
+    """End the ``hold`` of a backup, or delete the oldest history of ``spaces`` until ``wanted_bytes`` will be freed."""
 
     warns: bool = False
     hold: str = ""
@@ -52,28 +55,32 @@ class Plan(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """No history goes until released space has been freed, and the servers have reported that.
+    """Lasts until released space has been freed, and the servers have had ``report_s`` to report that.
 
     Freeing can fail for good, and users can release more all the time. So a wait ends after ``WAIT_MAX_S`` (I23).
-    Each deletion of history begins a new one.
     """
 
     began_s: float = -math.inf
     freed_s: float = -math.inf  # since then, nothing noticeable is left to free; infinite while something is
+    report_s: float = REPORTED_AFTER_S
 
-    def after_seeing(self, released_bytes: int, shortage: Shortage, now_s: float) -> "Wait":
-        """The state after a measurement."""
-        if 0 < NOTICEABLE * shortage.lacking_bytes <= released_bytes:
-            return Wait(self.began_s if now_s < self.freed_s + REPORTED_AFTER_S else now_s, math.inf)
-        return Wait(self.began_s, min(self.freed_s, now_s))
+    def after_seeing(self, released_bytes: int, wanted_bytes: int, now_s: float) -> "Wait":
+        """The state after a measurement. Released space counts if it is a noticeable part of ``wanted_bytes``."""
+        if 0 < NOTICEABLE * wanted_bytes <= released_bytes:
+            began_s = self.began_s if now_s < self.freed_s + self.report_s else now_s
+            return self._replace(began_s=began_s, freed_s=math.inf)
+        return self._replace(freed_s=min(self.freed_s, now_s))
 
     def lasts(self, now_s: float) -> bool:
-        """Whether history must stay for now."""
-        return now_s < min(self.began_s + WAIT_MAX_S, self.freed_s + REPORTED_AFTER_S)
+        """Whether the space may still arrive."""
+        return now_s < min(self.began_s + WAIT_MAX_S, self.freed_s + self.report_s)
 
 
-def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
-    """The next step, which is taken when no ``Wait`` lasts. ``shortage`` comes from ``where_freeing_helps``."""
+def plan_room(shortage: Shortage, freeable: Freeable, proven_bytes: int = 0) -> Plan:
+    """The next step, which is taken when no ``Wait`` lasts. ``shortage`` comes from ``where_freeing_helps``.
+
+    ``proven_bytes``: the size of the last step in this shortage, if that has made room.
+    """
     noticeable = _noticeable(shortage.free_bytes)
     if freeable.total_bytes < noticeable:
         return Plan()
@@ -85,10 +92,13 @@ def plan_room(shortage: Shortage, freeable: Freeable) -> Plan:
     if None in sources and freeable.holds:  # users cannot see these contents any more, so they go first
         least = NOTICEABLE * max(freeable.holds.values())
         return Plan(warns=True, hold=next(name for name, size in freeable.holds.items() if size >= least))
+    # A step that leaves writers refused would cost history without helping them.
+    for_a_chunk = min(shortage.lacking_bytes, shortage.for_a_chunk_bytes * len(shortage.servers))
+    smallest = max(noticeable, FIRST_STEP_BYTES * len(shortage.servers), for_a_chunk)
     return Plan(
         warns=True,
         spaces=tuple(each for each in sources if each is not None),
-        wanted_bytes=max(noticeable, shortage.lacking_bytes),
+        wanted_bytes=max(smallest, min(shortage.lacking_bytes, STEP_GROWTH * proven_bytes)),
     )
 
 

@@ -340,7 +340,7 @@ async def test_more_files_give_way_than_one_query_reads(world):
         *(CloneRange(whole.ino, n * size, size, each.ino, 0, NOW_NS) for n, each in enumerate(files))
     )
     await mount.do(*(Unlink(1, each.name, each.ino, False, NOW_NS) for each in (whole, *files[1:])))
-    await thin(world, FULL)
+    await thin(world, 10 * MIB)
     assert await trash(world) == []
     assert await world.value("select live_bytes from meta.chunks") == size
 

@@ -1,9 +1,12 @@
 """History gives way to a disk without room for a chunk exactly if the disk then has that room (I33, I23).
 
-The real thinning and cleaning work on PostgreSQL. A model of the disk adds up the pages that cleaning frees.
+The real thinning and cleaning work on PostgreSQL. A model of the disk adds up the pages that cleaning frees. It can
+also keep them, as a file system with snapshots or without holes does. Then one step goes, and no more.
 """
 
 import random
+from dataclasses import replace
+from functools import partial
 from pathlib import Path
 
 import pytest
@@ -11,11 +14,12 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks import servers
 from cloudverge_metaserver.chunks.servers import Heartbeat
-from cloudverge_metaserver.database.earlylosses import Reason
-from cloudverge_metaserver.upkeep import roomplan, thinning
+from cloudverge_metaserver.database.earlylosses import STOPPED, Reason, set_keeps_history
+from cloudverge_metaserver.upkeep import makingroom, roomplan, roomsteps, thinning
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL, Cleaning
 from cloudverge_metaserver.upkeep.exclusive import Selection
+from cloudverge_metaserver.upkeep.roomsteps import allow_retry
 from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import Empty
@@ -25,11 +29,13 @@ from tests.metaserver.upkeep.test_backups import back_up
 from tests.metaserver.upkeep.test_cleaning import filled, pages_of
 from tests.metaserver.upkeep.test_makingroom import (
     MIB,
+    NEEDED,
     clone,
     delete_a_file,
     holds,
     let_pass,
     open_space,
+    problems,
     trash,
 )
 
@@ -42,7 +48,8 @@ DEAD = f"""select chunk, sealed_length from meta.chunks c
 
 @pytest.fixture(autouse=True)
 def reports_come_at_once(monkeypatch):
-    monkeypatch.setattr(roomplan, "REPORTED_AFTER_S", 0.0)
+    monkeypatch.setattr(makingroom, "Wait", partial(roomplan.Wait, report_s=0.0))
+    monkeypatch.setattr(roomsteps, "SHOWN_AFTER_S", 0.0)
     monkeypatch.setattr(servers, "HEARD_AFTER_S", 0.0)
 
 
@@ -65,6 +72,14 @@ class Disk:
 
     def __init__(self, world, size):
         self.world, self.size, self.free, self.gone = world, size, size // 5, set()
+        self.stored, self.freed, self.in_snapshot = 10 * GIB, 0, 0
+        self.has_snapshots, self.has_holes = False, True
+        self.written_share = 0  # for each byte that is freed, writers store so many before the next heartbeat
+        self.restart()
+
+    def restart(self):
+        """All servers start anew, or another metaserver takes over."""
+        world, self.freed = self.world, 0
         desk = TicketDesk(world.chunks._desk.key, "c" * 32)
         self.thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
         self.cleaning = Cleaning(
@@ -72,17 +87,29 @@ class Disk:
         )
 
     async def call(self, _place, _kind, message, _reply, timeout_s=0.0):
-        self.give_back(message.chunk, message.unused)
+        if self.has_holes:
+            self.give_back(message.chunk, message.unused)
         return Empty()
 
     def give_back(self, chunk, ranges):
         pages = {(chunk, page) for page in pages_of(ranges)} - self.gone
         self.gone |= pages
-        self.free += len(pages) * PAGE_BYTES
+        size = len(pages) * PAGE_BYTES
+        kept, written = size * self.has_snapshots, size * self.written_share
+        self.free, self.in_snapshot = self.free + size - kept - written, self.in_snapshot + kept
+        self.stored, self.freed = self.stored - size + written, self.freed + size
+
+    def delete_snapshots(self):
+        self.free, self.in_snapshot, self.has_snapshots = self.free + self.in_snapshot, 0, False
+
+    def heartbeat(self, _server):
+        """A negative ``free`` is a part of the reserve."""
+        counts = {"stored_bytes": self.stored, "freed_bytes": self.freed, "available_bytes": self.free + GIB}
+        return Heartbeat(max(0, self.free), self.size, 0, 0, False, **counts)
 
     async def report(self):
         for server in self.world.keys:
-            await self.world.servers.beat(server, Heartbeat(self.free, self.size, 0, 0, False))
+            await self.world.servers.beat(server, self.heartbeat(server))
 
     async def clean(self):
         await self.report()
@@ -125,10 +152,11 @@ class Disk:
     async def history(self):
         return await self.world.value("select sum(past_bytes) from meta.chunks"), await holds(self.world)
 
-    async def give_way(self):
+    async def give_way(self, passes=6):
         """Returns whether history went, and whether the disk has room for a chunk."""
         before = await self.history()
-        for _ in range(6):
+        await self.report()
+        for _ in range(passes):
             await self.thinning.run()
             await self.clean()
         return await self.history() != before, self.free >= CHUNK_BYTES
@@ -239,7 +267,7 @@ async def test_a_full_server_that_writers_do_not_need_does_not_change_what_goes(
         await world.sql("update meta.servers set draining = true where server = $1", second)
         await report(world, {second: 50 * 1024})
     await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
-    assert await trash(world) == [*([] if is_draining else [b"c"]), b"d", b"e", b"today 0"]
+    assert await trash(world) == [*([] if is_draining else [b"b"]), b"c", b"d", b"e", b"today 0"]
 
 
 async def test_pages_that_cleaning_has_looked_at_do_not_count_twice(world):
@@ -275,3 +303,229 @@ async def test_history_never_goes_without_making_room_and_goes_if_it_clearly_doe
     has_lost, has_room = await disk.give_way()
     assert has_room or not has_lost, chunks
     assert has_room or free + worth * MIB < CHUNK_BYTES + 4 * MIB, chunks
+
+
+FILES = 8
+
+
+async def short_of_room(world, lacking=500 * MIB, has_backup=False, kept=4):
+    """The trash has files of 60 MiB, each in a chunk that also has a present file. One of them is a first step."""
+    disk = Disk(world, 100 * GIB)
+    await disk.fill([(0, 60, 0, kept)] * FILES, has_backup, (NEEDED - lacking) // MIB)
+    return disk
+
+
+async def lost(disk, passes=6):
+    """How many files the trash has lost after some more passes."""
+    await disk.give_way(passes)
+    return FILES - len(await trash(disk.world))
+
+
+async def keep_history(world, keeps=True):
+    async with world.database.connection() as connection:
+        await set_keeps_history(connection, keeps=keeps)
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+@pytest.mark.parametrize(
+    ("has_snapshots", "has_holes", "kept"), [(True, True, 0), (True, True, 4), (False, False, 4)]
+)
+async def test_a_disk_that_keeps_the_blocks_costs_one_step_also_through_restarts(
+    world, has_snapshots, has_holes, kept, has_backup
+):
+    disk = await short_of_room(world, has_backup=has_backup, kept=kept)
+    disk.has_snapshots, disk.has_holes = has_snapshots, has_holes
+    for passes in (1, 1, 1, 6, 6):
+        assert await lost(disk, passes) == 1
+        disk.restart()
+    assert STOPPED in await problems(world)
+
+
+async def test_two_metaservers_that_take_turns_delete_one_step_together(world):
+    disk = await short_of_room(world)
+    disk.has_snapshots = True
+    other = Thinning(world.database, world.servers, "all=1y,trash=1y")
+    for _ in range(4):
+        await other.run()
+        assert await lost(disk, 1) == 1
+
+
+async def test_a_crash_after_the_deletion_does_not_excuse_the_step(world, monkeypatch):
+    disk = await short_of_room(world)
+    disk.has_snapshots = True
+
+    monkeypatch.setattr(disk.thinning._room._measuring, "forget", lambda _space: 1 / 0)
+    with pytest.raises(ZeroDivisionError):
+        await disk.thinning.run()
+    disk.restart()
+    assert await lost(disk) == 1
+
+
+async def test_a_deletion_that_must_wait_for_a_restore_is_no_failure(world, monkeypatch):
+    disk = await short_of_room(world, 30 * MIB)
+
+    async def is_restoring(*_arguments, **_options):
+        return True
+
+    with monkeypatch.context() as patch:
+        patch.setattr(disk.thinning._room_waits, "hold", is_restoring)
+        assert await lost(disk) == 0
+    assert await lost(disk) == 1
+
+
+@pytest.mark.parametrize("has_backup", [False, True])
+async def test_a_healthy_disk_gets_what_it_lacks_in_growing_steps(world, has_backup):
+    disk = await short_of_room(world, 290 * MIB, has_backup)
+    assert await lost(disk, 1) == 1
+    await disk.give_way()
+    assert NEEDED <= disk.free < NEEDED + 64 * MIB
+    assert STOPPED not in await problems(world)
+
+
+@pytest.mark.parametrize(("has_snapshots", "files"), [(False, FILES), (True, 1)])
+async def test_writers_who_take_the_space_at_once_neither_hide_a_gain_nor_fake_one(
+    world, has_snapshots, files
+):
+    disk = await short_of_room(world)
+    disk.has_snapshots, disk.written_share = has_snapshots, 2
+    assert await lost(disk) == files
+    assert (STOPPED in await problems(world)) == has_snapshots
+
+
+async def test_space_that_refills_the_reserve_counts_as_gained(world):
+    disk = await short_of_room(world, NEEDED + 100 * MIB)
+    assert await disk.give_way() == (True, True)
+
+
+@pytest.mark.parametrize(("has_snapshots", "files"), [(False, 2), (True, 1)])
+async def test_servers_of_earlier_releases_are_checked_by_what_they_store(world, has_snapshots, files):
+    disk = Disk(world, 100 * GIB)
+    disk.heartbeat = lambda _: Heartbeat(disk.free, disk.size, 0, 0, False, stored_bytes=disk.stored)
+    await disk.fill([(0, 60, 0, 4)] * FILES, False, NEEDED // MIB - 100)
+    disk.has_snapshots = has_snapshots
+    assert await lost(disk) == files
+
+
+async def test_a_server_at_its_own_limit_gains_room_although_its_large_disk_has_snapshots(world):
+    disk = await short_of_room(world, 100 * MIB)
+    said = disk.heartbeat
+    disk.heartbeat = lambda server: replace(said(server), disk_free_bytes=50 * GIB, available_bytes=51 * GIB)
+    assert await lost(disk) == 2
+    assert STOPPED not in await problems(world)
+
+
+async def test_the_gain_of_one_disk_does_not_excuse_another_one(world):
+    disk = await short_of_room(world)
+    said, with_snapshots, free = disk.heartbeat, min(world.keys), disk.free
+    disk.heartbeat = lambda server: (
+        replace(said(server), free_bytes=free, available_bytes=free + GIB)
+        if server == with_snapshots
+        else said(server)
+    )
+    assert await lost(disk) == 1
+
+
+async def test_history_gives_way_again_once_the_snapshots_are_deleted(world):
+    disk = await short_of_room(world, 100 * MIB)
+    disk.has_snapshots = True
+    assert await lost(disk) == 1
+    disk.delete_snapshots()
+    assert await lost(disk) == 2
+    assert disk.free >= NEEDED
+    assert STOPPED not in await problems(world)
+
+
+@pytest.mark.parametrize("has_backups", [False, True])
+async def test_a_program_that_frees_and_fills_the_disk_every_night_causes_one_retry(world, has_backups):
+    disk = await short_of_room(world)
+    disk.has_snapshots = True
+    for night in range(4):
+        if has_backups:
+            await back_up(world, f"night {night}", automatic=True)
+        assert await lost(disk) == min(2, night + 1)
+        disk.free += 20 * GIB
+        await disk.give_way(1)
+        assert STOPPED not in await problems(world)
+        disk.free -= 20 * GIB
+
+
+async def test_other_deletions_are_no_reason_for_a_retry_on_a_disk_without_holes(world):
+    disk = await short_of_room(world)
+    disk.has_holes = False
+    assert await lost(disk) == 1
+    disk.give_back(0, [(0, CHUNK_BYTES)])
+    assert await lost(disk) == 1
+
+
+async def test_the_operator_allows_one_more_step(world):
+    disk = await short_of_room(world)
+    disk.has_snapshots = True
+    assert await lost(disk) == 1
+    async with world.database.connection() as connection:
+        await allow_retry(connection)
+    assert STOPPED not in await problems(world)
+    assert await lost(disk) == 2
+    assert STOPPED in await problems(world)
+
+
+async def test_the_holds_of_backups_do_not_go_one_by_one_on_a_disk_with_snapshots(world):
+    disk, mount = Disk(world, 100 * GIB), await open_space(world)
+    for name in ("monday", "tuesday", "wednesday"):
+        await disk.report()
+        _, (file,) = await filled(mount, [60 * MIB], name.encode())
+        await mount.do(Unlink(1, file.name, file.ino, False, NOW_NS))
+        await back_up(world, name, automatic=True)
+        await disk.expire([file.ino])
+        await world.sql(
+            "update meta.backups set taken_at = taken_at - interval '1 h', finished_at = finished_at - interval '1 h'"
+        )
+        await world.sql(
+            "update meta.chunks set created_at = created_at - interval '1 h', idle_since = idle_since - interval '50 min'"
+        )
+    disk.free, disk.has_snapshots = GIB, True
+    await disk.give_way()
+    assert await holds(world) == ["tuesday", "wednesday"]
+
+
+async def test_history_in_pinned_chunks_stays_until_cleaning_may_free_it(world):
+    disk = await short_of_room(world, 30 * MIB)
+    await world.sql("update meta.chunks set pinned_by = incarnation")
+    assert await lost(disk) == 0
+    await world.sql("update meta.chunks set pinned_by = null")
+    assert await lost(disk) == 1
+
+
+async def test_a_step_is_large_enough_for_cleaning_if_the_oldest_files_are_a_little_of_many_chunks(world):
+    disk = Disk(world, 100 * GIB)
+    await disk.fill([(0, 7, 20, 37)] * 10, False, NEEDED // MIB - 10)
+    await disk.give_way()
+    assert disk.free >= NEEDED
+    assert len(await trash(world)) == 7
+
+
+async def test_the_operator_can_keep_all_history(world):
+    disk = await short_of_room(world, NEEDED, has_backup=True)
+    await keep_history(world)
+    assert await disk.give_way() == (False, False)
+    assert await problems(world) == []
+    await keep_history(world, False)
+    assert await disk.give_way() == (True, True)
+
+
+@pytest.mark.parametrize("reason", ["the setting", "a failed step"])
+async def test_purged_files_free_a_full_disk_while_history_stays_although_a_daily_backup_holds_them(
+    world, reason
+):
+    disk = await short_of_room(world, NEEDED, kept=0)
+    if reason == "the setting":
+        await keep_history(world)
+    else:
+        disk.has_snapshots = True
+        await disk.give_way()
+        disk.has_snapshots = False
+    await back_up(world, "daily", automatic=True)
+    rows = await world.sql("select ino from meta.past_dentries where deleted order by ino limit 2")
+    left = len(await trash(world)) - 2
+    await disk.expire(row[0] for row in rows)
+    await disk.give_way()
+    assert (disk.free, len(await trash(world))) == (120 * MIB, left)

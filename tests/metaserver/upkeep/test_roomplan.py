@@ -51,7 +51,13 @@ def test_the_disk_for_the_last_copy_decides():
 
 def test_a_warning_comes_before_anything_is_deleted():
     assert plan(5 * GIB, {1: 30 * GIB}) == Plan(warns=True)
-    assert plan(GIB, {1: 30 * GIB}) == Plan(warns=True, spaces=(1,), wanted_bytes=GIB)
+    assert plan(GIB, {1: 30 * GIB}) == Plan(warns=True, spaces=(1,), wanted_bytes=GIB // 20)
+
+
+@pytest.mark.parametrize(("proven", "wanted"), [(0, 32 * MIB), (40 * MIB, 160 * MIB), (GIB, 1948 * MIB)])
+def test_a_step_is_small_unless_the_last_one_has_made_room(proven, wanted):
+    shortage = shortage_of([disk(100 * MIB, 100 * GIB)], 1)
+    assert plan_room(shortage, Freeable(0, {}, {1: 30 * GIB}), proven).wanted_bytes == wanted
 
 
 @pytest.mark.parametrize(("free", "size"), [(5 * GIB, 13), (GIB, 20 * MIB), (0, 13), (0, 20 * MIB)])
@@ -192,10 +198,12 @@ def deletions(freed_after_s, released_by_users=0, frees=GIB):
         released = sum(frees for at_s in times if now_s < at_s + freed_after_s)
         reported = sum(frees for at_s in times if now_s >= at_s + freed_after_s + 6)
         shortage = Shortage(GIB + reported, 2 * GIB)
-        wait = wait.after_seeing(released + released_by_users * (now_s % 5 == 0), shortage, now_s)
+        wait = wait.after_seeing(
+            released + released_by_users * (now_s % 5 == 0), shortage.lacking_bytes, now_s
+        )
         if plan_room(shortage, Freeable(0, {}, {1: 30 * GIB})).spaces and not wait.lasts(now_s):
             times.append(now_s)
-            wait = Wait().after_seeing(frees, shortage, now_s)
+            wait = Wait().after_seeing(frees, shortage.lacking_bytes, now_s)
     return times
 
 

@@ -56,6 +56,7 @@ async def test_the_oldest_part_goes_when_history_takes_half_of_the_quota(world, 
 
 
 async def test_history_gives_way_when_the_disks_are_full(world, full):
+    await world.sql("update meta.chunks set pinned_by = null")
     for server in world.keys:
         await world.servers.beat(ServerId(server), Heartbeat(GIB // 4, 100 * GIB, 0, 0, False))
     thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
