@@ -46,7 +46,7 @@ FEEDS = {
     "await rollback_problem(connection)": "metaserver/database/witnesses:rollback_problem",
     "await differing_problem(cluster.database)": "metaserver/upkeep/comparing:differing_problem",
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
-    "history": "metaserver/database/earlylosses:history_problems,AT_RISK",
+    "history": "metaserver/database/earlylosses:history_problems,AT_RISK,STOPPED",
     "await lost_files_problems(cluster.database, paths, claims)": "metaserver/upkeep/lostfiles:lost_files_problems",
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
     "*_servers_down(folder, report)": "host/datadisks:missing_in_words",

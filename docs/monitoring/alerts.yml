@@ -44,6 +44,13 @@ groups:
         annotations:
           summary: "the disks are almost full, so the trash and earlier versions will soon be deleted early"
 
+      - alert: HistoryDeletionStopped
+        expr: cloudverge_history_deletion_stopped > 0
+        for: 1m
+        labels: {severity: page}
+        annotations:
+          summary: "the disks are almost full, and deleting history made no room: see cv status on the server"
+
       - alert: HistoryDeletedEarly
         expr: cloudverge_history_deleted_early > 0
         for: 1m

@@ -152,6 +152,7 @@ async def test_bytes_that_arrive_during_a_deletion_are_counted(cluster, monkeypa
     monkeypatch.setattr(server.workers, "run", run_beside_an_append)
     await server.replicas.delete(5)
     assert server.report().stored_bytes == len(b"later")
+    assert server.report().freed_bytes == len(b"x")
 
 
 @pytest.mark.anyio

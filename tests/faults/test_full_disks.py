@@ -1,6 +1,7 @@
 """Chunkservers on small disks fill up: bytes go elsewhere or the writer is told; after rm there is room again."""
 
 import errno
+import json
 import os
 import random
 import shutil
@@ -11,7 +12,7 @@ from pathlib import Path
 import pytest
 
 from cloudverge_protocol.ids import CHUNK_BYTES
-from tests.fixtures.cluster import Cluster, Mount, try_program, wait_until
+from tests.fixtures.cluster import Cluster, Mount, program, try_program, wait_until
 
 DISK_BYTES = 200 << 20
 PIECE = os.urandom(1 << 20)
@@ -136,6 +137,58 @@ def test_history_gives_way_on_disks_that_lack_the_space_for_one_chunk(small_disk
     wait_until(lambda: _free_bytes(mount.path) > CHUNK_BYTES, 2 * FREED_WITHIN_S, "df shows free space")
     again = _fill_at_last(mount, 30)
     _assert_whole(cluster.remount_cold(mount), again)
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("way", ["purge", "empty the trash"])
+def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_for_good(small_disks, way):
+    cluster = small_disks(DISK_BYTES, DISK_BYTES, DISK_BYTES)
+    assert "keep the trash" in program("cv", "full-disk", "keep-history", "--dir", cluster.home)
+    mount = cluster.mount()
+    whole, error = _fill(mount, 600)
+    assert error == errno.ENOSPC
+    (mount / f"file-{len(whole)}").unlink()
+    trash = mount / f".Trash-{os.getuid()}" / "files"
+    for path in whole:
+        path.rename(trash / path.name)
+    mount.sync(within_s=90)
+    mount = cluster.remount_cold(mount)
+    trash = mount / trash.parent.name / "files"
+    cluster.sql(
+        """insert into meta.backups (name, automatic, keeps_until, finished_at)
+            values ('daily', true, meta.now() + interval '1 day', meta.now())"""
+    )
+    with pytest.raises(OSError, match="No space left"), (mount / "refused").open("wb") as file:
+        file.writelines(os.urandom(len(PIECE)) for _ in range(30))
+        file.flush()
+        os.fsync(file.fileno())
+    assert {path.name for path in whole} <= {path.name for path in trash.iterdir()}
+    if way == "purge":
+        for path in whole:
+            program("cv", "purge", "--yes", mount / path.name)
+    else:
+        subprocess.run(["find", trash, "-mindepth", "1", "-delete"], check=True)
+    wait_until(lambda: _free_bytes(mount.path) > CHUNK_BYTES, 2 * FREED_WITHIN_S, "df shows free space")
+    _fill_at_last(mount, 30)
+
+
+def test_the_choice_of_the_operator_outlasts_a_restart(make_cluster):
+    cluster = make_cluster()
+    cluster.up()
+
+    def choose(*choice: str) -> dict[str, object]:
+        return json.loads(program("cv", "full-disk", *choice, "--json", "--dir", cluster.home))
+
+    cluster.sql(
+        "insert into meta.room_steps select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 'failed', true from meta.servers"
+    )
+    assert choose("keep-history")["keeps_history"]
+    cluster.kill("metaserver-1")
+    cluster.up()
+    assert choose()["keeps_history"]
+    assert len(choose("delete-history")["stopped_servers"]) == 1
+    assert "made no room on storage node" in program("cv", "full-disk", "--dir", cluster.home)
+    assert choose("retry") == {"keeps_history": False, "stopped_servers": []}
 
 
 def test_rm_makes_room_although_each_chunk_still_has_a_file_in_use(small_disks):
