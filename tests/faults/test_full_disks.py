@@ -180,7 +180,8 @@ def test_the_choice_of_the_operator_outlasts_a_restart(make_cluster):
         return json.loads(program("cv", "full-disk", *choice, "--json", "--dir", cluster.home))
 
     cluster.sql(
-        "insert into meta.room_steps select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 'failed', true from meta.servers"
+        """insert into meta.room_steps
+            select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 'failed', true from meta.servers"""
     )
     assert choose("keep-history")["keeps_history"]
     cluster.kill("metaserver-1")

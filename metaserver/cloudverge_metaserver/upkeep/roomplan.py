@@ -14,7 +14,7 @@ from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 NOTICEABLE: Final = 0.05  # of the free space, or of the space that is lacking
 REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
 WAIT_MAX_S: Final = 900.0
-# For each server with little room. It is well above the noise in the free space, so that ``stepcheck`` can see the gain.
+# For each server with little room. It is above the noise in the free space, so that ``stepcheck`` can see the gain.
 FIRST_STEP_BYTES: Final = 32 << 20
 STEP_GROWTH: Final = 4  # after a step that has made room, so that writers need not wait for many small ones
 

@@ -86,7 +86,7 @@ class Step(NamedTuple):
         return self.state != State.ALLOWS_NEXT and bool(lacking & {*shortage.servers} & {*self.pool.servers})
 
     def lets_holds_end(self, held_bytes: int) -> bool:
-        """Whether daily backups keep contents that were deleted since, as by a purge, which must free the disk (I23)."""
+        """Whether daily backups keep contents that were deleted since. A purge must still free the disk (I23)."""
         return self.state == State.FAILED and held_bytes - self.before.held_bytes >= MEASURABLE_BYTES
 
 

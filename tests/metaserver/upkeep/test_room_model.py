@@ -480,7 +480,8 @@ async def test_the_holds_of_backups_do_not_go_one_by_one_on_a_disk_with_snapshot
             "update meta.backups set taken_at = taken_at - interval '1 h', finished_at = finished_at - interval '1 h'"
         )
         await world.sql(
-            "update meta.chunks set created_at = created_at - interval '1 h', idle_since = idle_since - interval '50 min'"
+            "update meta.chunks set created_at = created_at - interval '1 h', "
+            "idle_since = idle_since - interval '50 min'"
         )
     disk.free, disk.has_snapshots = GIB, True
     await disk.give_way()
