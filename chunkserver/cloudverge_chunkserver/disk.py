@@ -87,6 +87,9 @@ class Disk(Protocol):
     def used(self, chunk: ChunkId, part: Part) -> int:
         """The bytes that the file uses on the disk."""
 
+    def preallocated(self, chunk: ChunkId, part: Part) -> int:
+        """The bytes that the file system has set aside behind the end of the file, as XFS does; 0 on errors."""
+
     def mark(self, chunk: ChunkId, part: Part, at_s: float) -> None:
         """Remember a time for this file, in seconds since the epoch. The file may be missing."""
 

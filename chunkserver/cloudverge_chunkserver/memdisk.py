@@ -98,6 +98,9 @@ class MemDisk:
     def used(self, chunk: ChunkId, part: Part) -> int:
         return self.size(chunk, part)
 
+    def preallocated(self, chunk: ChunkId, part: Part) -> int:
+        return 0
+
     def mark(self, chunk: ChunkId, part: Part, at_s: float) -> None:
         self._marks[chunk, part] = at_s
 

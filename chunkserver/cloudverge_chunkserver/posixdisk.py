@@ -23,7 +23,7 @@ from cloudverge_host.mounts import filesystem_of
 from cloudverge_host.serverfolder import chunk_file
 from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.ids import LIST_PARTS, ChunkId
+from cloudverge_protocol.ids import LIST_PARTS, PAGE_BYTES, ChunkId
 
 FOLDERS: Final = LIST_PARTS
 BOOT_ID: Final = Path("/proc/sys/kernel/random/boot_id")  # the same in all containers of a machine
@@ -145,6 +145,13 @@ class PosixDisk:
     def used(self, chunk: ChunkId, part: Part) -> int:
         status = os.stat(self._path(chunk, part))
         return min(status.st_size, status.st_blocks * SECTOR_BYTES)
+
+    def preallocated(self, chunk: ChunkId, part: Part) -> int:
+        try:
+            status = os.stat(self._path(chunk, part))
+        except OSError:
+            return 0
+        return max(0, status.st_blocks * SECTOR_BYTES - status.st_size - -status.st_size % PAGE_BYTES)
 
     def mark(self, chunk: ChunkId, part: Part, at_s: float) -> None:
         with contextlib.suppress(OSError):

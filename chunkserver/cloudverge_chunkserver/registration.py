@@ -68,7 +68,7 @@ class Report(msgspec.Struct, frozen=True):
     bucket: BucketReport | None = None
     over_limit_bytes: int = 0
     freed_bytes: int = 0  # since this process started
-    available_bytes: int | None = None  # on the file system, including the reserve
+    available_bytes: int | None = None  # on the file system, with the reserve and preallocated space
 
 
 class Address(msgspec.Struct, frozen=True):

@@ -227,6 +227,8 @@ class Replicas:
             disk.remove(chunk, Part.REDO)
             if surplus:
                 disk.truncate(chunk, Part.DATA, table.length)
+            elif disk.preallocated(chunk, Part.DATA):  # XFS would keep up to another chunk's size for minutes
+                disk.truncate(chunk, Part.DATA, disk.size(chunk, Part.DATA))
         except OSError:
             pass
 

@@ -242,7 +242,7 @@ class ChunkServer(Member):
             last_chunk=0 if self.home.membership and self.home.marks.seen.mark else store.last_loaded,
             over_limit_bytes=store.capacity.over_limit_bytes(room, claimed),
             freed_bytes=store.capacity.freed_bytes,
-            available_bytes=room.free_bytes,
+            available_bytes=room.free_bytes + store.preallocated_bytes(),
         )
 
     def figures(self) -> dict[str, float]:

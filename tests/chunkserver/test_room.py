@@ -4,6 +4,7 @@ import errno
 import os
 from types import SimpleNamespace
 
+import anyio
 import pytest
 
 from cloudverge_chunkserver.capacity import Capacity
@@ -186,3 +187,20 @@ def test_blocks_that_only_root_may_use_are_no_part_of_the_size(tmp_path, monkeyp
     monkeypatch.setattr(os, "statvfs", lambda _path: status)
     assert disk.room()[:2] == (500 * 4096, 100 * 4096)
     disk.close()
+
+
+@pytest.mark.anyio
+async def test_space_that_the_file_system_sets_aside_for_a_writer_counts_as_available_until_the_seal(
+    cluster, monkeypatch
+):
+    """Otherwise a writer on XFS would hide the space that a deletion of history has freed."""
+    server = await cluster.start(1)
+    client, disk = await cluster.client(1), server.store.disk
+    await client.append(5, 0, b"x")
+    room = disk.room()
+    monkeypatch.setattr(disk, "room", lambda: room)
+    before = server.report().available_bytes
+    await anyio.run_process(["fallocate", "--keep-size", "--length", "8MiB", disk._path(5, Part.DATA)])
+    assert server.report().available_bytes - before == pytest.approx(8 << 20, rel=0.01)
+    await client.seal(5, 1)
+    assert disk.preallocated(5, Part.DATA) == 0
