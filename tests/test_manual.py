@@ -10,6 +10,7 @@ from cloudverge_cli import commandtree
 from cloudverge_cli.catalog import installed_verbs
 from cloudverge_cli.reference import REGENERATE, reference
 from cloudverge_cli.tasks import TASKS
+from cloudverge_host.caps import TINY_CAPS
 from cloudverge_mount.kernel import mountoptions
 
 ROOT = Path(__file__).parents[1]
@@ -116,5 +117,5 @@ def test_every_mount_option_has_a_description():
 def test_every_environment_variable_has_a_description():
     source = "\n".join(path.read_text() for path in tracked("*/cloudverge_*/*.py"))
     read = set(re.findall(r'"((?:CLOUDVERGE|XDG)_[A-Z_]+)"', source))
-    missing = read - set(commandtree.ENVIRONMENT)
+    missing = read - set(commandtree.ENVIRONMENT) - {TINY_CAPS}  # that one is not for users
     assert not missing, f"add them to ENVIRONMENT in commandtree.py, then run: {REGENERATE}"
