@@ -5,8 +5,9 @@ Reading order:
 1. ``devices`` (the signed-in browsers and apps) with ``deletedshares``, ``spaces`` (the open spaces),
    ``visits`` (what runs before each route)
 2. ``statefile``, ``readable``, ``cutoffs``, ``remembered`` with ``favourites``, ``locks``, ``download``,
-   ``wholefolders``, ``zipstream``, ``thumbnails``; ``workers`` (with ``workerpipe`` and ``sandboxedpython``) runs
-   the programs ``thumbnailer``, ``textviewer`` and ``extractor/``; ``extraction`` asks the last one;
+   ``wholefolders``, ``zipstream``, ``thumbnails`` with ``thumbnailstore`` and ``purgewatch``;
+   ``workers`` (with ``workerpipe`` and ``sandboxedpython``) runs the programs ``thumbnailer``, ``textviewer`` and
+   ``extractor/``; ``extraction`` asks the last one;
    ``converters`` runs ffmpeg and LibreOffice in the ``sandbox``; ``textfiles`` (pure: encodings and line ends)
 3. ``views`` (pure: how files are shown), ``pages/``, ``templates/``, ``static/``, ``tus`` (uploads of the page) with
    ``uploadcopies``, ``uploadlinks``, ``folderlinks`` and ``filelinks``; ``indexer`` and ``timeline``;

@@ -9,6 +9,7 @@ import signal
 import sys
 from collections.abc import Callable
 from dataclasses import replace
+from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple, Self
 from urllib.parse import urlsplit
@@ -35,6 +36,7 @@ from cloudverge_web.front.directory import Directory
 from cloudverge_web.front.gate import Forwarded, Front, make_gate
 from cloudverge_web.front.links import reach_metaservers
 from cloudverge_web.indexer import READING, Indexer
+from cloudverge_web.purgewatch import PurgeWatch
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
@@ -151,6 +153,8 @@ async def serve(settings: WebSettings) -> None:
         nursery.start_soon(memory.trim_now_and_then)
         folder = settings.data_dir
         thumbnails = Thumbnails(folder / "thumbnails")
+        watch = PurgeWatch(folder / "purges", thumbnails.store, partial(directory.purges, proof))
+        nursery.start_soon(watch.run)
         indexer = Indexer(
             Spaces(folder / "spaces", cluster, locate, lambda _: (), use=READING), thumbnails.extraction
         )

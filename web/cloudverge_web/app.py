@@ -150,13 +150,13 @@ def make_app(
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     check_declared(routes_of(api), WEB)
     answer_errors(api, pages)
-    expire = _expiring(locks, uploads, chunks, devices, spaces)
+    expire = _expiring(locks, uploads, chunks, devices, spaces, thumbnails)
     watched = indexer.watching(api) if indexer else api
     return App(Doors(watched, devices, spaces, share_names, remembered, locks), expire)
 
 
 def _expiring(
-    locks: AllLocks, uploads: Uploads, chunks: Chunks, devices: Devices, spaces: Spaces
+    locks: AllLocks, uploads: Uploads, chunks: Chunks, devices: Devices, spaces: Spaces, thumbnails: Thumbnails
 ) -> Callable[[], Awaitable[None]]:
     date = SteadyDate()
 
@@ -167,6 +167,7 @@ def _expiring(
         if date.holds(time.time(), time.monotonic()):
             await devices.sweep()
             await spaces.sweep()
+            await thumbnails.store.expire()
 
     return expire
 

@@ -43,7 +43,8 @@ OPEN_EACH: Final = 64  # for each device of a user
 DEVICES_COUNTED: Final = 4
 CATCH_UP_S: Final = 5.0
 UNUSED_S: Final = 7 * 24 * 3600  # then a cache folder is deleted
-BUDGETS: Final = Budgets(disk_cache_bytes=256 * MIB, spill_bytes=1024 * MIB)
+# A disk cache would keep the contents of purged files. Browsers and apps have caches of their own.
+BUDGETS: Final = Budgets(disk_cache_bytes=0, spill_bytes=1024 * MIB)
 FOR_USERS: Final = SpaceUse(
     OwnerPolicy(True, 0, 0), "the web page", "cloudverge-web", is_strict=True, budgets=BUDGETS
 )
@@ -325,6 +326,8 @@ def _holder(user: str, device: Device | None) -> str:
 
 
 def _sweep(folder: Path) -> None:
+    for path in folder.glob("*/blocks/*"):  # earlier releases had a disk cache
+        path.unlink(missing_ok=True)
     for path in folder.glob("*@*"):
         if path.stat().st_mtime < time.time() - UNUSED_S:
             _remove(path)

@@ -1,12 +1,11 @@
-"""Thumbnails, for lists on the page and in apps. Each is made once, and kept on this server's disk.
+"""Thumbnails, for lists on the page and in apps. Each is made once, and kept in ``thumbnailstore``.
 
 ``thumbnailer`` makes them, one at a time. If it takes too long or ends, a new one is started. Videos and office files
-go through ``converters`` first. An empty file on the disk says that there is no thumbnail.
+go through ``converters`` first.
 """
 
 import hashlib
 import struct
-import time
 from collections.abc import Sequence
 from pathlib import Path
 from typing import Final
@@ -15,7 +14,6 @@ import trio
 from starlette.responses import Response
 
 from cloudverge_client.api.contenttags import etag_of
-from cloudverge_host.files import write_atomically
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.searchwords import DOCUMENTS, ending_of
 from cloudverge_web.converters import PAGES_MAX, Converters, Recipe, recipe_for
@@ -23,18 +21,15 @@ from cloudverge_web.download import READ_BYTES, type_of
 from cloudverge_web.extraction import Extraction, Facts
 from cloudverge_web.readable import Readable, user_behind
 from cloudverge_web.sandbox import NoSandbox, Sandbox
+from cloudverge_web.thumbnailstore import Entry, ThumbnailStore
 from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 
 SOURCE_BYTES_MAX: Final = 64 * 1024 * 1024
 READERS: Final = 3
 LIMIT_S: Final = 10.0
-KEPT_BYTES: Final = 1024 * 1024 * 1024
-LOOK_EVERY: Final = 500  # new ones, before old ones are deleted
-COUNTED_BYTES: Final = 256 * 1024  # a large one counts once for each of these
 CONVERSIONS: Final = 2
 TURN_WITHIN_S: Final = 60.0
-FAILED_S: Final = 24 * 3600  # then a file gets another try: the machine may only have been busy
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", "image/heic",
                 "image/heif", "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
@@ -68,7 +63,7 @@ class Thumbnails:
     """All thumbnails, in one folder."""
 
     def __init__(self, folder: Path, converters: Converters | None = None) -> None:
-        self._folder, self._made = folder, 0
+        self.store = ThumbnailStore(folder)
         self.sandbox = Sandbox(folder)
         self.extraction = Extraction(self.sandbox)
         self._worker = Worker("cloudverge_web.thumbnailer", self.sandbox)
@@ -115,44 +110,37 @@ class Thumbnails:
             return b""
         key = hashlib.sha256(f"{files.session.space}/{thumbnail_version(inode)}".encode()).hexdigest()
         ending = f"-{size}-{page}" if page else "" if size == SIZES[0] else f"-{size}"
-        kept, converted = (self._folder / key[:2] / (key + each) for each in (ending, "-converted"))
-        if (made := await trio.to_thread.run_sync(_kept, kept)) is not None:
+        kept, converted = (self.store.entry(files.session.space, key + each) for each in (ending, "-converted"))
+        if (made := await self.store.read(kept)) is not None:
             return made
         if recipe and not await self._convert(recipe, files, inode, converted):
             return b""
         async with self._of_user.of(user_behind(files.payer)), self._readers:
-            source = await (trio.to_thread.run_sync(_kept, converted) if recipe else _read(files, inode))
+            source = await (self.store.read(converted) if recipe else _read(files, inode))
             made = await self.make(source, size=size, payer=files.payer, page=page) if source else None
         if made is not None:
-            await self._keep(kept, made)
+            await self.store.keep(kept, made)
         return made or b""
 
-    async def _convert(self, recipe: Recipe, files: Readable, inode: Inode, kept: Path) -> bool:
+    async def _convert(self, recipe: Recipe, files: Readable, inode: Inode, kept: Entry) -> bool:
         """Convert a file, unless that was tried before. Returns whether ``kept`` has a result."""
-        if (start := await trio.to_thread.run_sync(_kept, kept, 1)) is not None:
+        if (start := await self.store.read(kept, 1)) is not None:
             return bool(start)
         with trio.move_on_after(TURN_WITHIN_S) as patience:
             async with (
                 self._converting.of(user_behind(files.payer)),
-                self._converting.of(kept),
+                self._converting.of(kept.path),
                 self._conversions,
             ):
                 patience.deadline = float("inf")
-                made = await trio.to_thread.run_sync(_kept, kept, 1)  # by the request before this one
+                made = await self.store.read(kept, 1)  # by the request before this one
                 if (
                     made is None
                     and (made := await self._converters.convert(recipe, files, inode)) is not None
                 ):
-                    await self._keep(kept, made)
+                    await self.store.keep(kept, made)
                 return bool(made)
         return False
-
-    async def _keep(self, path: Path, data: bytes) -> None:
-        await trio.to_thread.run_sync(_write, path, data)
-        self._made += 1 + len(data) // COUNTED_BYTES
-        if self._made >= LOOK_EVERY:
-            self._made = 0
-            await trio.to_thread.run_sync(_sweep, self._folder)
 
     async def make(
         self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = "", page: int = 0
@@ -174,29 +162,3 @@ async def _read(files: Readable, inode: Inode) -> bytes:
         for offset in range(0, inode.size, READ_BYTES):
             pieces.append(await files.fs.read(fh, offset, READ_BYTES))
     return b"".join(pieces)
-
-
-def _kept(path: Path, most: int = -1) -> bytes | None:
-    """None if it has to be made."""
-    try:
-        with path.open("rb") as file:
-            data = file.read(most)
-        return data if data or abs(time.time() - path.stat().st_mtime) < FAILED_S else None
-    except FileNotFoundError:
-        return None
-
-
-def _write(path: Path, data: bytes) -> None:
-    path.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
-    write_atomically(path, data, is_durable=False)
-
-
-def _sweep(folder: Path) -> None:
-    """Delete the oldest pictures if all of them take too much room."""
-    found = sorted((path.stat().st_mtime, path.stat().st_size, path) for path in folder.glob("*/*"))
-    excess = sum(size for _, size, _ in found) - KEPT_BYTES
-    for _, size, path in found:
-        if excess <= 0:
-            break
-        path.unlink(missing_ok=True)
-        excess -= size

@@ -147,7 +147,7 @@ METASERVER: Final = _routes(
     """),
     (Rule(Role.OPERATOR | Role.OWN_STORAGE), "POST /v1/servers/{server}/keep"),
     (Rule(Role.OPERATOR | Role.NODE), "POST /v1/servers/metaservers/secrets"),  # with a code of cv add-node
-    (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses"),
+    (Rule(Role.OPERATOR | Role.WEB), "GET /v1/servers/addresses  POST /v1/purges"),
     (Rule(Role.ADMIN), "GET /v1/usage  GET,PUT /v1/trash-time  GET,PUT /v1/indexing"),
     (Rule(Role.OPERATOR), """
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find

@@ -1,7 +1,7 @@
-"""The metaservers, for requests that have no ticket to name them: links to files, and tunnels."""
+"""The metaservers, for requests that have no ticket to name them: links to files, tunnels, and purges."""
 
 import math
-from collections.abc import Awaitable, Callable
+from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
 from typing import Final
 from urllib.parse import urlsplit
@@ -13,9 +13,11 @@ from cloudverge_client.account.clusteraddress import split_address
 from cloudverge_client.account.metaservers import Metaservers
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_web.front.targets import ASK_AGAIN_S, CONNECT_S, Address
+from cloudverge_web.purgewatch import Purges
 
 LIST: Final = "/v1/metaservers"
 ADDRESSES: Final = "/v1/servers/addresses"
+PURGES: Final = "/v1/purges"
 STAY_S: Final = 3.0  # another metaserver would count a resumed download again
 AFTER_SILENCE_S: Final = 30.0  # tunnels to chunkservers must not wait for a frozen auth again and again
 
@@ -48,6 +50,11 @@ class Directory:
         server = self._servers.at(await self.answering(stay_s=1.0))
         listed = await server.ask("GET", ADDRESSES, list[str], token=token, timeout_s=CONNECT_S)
         return [split_address(each) for each in listed]
+
+    async def purges(self, token: str, since: Mapping[int, int]) -> Purges:
+        """Which of these spaces had a purge after the given seq. Raises CloudVergeError."""
+        server = self._servers.at(await self.answering())
+        return await server.ask("POST", PURGES, Purges, body={"since": list(since.items())}, token=token)
 
     async def _list(self) -> list[Metaserver]:
         """Without auth, the last list stays."""
