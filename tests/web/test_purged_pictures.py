@@ -2,14 +2,18 @@
 
 import os
 import time
+from unittest.mock import AsyncMock
 
 import httpx
 import pytest
 
 from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_web.filelinks import LinkedFile
 from cloudverge_web.purgewatch import Purges, PurgeWatch
 from cloudverge_web.spaces import Spaces
+from cloudverge_web.thumbnails import Thumbnails
 from cloudverge_web.thumbnailstore import KEPT_S, ThumbnailStore
+from cloudverge_wire.linkrules import FileFacts
 from tests.fixtures.cluster import program, wait_until
 from tests.web.browsing import Visitor, mount_of, picture, web_server
 
@@ -103,6 +107,18 @@ async def test_a_purge_deletes_the_pictures_once_and_is_not_lost_in_a_failure_or
     await store.keep(store.entry(7, "b"), b"picture")
     await PurgeWatch(tmp_path / "purges", store, ask).look()
     assert await store.spaces() == [7]
+
+
+@pytest.mark.trio
+async def test_a_converted_file_goes_with_its_pictures(tmp_path, monkeypatch):
+    monkeypatch.setattr("cloudverge_web.converters._is_installed", lambda path: True)
+    thumbnails = Thumbnails(tmp_path, AsyncMock(**{"convert.return_value": picture()}))
+    file = LinkedFile(None, None, FileFacts("a.mp4", "Ann", False, 2, 2, 1, 0, 0, "", by="ann"))
+    made = await thumbnails.get(file, (file.name,), file.inode)
+    await thumbnails.aclose()
+    assert len(holders(tmp_path, made) + holders(tmp_path, picture())) == 2
+    await thumbnails.store.forget(file.session.space)
+    assert not holders(tmp_path, b"")
 
 
 @pytest.mark.trio

@@ -156,7 +156,12 @@ def make_app(
 
 
 def _expiring(
-    locks: AllLocks, uploads: Uploads, chunks: Chunks, devices: Devices, spaces: Spaces, thumbnails: Thumbnails
+    locks: AllLocks,
+    uploads: Uploads,
+    chunks: Chunks,
+    devices: Devices,
+    spaces: Spaces,
+    thumbnails: Thumbnails,
 ) -> Callable[[], Awaitable[None]]:
     date = SteadyDate()
 

@@ -110,7 +110,9 @@ class Thumbnails:
             return b""
         key = hashlib.sha256(f"{files.session.space}/{thumbnail_version(inode)}".encode()).hexdigest()
         ending = f"-{size}-{page}" if page else "" if size == SIZES[0] else f"-{size}"
-        kept, converted = (self.store.entry(files.session.space, key + each) for each in (ending, "-converted"))
+        kept, converted = (
+            self.store.entry(files.session.space, key + each) for each in (ending, "-converted")
+        )
         if (made := await self.store.read(kept)) is not None:
             return made
         if recipe and not await self._convert(recipe, files, inode, converted):

@@ -30,15 +30,16 @@ def saves_of(trash):
 def wait_for_the_trash_folder(computer, listed):
     """A mount may show an older list in ``.Trash-UID`` for some seconds."""
 
-    def is_the_same():
+    def found():
         with contextlib.suppress(FileNotFoundError):
-            return listed == {
+            return {
                 path: None if place.is_dir() else save_in(place.read_bytes())
                 for path, place in computer.trash_folder().items()
             }
-        return False
 
-    wait_until(is_the_same, 20, f"the trash folder of {computer.name} has {listed}")
+    with contextlib.suppress(AssertionError):
+        return wait_until(lambda: found() == listed, 20, "the lists are equal")
+    raise AssertionError(f"the trash folder of {computer.name} has {found()}, and cv trash {listed}")
 
 
 class Checks:
@@ -82,7 +83,9 @@ class Checks:
     def _other_lists_of_the_trash(self, computer, listed):
         for user in (self._world.page, self._world.app):
             found = user.trash().keys()
-            assert found == listed.keys(), f"the {type(user).__name__} lists {[*found]}, and cv trash {listed}"
+            assert found == listed.keys(), (
+                f"the {type(user).__name__} lists {[*found]}, and cv trash {listed}"
+            )
         wait_for_the_trash_folder(computer, listed)
 
     def _restore_from_the_trash(self, computer, path, row):

@@ -3,7 +3,14 @@
 The checks after a step record a state. So a sequence that can lose a save between two states is one step.
 """
 
-from tests.history.randomrun.checks import FOLDER, PATHS, save_in, saves_in, saves_of, wait_for_the_trash_folder
+from tests.history.randomrun.checks import (
+    FOLDER,
+    PATHS,
+    save_in,
+    saves_in,
+    saves_of,
+    wait_for_the_trash_folder,
+)
 from tests.history.randomrun.model import contents
 from tests.history.randomrun.users import remove
 

@@ -223,7 +223,9 @@ class World:
         url = stack.enter_context(web_server(cluster))
         visitor = stack.enter_context(Visitor(url, "ann"))
         visitor.headers.update(CLOSING)
-        visitor.home = visitor.post("/sign-in", data={"user": "ann", "password": PASSWORD, "next": "/"}).url.path
+        visitor.home = visitor.post(
+            "/sign-in", data={"user": "ann", "password": PASSWORD, "next": "/"}
+        ).url.path
         client = httpx.Client(base_url=url, auth=("ann", visitor.new_password()), headers=CLOSING, timeout=60)
         self.page, self.app = Page(visitor), App(stack.enter_context(client))
         self._stranger = stack.enter_context(httpx.Client(headers=CLOSING, timeout=60))
