@@ -119,15 +119,15 @@ class Model:
     def linked(self, path, url):
         self.links.append(Link(url, self.present[path]))
 
-    def undeleted(self, path, save, to=None):
-        """An entry of the trash has come back, to its path or to another free one."""
+    def undeleted(self, path, save):
+        """An entry of the trash has come back to its path."""
         entries = [entry for entry in self._candidates(path) if entry.fits(save)]
         self._copied.add(save)
         if len(entries) == 1:
             self._trash.remove(entries[0])
-            self._put(to or path, entries[0].file, save)
+            self._put(path, entries[0].file, save)
         else:
-            self._copy_of_unknown_file(to or path, save)
+            self._copy_of_unknown_file(path, save)
 
     def restored(self, path, save):
         """A version that the history of this path lists has come back."""

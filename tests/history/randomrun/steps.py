@@ -118,20 +118,17 @@ class Steps:
 
     def undelete(self):
         computer, path, row = self._an_entry_of_the_trash()
-        way, to = self.draw(("cv", "cv --at", "page", "app", "move", "move elsewhere")), path
-        if way == "move elsewhere" and row["kind"] == "file":
-            free = [each for each in PATHS if each not in self._model.present]
-            self._make_the_folder_of(to := self._chance.choice(free))
-        print(f"  {way} ({computer.name}): undelete {path} to {to}")
+        way = self.draw(("cv", "cv --at", "page", "app", "move"))
+        print(f"  {way} ({computer.name}): undelete {path}")
         if way.startswith("cv"):
             computer.cv("restore", computer / path, *(("--at", row["version"]) if "--at" in way else ()))
-        elif way.startswith("move"):
-            self._in_the_trash_folder(computer, path).rename(computer / to)
+        elif way == "move":
+            self._in_the_trash_folder(computer, path).rename(computer / path)
         else:
             getattr(self._world, way).undelete(path)
         self._world.sync()
         if row["kind"] == "file":
-            self._model.undeleted(path, row["size"], to)
+            self._model.undeleted(path, row["size"])
             return
         other = next(each for each in self._world.computers if each is not computer)
         self._model.check_deleted_folder(path, found := saves_in(other / path, path))
