@@ -202,7 +202,7 @@ class Model:
                 assert shown in listed, f"the trash lacks {entry.path} with the save {entry.save}"
 
     def check_deleted_folder(self, folder, found):
-        """``found``: the saves that its restore has given. Files that were deleted before the folder may be among them."""
+        """``found``: the saves that its restore has given. Files that were deleted earlier may be among them."""
         for path, save in found.items():
             entries = [entry for entry in self._trash if entry.path == path and entry.fits(save)]
             assert entries, f"{folder} came back with the save {save} for {path}, which nobody has deleted"
