@@ -17,7 +17,7 @@ from cloudverge_auth.audit import ACCOUNTS
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller, SignIn
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.ids import DeviceId, UserId
+from cloudverge_protocol.ids import FORMER_DEVICES_MAX, DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
@@ -123,12 +123,12 @@ select id, name, created_at, seen_at, added_by, not exists (
 ) from devices d where user_id = $1 and revoked_at is null order by id
 """
 # Those that others have added come last, so a thief cannot push the stolen one out of the list.
-_FORMER = """
+_FORMER = f"""
 select id, name, created_at, seen_at, added_by from devices d where user_id = $1 and revoked_at is not null and (
     exists (select from devices where added_by = d.id)
     or exists (select from audit where device_id = d.id and action not like 'device.%')
-) order by added_by is not null, revoked_at desc limit 1000
-"""
+) order by added_by is not null, revoked_at desc limit {FORMER_DEVICES_MAX}
+"""  # noqa: S608  # our own number
 _OF_SPARE = """
 select d.name from refresh_tokens t join families f on f.id = t.family_id join devices d on d.id = f.device_id
 where t.hash = $2 and t.spare and d.user_id = $1 and d.revoked_at is null

@@ -22,7 +22,7 @@ from cloudverge_auth.spaces import Entered
 from cloudverge_auth.tickets import MACHINE_PREFIX, last_name
 from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
-from cloudverge_protocol.ids import GrantId, InodeId, SpaceId, UserId
+from cloudverge_protocol.ids import ID_MAX, GrantId, InodeId, SpaceId, UserId
 from cloudverge_protocol.typed import user_of
 from cloudverge_wire.database import connection, transaction
 
@@ -31,7 +31,7 @@ if TYPE_CHECKING:
 
 MAX_IN_SPACE: Final = 10_000
 MAX_FROM_ONE: Final = 200  # to one user or team
-MAX_LISTED: Final = 5000  # of each direction
+MAX_LISTED: Final = 5000  # of each direction, on one page
 Kind = Literal["user", "team", "file", "token", "link"]
 ONLY_READ: Final = "a single file can only be shared for reading: to allow changes, share a folder"
 _GIVERS: Final[tuple[Role, ...]] = ("owner", "editor")
@@ -200,12 +200,15 @@ def described(wanted: Wanted) -> str:
     return ("read and write" if wanted.rw else "read only") + until + replaced
 
 
-async def list_grants(pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False) -> list[Grant]:
+async def list_grants(
+    pool: asyncpg.Pool, caller: Caller, *, with_files: bool = False, before: int = 0, limit: int = MAX_LISTED
+) -> list[Grant]:
     """The caller's grants: given, received, and given by others in the caller's own spaces; newest first.
 
     Received files are left out unless asked for, because mounts and apps take each received grant for a folder.
+    Each direction has at most ``limit`` grants, with ids below ``before`` (0: the newest).
     """
-    found = await _with_whole_paths(pool, caller, with_files=with_files)
+    found = await _with_whole_paths(pool, _LIST, caller.user, with_files, before or ID_MAX, limit)
     return [_for_guest(each) if each.direction == "received" else each for each in found]
 
 
@@ -215,8 +218,7 @@ async def received_containing(pool: asyncpg.Pool, caller: Caller, space: SpaceId
     The answer confirms a guess at the names above a share, so wrong guesses are limited. Raises Refused(BUSY).
     """
     names = {"", *path.split("/")}
-    found = await _with_whole_paths(pool, caller, with_files=False)
-    received = [each for each in found if each.direction == "received" and each.space == space]
+    received = await _with_whole_paths(pool, _RECEIVED_IN_SPACE, caller.user, False, space)
     meant = [each for each in received if last_name(each.path) in names]
     right = [each for each in meant if _contains(each.path, path)]
     if meant:
@@ -227,9 +229,9 @@ async def received_containing(pool: asyncpg.Pool, caller: Caller, space: SpaceId
     return [msgspec.structs.replace(_for_guest(each), path=each.path) for each in right]
 
 
-async def _with_whole_paths(pool: asyncpg.Pool, caller: Caller, *, with_files: bool) -> list[Grant]:
+async def _with_whole_paths(pool: asyncpg.Pool, query: str, *values: object) -> list[Grant]:
     async with connection(pool) as connected:
-        rows = await connected.fetch(_LIST, caller.user, with_files)
+        rows = await connected.fetch(query, *values)
     return [msgspec.convert(dict(row), Grant) for row in rows]
 
 
@@ -350,12 +352,16 @@ select g.id, g.kind, s.id as space, s.name as space_name, g.root, g.rw, g.path,
     b.name as by, g.label, g.until, g.created_at, g.downloads, g.max_downloads, g.is_folder,
     g.password_hash is not null as has_password
 """
-_LIST = f"""
-(
+_RECEIVED = f"""
     {_SHOWN}, 'received' as direction
     from received_grants g join spaces s on s.id = g.space_id join users b on b.id = g.given_by
     left join users t on t.id = g.to_user left join spaces team on team.id = g.to_team
-    where g.user_id = $1 and ($2 or g.kind <> 'file') order by g.id desc limit {MAX_LISTED}
+    where g.user_id = $1 and ($2 or g.kind <> 'file')
+"""
+_RECEIVED_IN_SPACE = f"{_RECEIVED} and g.space_id = $3 order by g.id desc"  # at most MAX_IN_SPACE
+_LIST = f"""
+(
+    {_RECEIVED} and g.id < $3 order by g.id desc limit $4
 ) union all (
     {_SHOWN}, 'given' as direction
     from grants g join spaces s on s.id = g.space_id and s.deleted_at is null join users b on b.id = g.given_by
@@ -364,7 +370,8 @@ _LIST = f"""
       and (team.deleted_at is null or team.purge_from > cluster_time())
       and (g.given_by = $1
            or exists (select from members m where m.space_id = g.space_id and m.user_id = $1 and m.role = 'owner'))
-    order by g.id desc limit {MAX_LISTED}
+        and g.id < $3
+    order by g.id desc limit $4
 ) order by id desc, direction
 """
 _END_REPLACED = """

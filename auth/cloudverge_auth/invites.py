@@ -24,7 +24,6 @@ from cloudverge_wire.database import connection, transaction
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
-MAX_LISTED: Final = 1000
 NOT_VALID: Final = (
     "this invitation is not valid: it is misspelt, used, revoked or expired, "
     "or its maker may not invite any more. Ask for a new one"
@@ -91,9 +90,9 @@ async def take_in(pool: asyncpg.Pool, secret: str) -> bool:
 
 
 async def list_invites(pool: asyncpg.Pool) -> list[Invite]:
-    """The newest invitations."""
+    """All invitations, the newest first. An old one can still be open, and must be found to be revoked."""
     async with connection(pool) as connected:
-        rows = await connected.fetch(_LIST, MAX_LISTED)
+        rows = await connected.fetch(_LIST)
     return [Invite(**dict(row)) for row in rows]
 
 
@@ -189,7 +188,7 @@ select i.id, i.admin, coalesce(m.name, '') as by, i.created_at, i.until, coalesc
          when i.until <= now() then 'expired' when m.deleted_at is not null then 'revoked'
          when i.id in (select id from open_invites) then 'open' else 'paused' end as state
 from invites i left join users m on m.id = i.made_by left join users u on u.id = i.used_by
-order by i.id desc limit $1
+order by i.id desc
 """
 _DESCRIBE = """
 select i.admin, i.mailed_to, i.space_id, i.made_by, m.name, m.display_name, s.name as team

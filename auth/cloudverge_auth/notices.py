@@ -22,8 +22,7 @@ from cloudverge_wire.database import connection
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
-MAX_LISTED: Final = 100
-MAX_KEPT: Final = 500  # for each user
+MAX_KEPT: Final = 500  # for each user; all of them are listed, because reading the list marks all as read
 LIFE: Final = timedelta(days=90)
 UPLOADS_GATHER: Final = timedelta(minutes=5)  # so that a folder of photos makes one message
 
@@ -159,9 +158,9 @@ async def visible(pool: asyncpg.Pool, user: UserId, only: list[int] | None = Non
 
 
 async def count_unread(pool: asyncpg.Pool, user: UserId) -> int:
-    """At most MAX_LISTED."""
+    """At most MAX_KEPT."""
     async with connection(pool) as connected:
-        return min(MAX_LISTED, int(await connected.fetchval(_COUNT, user)))
+        return min(MAX_KEPT, int(await connected.fetchval(_COUNT, user)))
 
 
 async def mark_read(pool: asyncpg.Pool, user: UserId, newest: int) -> None:
@@ -219,7 +218,7 @@ select n.id, n.at, n.is_read, n.files, coalesce(b.name, '') as by, coalesce(b.di
     ) as must_accept,
     exists (select from members where space_id = s.id and user_id = $1 and since < n.at) as was_member,
     s.id as space, coalesce(g.id, 0) as grant, coalesce(g.root, 0) as root
-{_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_LISTED}
+{_VISIBLE} and ($2::bigint[] is null or n.id = any($2)) order by n.at desc, n.id desc limit {MAX_KEPT}
 """  # noqa: S608  # our own text
 _COUNT = f"select count(*) {_VISIBLE} and not n.is_read"
 _READ = "update notices set is_read = true, mail_at = null where user_id = $1 and id <= $2 and not is_read"

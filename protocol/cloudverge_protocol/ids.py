@@ -49,6 +49,7 @@ BATCH_EXTENTS_MAX: Final = 100_000  # in all writes of a batch
 BATCH_RECEIPTS_MAX: Final = 10_000
 AVOIDED_MAX: Final = 1_000  # servers that a mount may wish to avoid
 OBJECTS_AT_ONCE: Final = 64  # in one REPLICA_STAT or REPLICA_DELETE to a gateway
+FORMER_DEVICES_MAX: Final = 1_000  # that auth lists for a user
 LIST_PARTS: Final = 256  # in which a chunkserver lists its chunks
 MAX_READ_BYTES: Final = 4 * 1024 * 1024  # of one READ frame's body
 

@@ -1,11 +1,14 @@
 """Grants and machine tokens: the right to give them, and the contents of their tickets."""
 
 import time
+from types import SimpleNamespace
 
+import msgspec
 import pytest
 
 from cloudverge_auth import grants, tickets
 from cloudverge_auth.signins import Caller
+from cloudverge_client.account import serverapi
 
 pytestmark = pytest.mark.anyio
 
@@ -285,3 +288,36 @@ async def test_a_user_cannot_flood_the_list_of_another_one(people, monkeypatch):
         body = {"space": space, "root": ROOT, "path": "x", "to": "bob"}
         assert (await people["ann"].ask("POST", "/v1/grants", **body)).status_code == status
     assert (await give(people["ann"], space, to="cat"))["id"]
+
+
+async def test_the_client_gets_all_grants_of_both_directions_page_by_page(auth, people, monkeypatch):
+    monkeypatch.setattr(serverapi, "GRANTS_AT_ONCE", 2)
+    ann, bob = people["ann"], people["bob"]
+    for giver, to in [(bob, "ann")] * 3 + [(ann, "bob")] * 5 + [(bob, "ann")] * 2:
+        await give(giver, await giver.space(), to=to)
+    whole = await ann.get("/v1/grants")
+    assert await ann.get("/v1/grants?limit=2") == whole[:4]
+
+    async def ask(method, path, reply, body, **params):
+        query = {name: value for name, value in params.items() if value is not None}
+        return msgspec.convert((await ann.request(method, path, params=query)).json(), reply)
+
+    async def ask_an_earlier_release(method, path, reply, body, **params):
+        return await ask(method, path, reply, body)
+
+    for server in (ask, ask_an_earlier_release):
+        found = await serverapi.People.grants(SimpleNamespace(_ask=server))
+        assert [each.id for each in found] == [each["id"] for each in whole]
+
+
+async def test_an_old_grant_is_found_for_a_path_behind_very_many_newer_ones(auth, people):
+    ann, bob, cat = people["ann"], people["bob"], people["cat"]
+    old = await give(ann, await ann.space(), to="bob")
+    newer = await give(cat, await cat.space(), to="bob")
+    columns = "kind, space_id, given_by, to_user, label, root, path, rw"
+    await auth.sql(
+        f"insert into grants ({columns}) select {columns} from grants, generate_series(1, $2) where id = $1",
+        newer["id"], grants.MAX_LISTED,
+    )  # fmt: skip
+    found = await bob.get(f"/v1/grants?containing=photos/2026/a&space={await ann.space()}")
+    assert [each["id"] for each in found] == [old["id"]]

@@ -183,7 +183,7 @@ def _add_invites(router: APIRouter, services: Services) -> None:
 
     @router.get("/invites")
     async def list_invites() -> list[bodies.InviteOut]:
-        """The newest invitations."""
+        """All invitations, the newest first."""
         return [_invite(each) for each in await invites.list_invites(services.pool)]
 
     @router.delete("/invites/{invite}", responses=refusals(404))

@@ -1,10 +1,12 @@
 """Routes for tickets, grants, machine tokens and links."""
 
-from fastapi import APIRouter, Request
+from typing import Annotated
+
+from fastapi import APIRouter, Query, Request
 
 from cloudverge_auth import directory, grants, tickets
 from cloudverge_auth.bodies import rights as bodies
-from cloudverge_auth.bodies.fields import FilePath, Fine, Label, PathId
+from cloudverge_auth.bodies.fields import Before, FilePath, Fine, Label, PathId
 from cloudverge_auth.expiry import moment_of, seconds_of
 from cloudverge_auth.grants import Grant, Wanted
 from cloudverge_auth.metaservers import IN_TICKET_MAX
@@ -12,7 +14,7 @@ from cloudverge_auth.routes.requests import caller_of_request, refusals
 from cloudverge_auth.services import Services
 from cloudverge_auth.tickets import Right
 from cloudverge_auth.tokens import IDENTITY_LIFE_S, sign_identity
-from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, GrantId, InodeId, SpaceId
 
 
 def signed_ticket(services: Services, right: Right) -> bodies.Ticket:
@@ -90,18 +92,28 @@ def make_right_routes(services: Services) -> APIRouter:
 
     @router.get("/v1/grants", responses=refusals(429))
     async def list_grants(
-        request: Request, files: bool = False, containing: FilePath = "", space: int = 0
+        request: Request,
+        files: bool = False,
+        containing: FilePath = "",
+        space: Annotated[int, Query(ge=0, le=ID_MAX)] = 0,
+        before: Before = 0,
+        limit: Annotated[int, Query(ge=1, le=grants.MAX_LISTED)] = grants.MAX_LISTED,
     ) -> list[bodies.GrantOut]:
         """Grants, tokens and links: given, received, and those in your own spaces. ``files``: also received files.
 
         A received grant has only the last name of its path. ``containing``: list only the received folders that
         contain this path of ``space``, with their whole paths. The number of wrong paths is limited.
+
+        Otherwise the answer is a page with at most ``limit`` given and ``limit`` received grants, the newest first.
+        If a direction has that many, ask again with its last id as ``before``.
         """
         caller = caller_of_request(request)
         if containing:
             found = await grants.received_containing(services.pool, caller, SpaceId(space), containing)
         else:
-            found = await grants.list_grants(services.pool, caller, with_files=files)
+            found = await grants.list_grants(
+                services.pool, caller, with_files=files, before=before, limit=limit
+            )
         return [_shown(grant) for grant in await services.file_items.current(found)]
 
     @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))

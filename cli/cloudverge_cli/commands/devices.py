@@ -14,6 +14,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.additions import NOT_ENDED, addition_in_words, advice_about
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.ids import FORMER_DEVICES_MAX
 
 devices = typer.Typer(help="List or revoke the devices that you signed in from.")
 
@@ -42,7 +43,10 @@ def list_devices(
             "LAST USE": lambda device: show_when(device.seen_at),
             "ADDED BY": lambda device: device.added_by,
         }
-        show(await people.devices(revoked=revoked), columns, as_json=as_json, none="there are no devices")
+        found = await people.devices(revoked=revoked)
+        show(found, columns, as_json=as_json, none="there are no devices")
+        if revoked and len(found) == FORMER_DEVICES_MAX:
+            say(f"only {FORMER_DEVICES_MAX:,} former devices are listed, and there may be older ones")
 
     run(wish_of(server, cluster, user), ask)
 

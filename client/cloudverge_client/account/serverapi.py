@@ -4,7 +4,7 @@
 """
 
 import ssl
-from typing import TypeVar
+from typing import Final, TypeVar
 from urllib.parse import quote
 
 from cloudverge_client.account import answers as a
@@ -16,8 +16,11 @@ from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHI
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_client.account.tokens import SignIn
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import folded, user_of
+
+GRANTS_AT_ONCE: Final = cap(5000, tiny=2)  # of each direction
 
 T = TypeVar("T")
 Body = dict[str, object]
@@ -233,7 +236,17 @@ class People(MetaRoutes):
 
     async def grants(self, *, files: bool = False) -> list[a.Grant]:
         """``files``: also the single files that the user has received. A received grant has only its last name."""
-        return await self._ask("GET", "/v1/grants", list[a.Grant], files=files or None)
+        found, before = list[a.Grant](), 0
+        while True:
+            asked = {"files": files or None, "before": before or None, "limit": GRANTS_AT_ONCE}
+            page = await self._ask("GET", "/v1/grants", list[a.Grant], None, **asked)
+            ids = [[each.id for each in page if each.direction == way] for way in ("given", "received")]
+            following = max((min(some) for some in ids if len(some) >= GRANTS_AT_ONCE), default=0)
+            new = [each for each in page if not before or each.id < before]
+            if following in (0, before):  # a server of an earlier release repeats its only page
+                return found + new
+            found += [each for each in new if each.id >= following]  # the next page has the others again
+            before = following
 
     async def received_containing(self, space: int, path: str) -> list[a.Grant]:
         """The received folders that contain this path, with their whole paths."""

@@ -8,6 +8,7 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.account.answers import Moment
 from cloudverge_client.words.additions import addition_in_words, advice_about
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import FORMER_DEVICES_MAX
 from cloudverge_web.devices import Devices
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, qr_code
@@ -37,6 +38,7 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
             "devices.html",
             devices=shown,
             former=await visit.device.people.devices(revoked=True),
+            former_max=FORMER_DEVICES_MAX,
             address=address,
             note=request.query_params.get("note", ""),
             password=password,
