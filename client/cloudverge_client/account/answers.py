@@ -271,7 +271,7 @@ class AffectedFile(msgspec.Struct, frozen=True):
 class Health(msgspec.Struct, frozen=True):
     """The servers with copies of a file, and the files at or below a path that lack good copies.
 
-    ``is_complete``: there are no others.
+    ``is_complete``: there are no others. ``has_unasked_chunks``: for some chunks, only the database was asked.
     """
 
     kind: str
@@ -279,6 +279,7 @@ class Health(msgspec.Struct, frozen=True):
     servers: list[CopiesOnServer]
     files: list[AffectedFile]
     is_complete: bool = True
+    has_unasked_chunks: bool = False
 
 
 class Places(msgspec.Struct, frozen=True):
@@ -366,9 +367,10 @@ class Successors(msgspec.Struct, frozen=True):
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """The bytes below folders, by inode."""
+    """The bytes below folders, by inode. ``partial``: the folders that have more than was counted."""
 
     sizes: dict[int, int]
+    partial: list[int] = []
 
 
 class UserAccount(msgspec.Struct, frozen=True):

@@ -11,9 +11,11 @@ from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.jsonhttp import TIMEOUT_S
 from cloudverge_client.account.metaservers import Metaservers
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.ids import ROOT_INODE
 
-PLACES_AT_ONCE: Final = 500
+PLACES_AT_ONCE: Final = cap(500, tiny=3)
 HEALTH_WITHIN_S: Final = 300.0  # damaged copies are read completely
 
 T = TypeVar("T")
@@ -63,9 +65,10 @@ class MetaRoutes:
         """The paths of files and folders whose name contains each word of this text, by inode."""
         return (await self._ask_meta(ticket, "/v1/search", a.Places, {"name": name})).paths
 
-    async def matches(self, ticket: Ticket, name: str) -> a.Listed:
-        """The same with their sizes and times."""
-        return await self._ask_meta(ticket, "/v1/search", a.Listed, {"name": name})
+    async def matches(self, ticket: Ticket, name: str, limit: int = 500, below: int = ROOT_INODE) -> a.Listed:
+        """The same with their sizes and times, and only ``below`` a folder."""
+        asked = {"name": name, "limit": str(limit), "ino": str(below)}
+        return await self._ask_meta(ticket, "/v1/search", a.Listed, asked)
 
     async def documents(self, ticket: Ticket, words: str) -> a.Indexed:
         """The documents that contain each of these words."""
@@ -88,10 +91,22 @@ class MetaRoutes:
         return await self._ask_meta(ticket, "/v1/backlog", bool, {}, method="POST", body=body)
 
     async def newest(
-        self, ticket: Ticket, limit: int, after_s: int, before_s: int, endings: Sequence[str] = ()
+        self,
+        ticket: Ticket,
+        limit: int,
+        after_s: int,
+        before_s: int,
+        endings: Sequence[str] = (),
+        below: int = ROOT_INODE,
     ) -> a.Listed:
         """The files that were changed last between two times; with ``endings``, only those with such a name."""
-        asked = {"limit": limit, "after": after_s, "before": before_s, "endings": ",".join(endings)}
+        asked = {
+            "limit": limit,
+            "after": after_s,
+            "before": before_s,
+            "endings": ",".join(endings),
+            "ino": below,
+        }
         return await self._ask_meta(ticket, "/v1/newest", a.Listed, {k: str(v) for k, v in asked.items()})
 
     async def recent(self, ticket: Ticket, limit: int) -> a.Listed:
@@ -134,13 +149,15 @@ class MetaRoutes:
         asked = {"ino": str(folder), "offset": str(offset), "limit": str(limit)}
         return await self._ask_meta(ticket, "/v1/page", a.Listed, asked)
 
-    async def sizes(self, ticket: Ticket, folders: Sequence[int]) -> dict[int, int]:
-        """The bytes below each of these folders. For very large ones, it is less than they have."""
-        found: dict[int, int] = {}
+    async def sizes(self, ticket: Ticket, folders: Sequence[int], *, whole: bool = False) -> a.Sizes:
+        """The bytes below each of these folders. Counting large ones to the end is slow, and needs ``whole``."""
+        found, partial = dict[int, int](), list[int]()
         for at in range(0, len(folders), PLACES_AT_ONCE):
-            asked = {"inos": ",".join(map(str, folders[at : at + PLACES_AT_ONCE]))}
-            found |= (await self._ask_meta(ticket, "/v1/sizes", a.Sizes, asked)).sizes
-        return found
+            asked = {"inos": ",".join(map(str, folders[at : at + PLACES_AT_ONCE])), "whole": str(whole)}
+            answer = await self._ask_meta(ticket, "/v1/sizes", a.Sizes, asked)
+            found |= answer.sizes
+            partial += answer.partial
+        return a.Sizes(found, partial)
 
     async def cluster(self, ticket: Ticket) -> dict[str, Any]:
         """The storage servers, and the state of all copies."""

@@ -18,8 +18,8 @@ from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.earlylosses import history_problems
 from cloudverge_metaserver.database.witnesses import rollback_problem
-from cloudverge_metaserver.namespace.finding import TIME_MAX_S, Finding, ListedOut, SizesOut
-from cloudverge_metaserver.namespace.paths import PathOut, Paths
+from cloudverge_metaserver.namespace.finding import LISTED_MAX, TIME_MAX_S, Finding, ListedOut, SizesOut
+from cloudverge_metaserver.namespace.paths import FOUND_MAX, PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
@@ -161,24 +161,28 @@ def make_finding_routes(finding: Finding) -> APIRouter:
     """The lists for the page and for apps."""
     router = APIRouter(tags=["people"], responses=_REFUSALS | problems(400, 403))
 
-    @router.get("/v1/search")
+    @router.get("/v1/search", responses=problems(404))
     async def search(
-        request: Request, name: Annotated[str, Query(min_length=1, max_length=255)]
+        request: Request,
+        name: Annotated[str, Query(min_length=1, max_length=255)],
+        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = FOUND_MAX,
+        ino: Bytes64 = ROOT_INODE,
     ) -> ListedOut:
-        """Up to 500 files and folders whose name contains each word, regardless of case and accents."""
-        return await finding.search(_person(request), _raw(request, "name"))
+        """The files and folders below ``ino`` whose name contains each word, regardless of case and accents."""
+        return await finding.search(_person(request), _raw(request, "name"), limit, ino)
 
-    @router.get("/v1/newest")
+    @router.get("/v1/newest", responses=problems(404))
     async def newest(
         request: Request,
-        limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
+        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = 100,
         after: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = 0,
         before: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = TIME_MAX_S,
         endings: Annotated[str, Query(pattern=ENDINGS_PATTERN)] = "",
+        ino: Bytes64 = ROOT_INODE,
     ) -> ListedOut:
-        """The files that were changed last between two times in Unix seconds; ``endings``: such as jpg,png."""
+        """The files below ``ino`` that were changed last between two times in Unix seconds; ``endings``: jpg,png."""
         return await finding.newest(
-            _person(request), limit, after, before, endings.split(",") if endings else []
+            _person(request), limit, after, before, endings.split(",") if endings else [], ino
         )
 
     @router.get("/v1/page", responses=problems(404))
@@ -197,9 +201,14 @@ def make_finding_routes(finding: Finding) -> APIRouter:
         return await finding.numbered(_person(request), [int(ino) for ino in inos.split(",")])
 
     @router.get("/v1/sizes")
-    async def sizes(request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)]) -> SizesOut:
-        """The bytes below folders; ``inos``: up to 500 numbers, with commas between them."""
-        return await finding.sizes(_person(request), [int(ino) for ino in inos.split(",")])
+    async def sizes(
+        request: Request, inos: Annotated[str, Query(pattern=INOS_PATTERN)], whole: bool = False
+    ) -> SizesOut:
+        """The bytes below folders; ``inos``: up to 500 numbers, with commas between them.
+
+        The folders share a limit of 100,000 names, unless ``whole`` is set.
+        """
+        return await finding.sizes(_person(request), [int(ino) for ino in inos.split(",")], whole=whole)
 
     return router
 

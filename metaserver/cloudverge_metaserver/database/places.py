@@ -8,17 +8,18 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.keys import Name
 
 SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
+DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
 
-_PLACES: Final = """
+_PLACES: Final = f"""
     with recursive up(ino, at, names) as (
-        select ino, ino, '{}'::bytea[] from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0
+        select ino, ino, '{{}}'::bytea[] from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0
         union all
         select u.ino, d.parent, d.name || u.names from up u cross join lateral (
             select parent, name from meta.dentries where space + 0 = $1 and ino + 0 = u.at order by dentry limit 1
-        ) d where u.at <> $3 and cardinality(u.names) < 1024
+        ) d where u.at <> $3 and cardinality(u.names) < {DEPTH_MAX}
     )
-    select ino, names from up where at = $3
-"""
+    select ino, names, at = $3 as is_whole from up where at = $3 or cardinality(names) = {DEPTH_MAX}
+"""  # noqa: S608  # our own number
 # The last name of a deleted folder that the history has, and so on up to the root.
 _OF_SNAPSHOTS: Final = """
     with recursive up(ino, at, names) as (
@@ -67,8 +68,22 @@ async def deleted_with_snapshots(connection: Connection, space: SpaceId) -> dict
 async def names_above(
     connection: Connection, space: SpaceId, inos: Sequence[int], root: InodeId = ROOT_INODE
 ) -> dict[InodeId, list[bytes]]:
-    """The names on the way from ``root`` to each of these inodes. Removed inodes and those outside are missing."""
-    return {row["ino"]: row["names"] for row in await connection.fetch(_PLACES, space, inos, root)}
+    """The names on the way from ``root`` to each of these inodes.
+
+    Removed inodes, those outside, and those deeper than DEPTH_MAX are missing.
+    """
+    return (await whole_and_deep_names(connection, space, inos, root))[0]
+
+
+async def whole_and_deep_names(
+    connection: Connection, space: SpaceId, inos: Sequence[int], root: InodeId
+) -> tuple[dict[InodeId, list[bytes]], dict[InodeId, list[bytes]]]:
+    """The result of ``names_above``, and the last names of the inodes that are too deep. These can be outside."""
+    rows = await connection.fetch(_PLACES, space, inos, root)
+    return (
+        {ino: names for ino, names, is_whole in rows if is_whole},
+        {ino: names for ino, names, is_whole in rows if not is_whole},
+    )
 
 
 async def places_of(

@@ -12,7 +12,6 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.nameindex import NameIndex, folded_name, grams_of
 from cloudverge_metaserver.namespace.paths import (
@@ -22,11 +21,13 @@ from cloudverge_metaserver.namespace.paths import (
     no_path,
     real_ino,
     shown_ino,
+    shown_names,
 )
-from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
 from cloudverge_protocol.typed import words_of
 
-CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a shared folder are looked for
+LISTED_MAX: Final = 10_000  # files that a request may ask for
+CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a folder are looked for at a time
 WALKED_MAX: Final = 100_000  # names, for the sizes of one request
 WALKED_MIN: Final = 500  # for each folder
 HARD_LINKS_MAX: Final = 10  # names that are listed for a file that is asked for by its number
@@ -52,11 +53,11 @@ _UNINDEXED: Final = f"""
 _NEWEST: Final = f"""
     select {_COLUMNS} from (
         select * from meta.inodes where space = $1 and mode & 61440 = 32768 and mtime_ns >= $2 and mtime_ns < $3
-        order by mtime_ns desc offset 0
+        order by mtime_ns desc, ino offset 0
     ) i cross join lateral (
         select * from meta.dentries
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
-    ) d limit $5
+    ) d limit $5 offset $6
 """  # noqa: S608
 _NUMBERED: Final = f"""
     select {_COLUMNS} from unnest($2::bigint[]) with ordinality k(ino, at) cross join lateral (
@@ -72,8 +73,8 @@ _PAGE: Final = f"""
         order by name offset $4 limit $5
     ) d {_INODE} order by d.name
 """  # noqa: S608
-_SIZES: Final = f"""
-    select k.ino, (
+_SIZES: Final = """
+    select k.ino, counted.* from unnest($2::bigint[]) k(ino) cross join lateral (
         with recursive below(ino, kind) as (
             select k.ino, 16384
             union all
@@ -81,10 +82,13 @@ _SIZES: Final = f"""
                 select ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
             ) d where b.kind = 16384
         )
-        select least(coalesce(sum(i.size), 0), 1e18)::bigint from (select * from below limit $3) d {_INODE}
-        where d.kind = 32768
-    ) from unnest($2::bigint[]) k(ino)
-"""  # noqa: S608
+        select count(*) as names, least(coalesce(sum(
+            case when d.kind = 32768 then (select size from meta.inodes where space = $1 and ino = d.ino) end
+        ), 0), 1e18)::bigint as size from (select * from below limit $3) d
+    ) counted
+"""
+
+_Placed = dict[bytes, asyncpg.Record]  # by their paths from the caller's root
 
 
 class ListedFile(pydantic.BaseModel):
@@ -107,9 +111,10 @@ class ListedOut(pydantic.BaseModel):
 
 
 class SizesOut(pydantic.BaseModel):
-    """The bytes below folders, by inode. Of a very large folder, only a part is counted."""
+    """The bytes below folders, by inode. ``partial``: the folders with so many names that only a part was counted."""
 
     sizes: dict[int, int]
+    partial: list[int] = []
 
 
 class Finding:
@@ -118,9 +123,11 @@ class Finding:
     def __init__(self, database: Database, index: NameIndex) -> None:
         self._database, self._index = database, index
 
-    async def search(self, identity: Identity, text: str) -> ListedOut:
-        """Up to FOUND_MAX files and folders whose name contains each word of ``text``."""
-        space, most = identity.space, _candidates(identity, FOUND_MAX)
+    async def search(
+        self, identity: Identity, text: str, limit: int = FOUND_MAX, ino: int = ROOT_INODE
+    ) -> ListedOut:
+        """Up to ``limit`` files and folders below the folder ``ino`` whose name contains each word of ``text``."""
+        space, most = identity.space, _candidates(identity, ino, limit)
         words = [each.encode(errors="surrogateescape") for each in words_of(text)]
         words = words or [folded_name(text.encode(errors="surrogateescape"))]
         async with self._database.connection() as connection:
@@ -139,19 +146,37 @@ class Finding:
                 await connection.execute("set local enable_bitmapscan = off")
             else:
                 rows += await connection.fetch(_BY_SHORT_WORDS, space, words, most)
-            return await _placed(connection, identity, rows, FOUND_MAX, is_indexed and len(rows) < most)
+            found = await _placed(connection, identity, rows, limit, await _way_to(connection, identity, ino))
+        return _listed(found, limit, is_indexed and len(rows) < most)
 
     async def newest(
-        self, identity: Identity, limit: int, after_s: int, before_s: int, endings: Sequence[str]
+        self,
+        identity: Identity,
+        limit: int,
+        after_s: int,
+        before_s: int,
+        endings: Sequence[str],
+        ino: int = ROOT_INODE,
     ) -> ListedOut:
-        """The files that were changed last, from ``after_s`` until before ``before_s``. Reads all inodes of a space."""
-        pattern, most = rf"\.({'|'.join(endings)})$" if endings else "", _candidates(identity, limit)
+        """The files below the folder ``ino`` that were changed last, from ``after_s`` until before ``before_s``.
+
+        Reads all inodes of a space. The list is shorter than ``limit`` only if it is complete.
+        """
+        pattern, most = rf"\.({'|'.join(endings)})$" if endings else "", _candidates(identity, ino, limit)
+        asked, found, offset = (
+            (identity.space, after_s * 10**9, before_s * 10**9, pattern, most),
+            _Placed(),
+            0,
+        )
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
-            rows = await connection.fetch(
-                _NEWEST, identity.space, after_s * 10**9, before_s * 10**9, pattern, most
-            )
-            return await _placed(connection, identity, rows, limit, len(rows) < most)
+            way = await _way_to(connection, identity, ino)
+            while True:
+                rows = await connection.fetch(_NEWEST, *asked, offset)
+                found |= await _placed(connection, identity, rows, limit - len(found), way)
+                if len(found) > limit or len(rows) < most:
+                    return _listed(found, limit, True)
+                offset += most
 
     async def numbered(self, identity: Identity, inos: Sequence[int]) -> ListedOut:
         """These files and folders, except those that are deleted or not below the caller's root."""
@@ -178,44 +203,60 @@ class Finding:
             files=[_file(row, row["name"]) for row in rows], is_complete=len(rows) < limit, paths={}
         )
 
-    async def sizes(self, identity: Identity, inos: Sequence[int]) -> SizesOut:
-        """The bytes of the files below each of these folders."""
+    async def sizes(self, identity: Identity, inos: Sequence[int], *, whole: bool = False) -> SizesOut:
+        """The bytes of the files below each of these folders. ``whole``: however many names they have."""
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             found = await inside(
                 connection, identity.space, identity.root, (real_ino(identity, each) for each in inos)
             )
-            most = max(WALKED_MIN, WALKED_MAX // max(1, len(found)))
+            most = ID_MAX if whole else max(WALKED_MIN, WALKED_MAX // max(1, len(found)))
             rows = await connection.fetch(_SIZES, identity.space, list(found), most)
-        return SizesOut(sizes={shown_ino(identity, ino): size for ino, size in rows})
+        return SizesOut(
+            sizes={shown_ino(identity, ino): size for ino, _, size in rows},
+            partial=[shown_ino(identity, ino) for ino, names, _ in rows if names == most],
+        )
 
 
 async def listed_by_number(connection: Connection, identity: Identity, inos: Sequence[int]) -> ListedOut:
     """Those of these inodes that lie below the caller's root, in the same order."""
     rows = await connection.fetch(_NUMBERED, identity.space, inos)
-    return await _placed(connection, identity, rows, len(rows), True)
+    return _listed(await _placed(connection, identity, rows, len(rows), []), len(rows), True)
 
 
-def _candidates(identity: Identity, wanted: int) -> int:
-    return wanted + 1 if identity.root == ROOT_INODE else CANDIDATES_MAX
+def _candidates(identity: Identity, ino: int, wanted: int) -> int:
+    return wanted + 1 if identity.root == ino == ROOT_INODE else CANDIDATES_MAX
+
+
+async def _way_to(connection: Connection, identity: Identity, ino: int) -> list[bytes]:
+    """The names from the caller's root to a folder. Raises Refused(NOT_FOUND)."""
+    if ino == ROOT_INODE:
+        return []
+    if not (found := await shown_names(connection, identity, [real_ino(identity, ino)])):
+        raise no_path()
+    return found.popitem()[1]
 
 
 async def _placed(
-    connection: Connection, identity: Identity, rows: list[asyncpg.Record], limit: int, is_complete: bool
-) -> ListedOut:
-    """The first rows that lie below the caller's root, with their paths."""
+    connection: Connection, identity: Identity, rows: list[asyncpg.Record], limit: int, way: list[bytes]
+) -> _Placed:
+    """The first rows that lie below the path ``way``. They are more than ``limit`` if there are so many."""
     folders: dict[int, list[bytes] | None] = {}
-    found: dict[bytes, asyncpg.Record] = {}
+    found = _Placed()
     for start in range(0, len(rows), FOUND_MAX):
         part = rows[start : start + FOUND_MAX]
         if new := list({row["parent"] for row in part} - folders.keys()):
-            above = await names_above(connection, identity.space, new, identity.root)
+            above = await shown_names(connection, identity, new)
             folders |= {ino: above.get(ino) for ino in new}
         for row in part:
-            if (names := folders[row["parent"]]) is not None:
+            if (names := folders[row["parent"]]) is not None and names[: len(way)] == way:
                 found[b"/".join((*names, row["name"]))] = row
         if len(found) > limit:
             break
+    return found
+
+
+def _listed(found: _Placed, limit: int, is_complete: bool) -> ListedOut:
     first = list(found.items())[:limit]
     return ListedOut(
         files=[_file(row, path) for path, row in first],

@@ -12,8 +12,9 @@ from typing import Final
 import pydantic
 
 from cloudverge_auth.tokens import INVALID_MESSAGE, Identity
+from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.places import names_above
+from cloudverge_metaserver.database.places import whole_and_deep_names
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, InodeId
@@ -42,6 +43,7 @@ _WALK: Final = """
     order by w.depth
 """
 FOUND_MAX: Final = 500
+LEFT_OUT: Final = "…"  # in place of the first names of a very deep path
 _EPOCH: Final = "select membership_epoch from meta.spaces where space = $1"
 
 
@@ -61,9 +63,21 @@ class PathOut(pydantic.BaseModel):
     chain: list[Step]
 
 
+async def shown_names(
+    connection: Connection, identity: Identity, inos: Sequence[int]
+) -> dict[InodeId, list[bytes]]:
+    """The names from the caller's root to each of these inodes. Removed inodes and those outside are missing.
+
+    A very deep path begins with LEFT_OUT. Without any path, its file would count as deleted.
+    """
+    found, deep = await whole_and_deep_names(connection, identity.space, inos, identity.root)
+    visible = await inside(connection, identity.space, identity.root, deep)
+    return found | {ino: [LEFT_OUT.encode(), *deep[ino]] for ino in visible}
+
+
 async def _paths_of(connection: Connection, identity: Identity, inos: Sequence[int]) -> dict[int, str]:
     """The paths of these inodes, as the caller sees them."""
-    found = await names_above(connection, identity.space, inos, identity.root)
+    found = await shown_names(connection, identity, inos)
     return {shown_ino(identity, ino): "/".join(map(name_text, names)) for ino, names in found.items()}
 
 

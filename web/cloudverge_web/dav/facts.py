@@ -1,11 +1,13 @@
 """The properties of files that only Nextcloud's apps know, for one request."""
 
+from contextlib import suppress
 from typing import Final
 
 from cachetools import LRUCache
 
 from cloudverge_client.api.files import Files, Path, unless_gone
 from cloudverge_client.pacing import paced
+from cloudverge_protocol.errors import Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import at_moment
@@ -15,6 +17,7 @@ from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import Visit
 
 SIZES_MAX: Final = 50_000
+NOT_COUNTED: Final = -1  # the size of a folder that apps show as pending
 SHARE_TYPES: Final = {"user": 0, "file": 0, "team": 1, "link": 3}
 
 Sizes = LRUCache[tuple[int, int, str], int]  # of folders, by space, number for apps, and ETag
@@ -106,10 +109,25 @@ class Facts:
             wanted.pop(ROOT_INODE, None)
         sizes = {ino: self._known[key] for ino, key in wanted.items() if key in self._known}
         if missing := list(wanted.keys() - sizes.keys()):
-            found = await visit.device.people.sizes(await visit.ticket(visit.opened[files]), missing)
+            found = await self._count(files, missing)
             for ino in missing:
                 sizes[ino] = self._known[wanted[ino]] = found.get(ino, 0)
+        # Before a sync app downloads a new folder, it asks for that one's size alone, to warn of a large download.
+        # Lists do without, or each change in a very large folder would have all of it counted.
+        if list(sizes.values()) == [NOT_COUNTED]:
+            [(ino, key)] = wanted.items()
+            with suppress(Unavailable):  # it takes too long
+                sizes[ino] = self._known[key] = (await self._count(files, [ino], whole=True)).get(ino, 0)
         self._sizes.update(((files, ino), size) for ino, size in sizes.items())
+
+    async def _count(self, files: Files, inos: list[int], *, whole: bool = False) -> dict[int, int]:
+        """The folders of one request share a limit of names, so those that have reached it are asked for alone."""
+        ticket = await self._visit.ticket(self._visit.opened[files])
+        found = await self._visit.device.people.sizes(ticket, inos, whole=whole)
+        sizes = found.sizes | dict.fromkeys(found.partial, NOT_COUNTED)
+        for ino in found.partial if len(inos) > 1 else ():
+            sizes |= await self._count(files, [ino])
+        return sizes
 
     def share_types(self, files: Files, inode: Inode) -> list[int]:
         """The kinds of shares that this file or folder has."""

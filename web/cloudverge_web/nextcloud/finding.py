@@ -12,13 +12,14 @@ from cachetools import LRUCache
 from fastapi import APIRouter, Request
 from starlette.responses import Response
 
-from cloudverge_client.account.answers import Listed
+from cloudverge_client.account.answers import Listed, ListedFile
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.everywhere import ask_everywhere
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_protocol.typed import words_of
 from cloudverge_web.dav.facts import Facts
@@ -29,7 +30,7 @@ from cloudverge_web.download import modified_s, type_of
 from cloudverge_web.favourites import current_favourites
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.nextcloud.ocs import answered
-from cloudverge_web.nextcloud.searchquery import FOUND_MAX, NODES_MAX, Query, query_of
+from cloudverge_web.nextcloud.searchquery import FOUND_MAX, NODES_MAX, USUAL_LIMIT, Query, query_of
 from cloudverge_web.views import url_of
 from cloudverge_web.visits import body_of, own_address, visit_of
 
@@ -58,7 +59,12 @@ def make_finding_routes() -> APIRouter:
     async def search(request: Request) -> Response:
         """The files that match."""
         tree, query = Tree(visit_of(request)), query_of(await _xml_of(request))
-        return await _listed(tree, await _find(tree, query), names_in(query.scope)[2:], query.limit)
+        found, is_enough = await _find(tree, query)
+        if not is_enough:  # apps take a short list for the whole, and this answer has no place for a remark
+            raise Refused(
+                Code.TOO_BIG, "not all files could be searched: add a word, or try again in a minute"
+            )
+        return await _listed(tree, found, names_in(query.scope)[2:], query.limit)
 
     @router.api_route(f"{ROOT}/files/{{user}}/{{path:path}}", methods=["REPORT"])
     async def favourites(request: Request, path: str) -> Response:
@@ -66,7 +72,8 @@ def make_finding_routes() -> APIRouter:
         if (await _xml_of(request)).find(".//{*}filter-rules/{*}favorite") is None:
             raise Refused(Code.INVALID, "the only report is that of favourites")
         tree = Tree(visit_of(request))
-        return await _listed(tree, await _find(tree, Query("", is_favourite=True)), names_in(path), None)
+        found, _ = await _find(tree, Query("", is_favourite=True))
+        return await _listed(tree, found, names_in(path), None)
 
     return router
 
@@ -75,38 +82,47 @@ async def _xml_of(request: Request) -> Element:
     return xml_in(await body_of(request), NODES_MAX)
 
 
-async def _find(tree: Tree, query: Query) -> list[Found]:
-    """The newest first. If a place fails, the search does: apps remove from their lists what an answer lacks."""
+async def _find(tree: Tree, query: Query, most: int = FOUND_MAX) -> tuple[list[Found], bool]:
+    """The newest first, and whether each place has given all of its files or as many as the query's limit.
+
+    No place is asked for more than ``most``. If a place fails, the search does: apps remove from their lists what an
+    answer lacks.
+    """
     visit = tree.visit
     people, places = visit.device.people, dict(await visit.places())
     if query.is_favourite:
         for place in places:
             await current_favourites(visit, place)
-        return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).marked))
+        return await _by_numbers(tree, list((await visit.remembered.of(visit.who.key)).marked)), True
     if query.number:
-        return await _by_numbers(tree, [int(query.number[:19])] if query.number[:19].isdecimal() else [])
+        return await _by_numbers(
+            tree, [int(query.number[:19])] if query.number[:19].isdecimal() else []
+        ), True
     if query.types and not query.endings:
-        return []
+        return [], True
+    below, limit = int(ROOT_INODE), min(most, max(USUAL_LIMIT, query.limit))
+    if scope := names_in(query.scope)[2:]:  # or the files of other folders would use up the limit
+        places = {}
+        with unless_gone():
+            files, inner = await tree.locate(await tree.stored(scope))
+            below, place = (await files.find(inner)).ino, visit.opened[files]
+            places = {each: found for each, found in await visit.places() if each == place}
 
     async def ask(ticket: Ticket) -> Listed:
         if words_of(query.words):
-            return await people.matches(ticket, query.words[:255])
-        return await people.newest(ticket, FOUND_MAX, query.after_s, query.before_s, query.endings)
+            return await people.matches(ticket, query.words[:255], limit, below)
+        return await people.newest(ticket, limit, query.after_s, query.before_s, query.endings, below)
 
     answers = await ask_everywhere(people, list(places.values()), ask)
     if None in answers:
         raise Unavailable(Code.UNAVAILABLE, "some of your spaces cannot be searched now: try again")
-    found = [
-        (place, each)
-        for place, answer in zip(places, answers, strict=True)
-        if answer
-        for each in answer.files
-    ]
-    return [
-        (place, each.names, each.ino)
-        for place, each in sorted(found, key=lambda each: -each[1].mtime_ns)
-        if stat.S_ISDIR(each.mode) or (stat.S_ISREG(each.mode) and not query.only_folders)
-    ]
+    found, is_enough = list[tuple[Place, ListedFile]](), True
+    for place, answer in zip(places, filter(None, answers), strict=True):
+        wanted = [each for each in answer.files if stat.S_ISDIR(each.mode) or not query.only_folders]
+        is_enough &= answer.is_complete or len(wanted) >= query.limit
+        found += [(place, each) for each in wanted if stat.S_ISDIR(each.mode) or stat.S_ISREG(each.mode)]
+    found.sort(key=lambda each: -each[1].mtime_ns)
+    return [(place, each.names, each.ino) for place, each in found], is_enough
 
 
 async def _by_numbers(tree: Tree, numbers: Sequence[int]) -> list[Found]:
@@ -170,12 +186,31 @@ def _add_unified_search(router: APIRouter) -> None:
 
         async def work() -> object:
             tree, start = Tree(visit_of(request)), max(0, cursor)
-            found = await _find(tree, Query("", term)) if words_of(term) else []
-            end = start + max(1, min(limit, FOUND_MAX))
+            found, is_whole = (
+                await _find(tree, Query("", term, limit=FOUND_MAX), USUAL_LIMIT)
+                if words_of(term)
+                else ([], True)
+            )
+            end = start + max(1, min(limit, USUAL_LIMIT))
             entries = [await _entry(tree, own_address(request), *each) for each in found[start:end]]
+            if not is_whole and len(found) <= end:
+                entries.append(_more_may_match(own_address(request)))
             return {"name": "Files", "isPaginated": len(found) > end, "entries": entries, "cursor": end}
 
         return await answered(request, version, work)
+
+
+def _more_may_match(server: str) -> dict[str, object]:
+    """The last entry of a list that is not complete. Apps have no other way to show that."""
+    return {
+        "title": "More files may match",
+        "subline": "Add a word, or search again in a minute.",
+        "resourceUrl": server,
+        "thumbnailUrl": "",
+        "icon": "",
+        "rounded": False,
+        "attributes": {},
+    }
 
 
 async def _entry(tree: Tree, server: str, place: Place, inner: Path, ino: int) -> dict[str, object]:

@@ -12,7 +12,8 @@ from xml.etree.ElementTree import Element
 from cloudverge_protocol.errors import Code, Refused
 
 NODES_MAX: Final = 300  # of a request
-FOUND_MAX: Final = 500
+USUAL_LIMIT: Final = 500  # if a request names none; Nextcloud's own server has such a default, too
+FOUND_MAX: Final = 10_000  # in each space; the metaserver refuses more
 TIME_MAX_S: Final = 9_000_000_000
 ENDINGS_MAX: Final = 200
 
@@ -28,7 +29,7 @@ class Query(NamedTuple):
     only_folders: bool = False
     after_s: int = 0
     before_s: int = TIME_MAX_S
-    limit: int = FOUND_MAX
+    limit: int = USUAL_LIMIT
 
     @property
     def endings(self) -> list[str]:
@@ -47,7 +48,6 @@ def query_of(request: Element) -> Query:
     """Raises Refused for a request that asks for something else."""
     count = (request.findtext(".//{DAV:}nresults") or "").strip()[:9]
     query = Query(request.findtext(".//{DAV:}scope/{DAV:}href") or "")
-    query = query._replace(limit=min(FOUND_MAX, int(count) or FOUND_MAX) if count.isdecimal() else FOUND_MAX)
     where = request.find(".//{DAV:}where")
     for each in () if where is None else where.iterfind(".//*"):
         if _name(each) in ("like", "eq", "gt", "gte", "lt", "lte"):
@@ -57,7 +57,8 @@ def query_of(request: Element) -> Query:
             query = query._replace(only_folders=True)
         elif _name(each) == "not":
             raise Refused(Code.INVALID, "a search cannot leave files out with 'not'")
-    return query
+    default = FOUND_MAX if query.is_favourite else USUAL_LIMIT  # apps remove the marks that an answer lacks
+    return query._replace(limit=(int(count) if count.isdecimal() else 0) or default)
 
 
 def _with(query: Query, operator: str, name: str, value: str) -> Query:

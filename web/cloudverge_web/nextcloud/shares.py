@@ -15,6 +15,7 @@ from cloudverge_client.account.answers import Grant
 from cloudverge_client.account.receivers import TEAM, Receiver, receiver_of, text_for_team
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.api.files import Path, names_in, unless_gone
+from cloudverge_client.pacing import paced
 from cloudverge_client.words.units import seconds_of
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.displaynames import person
@@ -32,7 +33,6 @@ from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import numbers_by_name
 
 API: Final = "/ocs/{version}/apps/files_sharing/api/v1"
-LISTED_MAX: Final = 500
 KINDS_OF_RECEIVERS: Final = ("users", "groups", "remotes", "remote_groups", "emails", "circles", "rooms")
 CAPABILITIES: Final = {
     "api_enabled": True,
@@ -129,7 +129,7 @@ async def _list(tree: Tree, fields: Mapping[str, str]) -> list[dict[str, Any]]:
             for each in grants
             if (each.space == place.space and each.root in inos) or (each.id == place.grant and not inner)
         ]
-    return await _described(tree, [each for each in grants if each.kind in SHARE_TYPES][:LISTED_MAX])
+    return await _described(tree, [each for each in grants if each.kind in SHARE_TYPES])
 
 
 async def _described(tree: Tree, grants: list[Grant]) -> list[dict[str, Any]]:
@@ -139,7 +139,7 @@ async def _described(tree: Tree, grants: list[Grant]) -> list[dict[str, Any]]:
     for space in {each.space for each in grants if each.direction == "given"}:
         roots = [each.root for each in grants if each.space == space]
         paths[space] = await visit.device.people.places(await visit.ticket(Place(space)), roots)
-    for each in grants:
+    async for each in paced(grants):
         is_given = each.direction == "given"
         place, text = (
             (Place(each.space), paths[each.space].get(each.root)) if is_given else (Place.of(each), "")

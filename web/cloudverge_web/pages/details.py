@@ -9,6 +9,7 @@ import trio
 from cloudverge_client.api.files import Files, Path
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.translation import _
 from cloudverge_web.devices import Place
 from cloudverge_web.localtexts import local_size
 from cloudverge_web.pages.past import versions_of
@@ -27,8 +28,9 @@ async def details_of(
     row, facts = row_of(path[-1] if path else b"", inode), None
     with trio.move_on_after(FACTS_WITHIN_S), suppress(CloudVergeError):
         if inode.is_dir and inode.entries:
-            sizes = await visit.device.people.sizes(await visit.ticket(place), [inode.ino])
-            row = row._replace(size=local_size(sizes[inode.ino]) if inode.ino in sizes else "")
+            found = await visit.device.people.sizes(await visit.ticket(place), [inode.ino])
+            size = local_size(found.sizes[inode.ino]) if inode.ino in found.sizes else ""
+            row = row._replace(size=_("at least %(size)s", size=size) if found.partial else size)
         elif thumbnails and inode.is_file and row.kind in ("image", "video"):
             facts = await thumbnails.facts(files, path[-1], inode)
     return {

@@ -38,14 +38,19 @@ def make_shortlist_routes(pages: Pages) -> APIRouter:
     @router.get("/recent")
     async def recent(request: Request) -> Response:
         """The files that anyone has added or changed last."""
-        visit = visit_of(request)
+        visit, short = visit_of(request), set[Place]()
 
         async def ask(place: Place) -> Listed:
-            return await visit.device.people.recent(await visit.ticket(place), RECENT)
+            answer = await visit.device.people.recent(await visit.ticket(place), RECENT)
+            if not answer.is_complete and len(answer.files) < RECENT:  # very many other changes came later
+                short.add(place)
+            return answer
 
         found, failed = await _find(visit, ask)
         rows = await rows_of(visit, sorted(found, key=lambda each: -each.at_s)[:RECENT])
-        return await pages.page(visit, "shortlist.html", section="recent", rows=rows, failed=failed)
+        return await pages.page(
+            visit, "shortlist.html", section="recent", rows=rows, failed=failed, is_cut=bool(short)
+        )
 
     @router.get("/favourites")
     async def favourites(request: Request) -> Response:
@@ -58,7 +63,9 @@ def make_shortlist_routes(pages: Pages) -> APIRouter:
 
         found, failed = await _find(visit, ask)
         rows = await rows_of(visit, await sorted_in_turns(found, _folders_first))
-        return await pages.page(visit, "shortlist.html", section="favourites", rows=rows, failed=failed)
+        return await pages.page(
+            visit, "shortlist.html", section="favourites", rows=rows, failed=failed, is_cut=False
+        )
 
     @router.post("/favourite/{place}/{path:path}")
     async def mark(request: Request) -> Response:
