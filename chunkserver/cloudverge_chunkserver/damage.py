@@ -4,6 +4,7 @@ Reads do not use this list; each read verifies its blocks. Heartbeats report it,
 because of it. A small file keeps it across restarts. If the file is lost, scrubbing finds the blocks again.
 """
 
+import random
 from pathlib import Path
 from typing import Final
 
@@ -42,6 +43,10 @@ class DamageList:
     def chunks(self) -> list[ChunkId]:
         """All chunks with a damaged block."""
         return list(self._bad)
+
+    def some(self, count: int) -> list[ChunkId]:
+        """At most so many, and others each time: a chunk that cannot be repaired must not hide later ones for ever."""
+        return self.chunks() if len(self._bad) <= count else random.sample(self.chunks(), count)
 
     def blocks(self, chunk: ChunkId) -> list[int]:
         """The damaged blocks of ``chunk``, in order."""

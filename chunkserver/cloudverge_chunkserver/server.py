@@ -234,7 +234,7 @@ class ChunkServer(Member):
             capacity_bytes=store.capacity.total_bytes(room),
             open_bytes=claimed,
             chunks=store.chunks,
-            damaged=[int(chunk) for chunk in store.damage.chunks()[:DAMAGE_REPORTED_MAX]],
+            damaged=[int(chunk) for chunk in store.damage.some(DAMAGE_REPORTED_MAX)],
             full=free < CHUNK_BYTES,
             disk=room.disk,
             disk_free_bytes=max(0, room.free_bytes - store.capacity.reserved_bytes(room)),

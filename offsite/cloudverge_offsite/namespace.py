@@ -214,7 +214,10 @@ def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str
             ):
                 key = int(space), int(ino)
                 is_present[key] = is_present.get(key, False) or table == "meta.extents"
-    return len(is_present), paths_of(dump, is_present)
+    unnamed = len(is_present) - NAMED_MAX
+    return len(is_present), paths_of(dump, is_present) + [f"and {unnamed} more, which are not named"] * (
+        unnamed > 0
+    )
 
 
 def partial_files(dump: Dump) -> list[tuple[int, int]]:

@@ -5,6 +5,7 @@ import os
 
 import pytest
 
+from cloudverge_chunkserver.damage import DamageList
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.scrub import Scrub
 from tests.fixtures.waiting import until
@@ -111,3 +112,11 @@ async def test_short_runs_verify_all_chunks_in_turn(cluster, monkeypatch):
         for task in running:
             task.cancel()
     assert checked == [5, 261, 6, 5]
+
+
+def test_each_damaged_chunk_is_reported_although_one_report_has_room_for_only_some():
+    damage = DamageList()
+    for chunk in (1, 2, 3):
+        damage.add(chunk, [0])
+    reports = [damage.some(2) for _ in range(100)]
+    assert ({len(each) for each in reports}, set().union(*reports)) == ({2}, {1, 2, 3})

@@ -57,6 +57,12 @@ def in_words(health: Health) -> list[str]:
         told = [
             "very many files of this space lack copies now, so some may be missing here: see cv nodes and cv repairs"
         ]
+    elif health.has_unasked_chunks:
+        told = [
+            "this space is so large that only its chunks with the fewest known copies were checked: cv fsck checks all"
+        ]
+        if not health.files:
+            return [*told, "the checked copies are good"]
     elif not health.files:
         moved = (
             ["what is in a bucket has its only copy there"]

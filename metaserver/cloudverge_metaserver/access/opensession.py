@@ -87,10 +87,11 @@ _SESSION: Final = """
 _INCARNATION: Final = """
     insert into meta.incarnations (session, space) values ($1, $2) returning incarnation
 """
-# "+ 0" keeps the planner from reading all inodes of the space.
+# "+ 0" keeps the planner from reading all inodes of the space. A mount clears only the marks that it is told of,
+# so the limit is well above the 100,000 unsent files that it can have.
 _UPLOADS: Final = """
     select ino from meta.inodes where upload <> '' and substr(upload, 1, 8) = int8send($2::bigint) and space + 0 = $1
-    limit 50000
+    limit 200000
 """
 _END_EARLIER: Final = """
     update meta.incarnations set fenced_at = clock_timestamp()

@@ -31,7 +31,6 @@ from cloudverge_protocol.ids import ChunkId, SpaceId
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-FINDINGS_MAX: Final = 1000
 EXAMPLES: Final = 5  # of each kind of fault
 SETTLED_WITHIN_S: Final = 15
 QUERY_WITHIN_S: Final = 3600.0
@@ -196,8 +195,7 @@ class Consistency:
         for fault, examples in found.faults.items():
             corrected = progress.repairs and fault in found.counted
             shown = tuple(examples[:EXAMPLES])
-            if len(progress.findings) < FINDINGS_MAX:
-                progress.findings.append(Finding(space, fault, len(examples), shown, corrected))
+            progress.findings.append(Finding(space, fault, len(examples), shown, corrected))
 
     async def _known_servers(self) -> list[ServerRow]:
         """After a start, wait until each server has reported or is silent."""
@@ -235,7 +233,7 @@ class Consistency:
         for space in spaces:
             files = sorted(await self._health.unreadable_files(space, away))
             progress.unreadable_files += len(files)
-            if files and len(progress.findings) < FINDINGS_MAX:
+            if files:
                 shown = tuple(map(str, files[:EXAMPLES]))
                 progress.findings.append(Finding(space, "files that cannot be read", len(files), shown))
         # The copies on silent servers are counted as missing. Those on these servers are not, yet.

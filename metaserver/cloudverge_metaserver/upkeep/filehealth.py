@@ -29,7 +29,7 @@ from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
-from cloudverge_metaserver.namespace.paths import PathOut, Paths, real_ino, shown_ino
+from cloudverge_metaserver.namespace.paths import LEFT_OUT, PathOut, Paths, real_ino, shown_ino
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.movedcopies import MovedCopies
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
@@ -112,7 +112,8 @@ class FileOut(pydantic.BaseModel):
 class HealthOut(pydantic.BaseModel):
     """``servers``: of a file. ``files``: those with too few copies, the worst first, but not more than some hundred.
 
-    ``is_complete``: all chunks in doubt were examined.
+    ``is_complete``: all chunks in doubt were examined, and all their files are listed. ``has_unasked_chunks``: the
+    space has so many chunks that the servers were asked only about those with the fewest known copies.
     """
 
     kind: str
@@ -120,6 +121,7 @@ class HealthOut(pydantic.BaseModel):
     servers: list[CopiesOut]
     files: list[FileOut]
     is_complete: bool = True
+    has_unasked_chunks: bool = False
 
 
 class Copy(NamedTuple):
@@ -240,7 +242,7 @@ class FileHealth:
     async def _examine(self, identity: Identity, found: PathOut) -> HealthOut:
         space, above = SpaceId(identity.space), "/".join(step.name for step in found.chain[1:])
         file = 0 if found.kind == "folder" else real_ino(identity, found.ino)
-        is_complete, used = True, dict[ChunkId, set[int]]()
+        is_complete, has_unasked_chunks, used = True, False, dict[ChunkId, set[int]]()
         if file:
             chunks = await self._copies_of(
                 {extent.chunk async for _, extent in self._extents(space, file)}, set()
@@ -248,8 +250,9 @@ class FileHealth:
             used = await self._used_blocks(space, file, chunks)
         else:
             async with self._database.connection() as connection:
-                doubtful = [row["chunk"] for row in await connection.fetch(_DOUBTFUL, space, ASKED_MAX)]
-            chunks = await self._copies_of(doubtful, set())
+                doubtful = [row["chunk"] for row in await connection.fetch(_DOUBTFUL, space, ASKED_MAX + 1)]
+            has_unasked_chunks = len(doubtful) > ASKED_MAX
+            chunks = await self._copies_of(doubtful[:ASKED_MAX], set())
             lacking = [number for number, each in chunks.items() if each.lacks_copies]
             lacking.sort(key=lambda number: sum(copy.is_good for copy in chunks[number].copies))
             for number in lacking[CHUNKS_MAX:]:
@@ -259,13 +262,15 @@ class FileHealth:
         if file:
             files = [FileOut(path=above, lost_bytes=size_bytes) for size_bytes in affected.values()]
         else:
-            files = await self._named(identity, affected, above)
+            files, are_all_named = await self._named(identity, affected, above)
+            is_complete &= are_all_named
         return HealthOut(
             kind=found.kind,
             replicas=min((each.wanted for each in chunks.values()), default=0),
             servers=_by_server(chunks.values()) if file else [],
             files=files,
             is_complete=is_complete,
+            has_unasked_chunks=has_unasked_chunks,
         )
 
     async def _used_blocks(
@@ -350,20 +355,22 @@ class FileHealth:
         weak = frozenset(block for block in _ALL_BLOCKS if copies[block] < chunk.wanted)
         return Blocks(_ALL_BLOCKS.difference(copies), weak)
 
-    async def _named(self, identity: Identity, affected: Mapping[InodeId, int], above: str) -> list[FileOut]:
-        """The affected files below the path ``above``, the worst first."""
+    async def _named(
+        self, identity: Identity, affected: Mapping[InodeId, int], above: str
+    ) -> tuple[list[FileOut], bool]:
+        """The affected files below the path ``above``, the worst first, and whether these are all."""
         worst, found = sorted(affected, key=lambda ino: -affected[ino]), list[FileOut]()
         for at in range(0, len(worst), NAMED_AT_ONCE):
+            if len(found) >= FILES_MAX:
+                return sorted(found, key=lambda file: -file.lost_bytes), False
             shown = {shown_ino(identity, ino): affected[ino] for ino in worst[at : at + NAMED_AT_ONCE]}
             paths = await self._paths.places(identity, list(shown))
             found += [
                 FileOut(path=path, lost_bytes=shown[ino])
                 for ino, path in paths.items()
-                if not above or path.startswith(f"{above}/")
+                if not above or path.startswith((f"{above}/", f"{LEFT_OUT}/"))
             ]
-            if len(found) >= FILES_MAX:
-                break
-        return sorted(found, key=lambda file: -file.lost_bytes)
+        return sorted(found, key=lambda file: -file.lost_bytes), True
 
 
 def _copy(place: Place, row: asyncpg.Record, state: ReplicaState | None) -> Copy:

@@ -111,7 +111,10 @@ _CHUNKS: Final = f"""
         from meta.replicas where chunk = c.chunk and state <> 6 and server <> all(d.differing)
     ) r
 """  # noqa: S608  # our own text
-_DAMAGED: Final = "select chunk from meta.chunks where state in (1, 3) and state = 3 limit $1"
+# In random order, or chunks that no server has would keep all later ones from being looked for.
+_DAMAGED: Final = (
+    "select chunk from meta.chunks where state in (1, 3) and state = 3 order by random() limit $1"
+)
 _TRIED: Final = """
     update meta.chunks set tried_at = clock_timestamp() + $2::float8 * interval '1 s' where chunk = any($1::bigint[])
 """

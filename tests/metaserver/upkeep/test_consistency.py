@@ -5,7 +5,7 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.audit.recorder import Auditor
-from cloudverge_metaserver.upkeep.consistency import Consistency, Progress
+from cloudverge_metaserver.upkeep.consistency import Consistency, Finding, Progress
 from cloudverge_metaserver.upkeep.inventory import Inventory
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.operations import Link, Unlink
@@ -70,3 +70,12 @@ async def test_each_kind_of_fault_is_found(world, check, fault):
     assert corrected == found & set(CORRECTED)
     if fault in CORRECTED:
         assert (await check()).findings == []
+
+
+async def test_a_fault_is_reported_after_a_thousand_corrected_ones(world, check):
+    await world.sql(FAULTS["files without a name"])
+    progress = Progress(True, findings=[Finding(SpaceId(2), CORRECTED[0], 1, (), corrected=True)] * 1000)
+    await Consistency(world.database, None, AuditLog(world.database, Auditor(world.database)).check).check(
+        SpaceId(1), progress
+    )
+    assert "files without a name" in [each.fault for each in progress.findings if not each.corrected]

@@ -216,3 +216,9 @@ async def test_files_on_a_full_machine_get_a_copy_on_the_new_one(world):
     while await repairer.run():
         pass
     assert await world.value("select count(*) from meta.replicas where state = 2 and server = $1", new) == 3
+
+
+async def test_chunks_that_no_server_has_do_not_keep_others_from_being_looked_for(world):
+    await seal(world, 3)
+    await world.sql("update meta.chunks set state = 3")
+    assert len({await world.value(repair._DAMAGED, 1) for _ in range(100)}) == 3
