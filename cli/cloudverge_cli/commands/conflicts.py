@@ -6,7 +6,7 @@ from typing import Annotated
 import typer
 
 from cloudverge_cli.commands.status import mounts_of
-from cloudverge_cli.commands.tables import show
+from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.journal.conflictlist import UNMOVED, Conflict, ConflictList
 from cloudverge_client.words.units import show_when
 from cloudverge_protocol.plurals import count_in_words
@@ -30,6 +30,11 @@ def conflicts(
     for record in (each for each in mounts_of(path, idle=True) if each.cache_dir):
         listed = ConflictList(Path(record.cache_dir))
         found += [(record.mountpoint, conflict) for conflict in listed.read()]
+        if listed.is_full():
+            say(
+                f"the list of conflicts of {record.mountpoint} is full, so later ones are only in the log of the "
+                "mount: cv conflicts --done makes room"
+            )
         if done:
             listed.clear()
     if done:

@@ -22,12 +22,13 @@ from cloudverge_client.words.reach import why as why_reaches
 from cloudverge_client.words.rightsentences import Naming, people_named
 from cloudverge_client.words.sentences import sentences_of
 from cloudverge_client.words.units import show_when
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.terminaltext import clean_lines
 
 NEWEST = 50
-PAGES_MAX = 100
-PAGE_MAX = 500  # entries; the server refuses more
+PAGE_MAX = cap(500, tiny=3)  # entries; the server refuses more
+RIGHTS_PAGE_MAX = cap(1000, tiny=3)
 ENTRIES_MAX = 5000  # from which the sentences are made
 
 
@@ -137,14 +138,14 @@ def log(
     async def ask(people: People) -> None:
         found = await find(people, located, departed=True)
         files = await _files_log(people, found, limit if as_json else ENTRIES_MAX, 0 if as_json else limit)
-        rights = await people.rights_log(found.space, limit=1000)
         _, grants, _ = await _rules(people, found)
         reaching = [each for each in grants if each.root in found.chain]
+        numbers = {each.id for each in reaching}
+        rights = await _rights_log(people, found, numbers, limit)
         if as_json:
             intact = {"files": files.intact, "rights": rights.intact}
             show_json({"entries": merged(files, rights, found.path, reaching, limit), "intact": intact})
         else:
-            numbers = {each.id for each in reaching}
             wanted = concerning(rights.entries, found.path, numbers)
             _show_sentences(files, wanted, limit, await _naming(people, found.space))
         _say_if_broken(files, rights)
@@ -159,7 +160,7 @@ async def _pages(people: People, found: Found, limit: int, sentences: int, *, be
     """
     entries: list[LogEntry] = []
     intact, before = True, None
-    for _ in range(PAGES_MAX):
+    while True:
         page = await people.files_log(
             found.ticket,
             found.thing.ino,
@@ -170,8 +171,19 @@ async def _pages(people: People, found: Found, limit: int, sentences: int, *, be
         entries += page.entries
         intact, before = intact and page.intact, page.next
         if before is None or len(entries) >= limit or 0 < sentences < len(sentences_of(entries, ())):
-            break
-    return Log(entries, intact, before)
+            return Log(entries, intact, before)
+
+
+async def _rights_log(people: People, found: Found, numbers: set[int], limit: int) -> Log:
+    """As many pages as it takes to find ``limit`` changes that concern the path."""
+    entries: list[LogEntry] = []
+    intact = True
+    while True:
+        page = await people.rights_log(found.space, RIGHTS_PAGE_MAX, entries[-1].seq if entries else None)
+        entries += page.entries
+        intact = intact and page.intact
+        if len(page.entries) != RIGHTS_PAGE_MAX or len(concerning(entries, found.path, numbers)) >= limit:
+            return Log(entries, intact)
 
 
 async def _files_log(people: People, found: Found, limit: int, sentences: int) -> Log:

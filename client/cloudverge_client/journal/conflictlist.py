@@ -12,7 +12,7 @@ import structlog
 
 from cloudverge_protocol import jsontext
 
-SHOWN_MAX: Final = 1000
+SHOWN_MAX: Final = 1000  # in the status, which refers to cv conflicts for the others
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 UNMOVED: Final = "not moved here, because another device has moved or deleted it"
 
@@ -64,10 +64,16 @@ class ConflictList:
         except OSError as error:
             _log.error("the list of conflicts cannot be written", path=str(self._path), error=str(error))
 
-    def read(self) -> list[Conflict]:
-        """The newest conflicts, oldest first."""
+    def is_full(self) -> bool:
+        """Whether further conflicts are only logged."""
+        with suppress(OSError):
+            return self._path.stat().st_size >= FILE_BYTES_MAX
+        return False
+
+    def read(self, newest: int = 0) -> list[Conflict]:
+        """All conflicts, or only so many of the newest ones; oldest first."""
         try:
-            lines = self._path.read_bytes().splitlines()[-SHOWN_MAX:]
+            lines = self._path.read_bytes().splitlines()[-newest:]
         except OSError:
             return []
         found = []

@@ -19,7 +19,7 @@ from cloudverge_client.history.trashing import Trashing
 from cloudverge_client.history.trashpolicy import TrashPolicy, TrashSource
 from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.conflictlist import ConflictList
+from cloudverge_client.journal.conflictlist import SHOWN_MAX, ConflictList
 from cloudverge_client.journal.earlycommit import EarlyCommits
 from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.recovery import CatchUp, FeedSource
@@ -541,7 +541,7 @@ class Vfs:
             "open_handles": len(self.handles),
             "changed_open_files": self.handles.changed_elsewhere(),
             "set_aside": self.aside.count,
-            "conflicts": [conflict.in_words() for conflict in self.changes.conflicts.read()],
+            "conflicts": [each.in_words() for each in self.changes.conflicts.read(SHOWN_MAX)],
             **listed(found),
         }
 

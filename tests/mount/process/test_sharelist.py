@@ -1,16 +1,18 @@
 """The names of shares, their memory, and what is asked of them before an unlink."""
 
 import os
+from contextlib import nullcontext
 from pathlib import Path
 from types import SimpleNamespace
-from unittest.mock import Mock
+from unittest.mock import AsyncMock, Mock
 
 import pytest
 
+from cloudverge_client.account.identity import Identity
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_mount.kernel.mountoptions import parse_options
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.shares import sharelist, siblingfolder
+from cloudverge_mount.process.shares import grantnames, sharelist, siblingfolder
 from cloudverge_mount.process.shares.moves import Moves
 from cloudverge_mount.process.shares.sharelist import Named, Place, grant_called, proposals, settled
 from cloudverge_mount.process.shares.sharememory import ALL_BYTES, divided_memory
@@ -126,3 +128,16 @@ async def test_an_unlink_first_makes_new_changes_of_other_spaces_durable():
     with pytest.raises(Unavailable):
         await source.unlink(1, b"d")
     assert len(steps) == 5
+
+
+@pytest.mark.trio
+async def test_a_grant_for_which_the_folder_of_shares_has_no_room_is_mounted_by_its_name(monkeypatch):
+    places = {f"offer {number}": (0, number) for number in range(1, sharelist.LIVE_MAX + 2)}
+    identity = Mock(Identity, places=AsyncMock(return_value=places))
+    endpoints = Mock(auth_url="http://127.0.0.1:1", tls=lambda: None)
+    monkeypatch.setattr(grantnames, "_stored", lambda config: [])
+    monkeypatch.setattr(grantnames, "locate", lambda config: endpoints)
+    monkeypatch.setattr(grantnames, "AuthClient", lambda *_: nullcontext())
+    monkeypatch.setattr(grantnames, "make_identity", lambda *_: identity)
+    config = MountConfig(Path("/cloud"), Path("/cluster"), grant_name=f"offer {len(places)}")
+    assert (await grantnames.with_grant_number(config)).grant == len(places)

@@ -29,7 +29,8 @@ async def with_grant_number(config: MountConfig) -> MountConfig:
 
         try:
             places = await (briefly(ask) if names else STARTING.call(ask))
-            names = sharelist.settled(names, sharelist.proposals(places, own_space=-1))
+            # This is also the way to the shares for which the folder "Shared" has no room.
+            names = sharelist.settled(names, sharelist.proposals(places, own_space=-1), most=len(places))
         except Unavailable:
             if not names:
                 raise

@@ -63,9 +63,9 @@ def proposals(places: Mapping[str, tuple[int, int]], own_space: int) -> dict[Pla
     return {Place(*place): name for name, place in places.items() if place[0] != own_space}
 
 
-def settled(known: Sequence[Named], proposed: Mapping[Place, str]) -> list[Named]:
-    """The list after auth has named the live shares. Beyond ``LIVE_MAX``, only new ones are left out. Pure."""
-    room = LIVE_MAX - sum(not each.has_ended and each.place in proposed for each in known)
+def settled(known: Sequence[Named], proposed: Mapping[Place, str], most: int = LIVE_MAX) -> list[Named]:
+    """The list after auth has named the live shares. Beyond ``most``, only new ones are left out. Pure."""
+    room = most - sum(not each.has_ended and each.place in proposed for each in known)
     found = []
     for each in known:
         returns = each.has_ended and each.place in proposed and room > 0
@@ -109,6 +109,7 @@ def grant_called(wanted: str, names: Sequence[Named]) -> int:
     if len(found) == 1:
         return found[0].place.grant
     listed = ", ".join(repr(each.name) for each in (found or grants)[:NAMED_MAX])
+    listed += ", and others that cv grants lists" * (len(found or grants) > NAMED_MAX)
     if found:
         raise Refused(Code.INVALID, f"several shared folders are called {wanted!r}: write one of {listed}")
     if any(wanted in (each.name, each.name.rpartition(" (")[0]) for each in live):
