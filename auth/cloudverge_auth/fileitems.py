@@ -16,12 +16,13 @@ import structlog
 from msgspec.structs import replace
 
 from cloudverge_auth.grants import Grant
+from cloudverge_host.caps import cap
 from cloudverge_protocol.ids import GrantId, InodeId
 from cloudverge_wire.database import connection
 
 BIND_WITHIN_S: Final = 4.0  # for each metaserver
 FIND_WITHIN_S: Final = 1.5
-AT_ONCE: Final = 200  # with the longest paths, they fit one request
+AT_ONCE: Final = cap(200, tiny=2)  # with the longest paths, they fit one request
 
 T = TypeVar("T")
 _log = structlog.get_logger("cloudverge.auth")

@@ -15,11 +15,12 @@ from typing import Any, Final
 
 import msgspec
 
+from cloudverge_host.caps import cap
 from cloudverge_offsite.formats import Piece, Stored
 from cloudverge_protocol.ranges import Range
 
 SAMPLE_PERCENT: Final = 100 / 30  # of the objects are read in each run, by default
-_AT_ONCE: Final = 1000
+_AT_ONCE: Final = cap(1000, tiny=3)
 _SCHEMA: Final = """
     pragma journal_mode = wal; pragma synchronous = normal;
     create table if not exists objects (

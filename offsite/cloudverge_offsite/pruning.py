@@ -7,13 +7,14 @@ from collections.abc import Callable, Iterator, Mapping, Sequence
 from itertools import islice
 from typing import Final
 
+from cloudverge_host.caps import cap
 from cloudverge_offsite import formats, keeping
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.formats import Head, Stored
 from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, Code
 
-AT_ONCE: Final = 50  # deletions after one check of the writer
+AT_ONCE: Final = cap(50, tiny=2)  # deletions after one check of the writer
 
 
 class Pruning:

@@ -9,13 +9,14 @@ from typing import Final
 from cloudverge_client.journal.subscribers import Names, Subscriber
 from cloudverge_client.pacing import Pace
 from cloudverge_client.space.vfs import Vfs
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, names_met
 
-LARGE: Final = 1000  # names
-PAGE: Final = 256
+LARGE: Final = cap(1000, tiny=5)  # names
+PAGE: Final = cap(256, tiny=5)
 
 
 class ChangedNames(Subscriber):

@@ -6,9 +6,10 @@ from typing import Final, NamedTuple
 
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.database import Listed
+from cloudverge_host.caps import cap
 from cloudverge_protocol.ids import ID_MAX
 
-PAGE: Final = 256  # names fetched at once
+PAGE: Final = cap(256, tiny=3)  # names fetched at once
 PAGES_MAX: Final = 64
 
 _dentry = itemgetter(0)

@@ -25,13 +25,14 @@ from cloudverge_client.metadata.prefetch import Ahead, Attributed
 from cloudverge_client.metadata.treerows import TreeRows
 from cloudverge_client.metadata.virtualfolders import PastSource, VirtualFolders
 from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import REGION_BYTES, DentryId, InodeId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extents, Inode
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
 from cloudverge_protocol.moments import VIRTUAL_START, moment_of
 
-BUDGET: Final = 2000
+BUDGET: Final = cap(2000, tiny=7)
 NAMES_BEFORE_LISTING: Final = 16
 FORGOTTEN_MAX: Final = 100_000  # inodes
 TOGETHER: Final = 500  # of them in one LOAD

@@ -3,12 +3,13 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import ProtocolFault
 from cloudverge_protocol.messages import Load, LoadReply
 
 K = TypeVar("K")
 
-LOAD_MAX: Final = 2000  # keys of one LOAD
+LOAD_MAX: Final = cap(2000, tiny=5)  # keys of one LOAD
 
 
 async def load_all(

@@ -24,11 +24,12 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.nameless import Orphans
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
+from cloudverge_host.caps import cap
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 
-PAGE: Final = 500
+PAGE: Final = cap(500, tiny=5)
 DOT: Final = 1
 DOT_DOT: Final = 2
 ID_BITS: Final = 44  # of the 63 bits of a cookie

@@ -11,9 +11,10 @@ from typing import Final
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.pacing import Pace
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 
-PAGE: Final = 256
+PAGE: Final = cap(256, tiny=5)
 REST_S: Final = 0.002  # the deletions of each turn must also be sent, committed and cached
 PASSES_MAX: Final = 4  # through a folder in which others keep making files
 

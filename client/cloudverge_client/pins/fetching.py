@@ -17,6 +17,7 @@ from cloudverge_client.pins.keeper import Keeper
 from cloudverge_client.pins.store import KeptStore
 from cloudverge_client.pins.tables import Tables, Version
 from cloudverge_client.pins.walking import Walker
+from cloudverge_host.caps import cap
 from cloudverge_protocol import extents as arithmetic
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.ids import InodeId, region_of
@@ -24,7 +25,7 @@ from cloudverge_protocol.inodes import Extent, Extents
 
 PART_BYTES: Final = 1024 * 1024
 AT_ONCE: Final = 8  # small files; one large file fills the line
-PAGE: Final = 500
+PAGE: Final = cap(500, tiny=3)
 RETRY_S: Final = 5.0
 YIELD_S: Final = 0.2
 YIELD_MAX_S: Final = 5.0  # before each part, so that a program that never stops reading cannot starve a pin

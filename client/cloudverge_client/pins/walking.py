@@ -13,13 +13,14 @@ from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.runner import Runner
+from cloudverge_host.caps import cap
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Extents, Inode
 
-PAGE: Final = 500
+PAGE: Final = cap(500, tiny=3)
 DEPTH_MAX: Final = 4096
 
 

@@ -23,6 +23,7 @@ from cloudverge_client.localdisk import ROOM_BYTES
 from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.space.heldfiles import HeldFile, HeldFiles
 from cloudverge_client.space.plaincopies import DISK_BLOCK_BYTES, Copies, disk_bytes
+from cloudverge_host.caps import cap
 from cloudverge_host.files import make_folder, sync_path, sync_tree
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.extents import clip
@@ -31,7 +32,7 @@ from cloudverge_protocol.inodes import Extent, Inode
 from cloudverge_protocol.messages import Load, LoadReply
 
 UNFINISHED: Final = "unfinished-copies"
-FILES_AT_ONCE: Final = 500
+FILES_AT_ONCE: Final = cap(500, tiny=3)
 
 Ask = Callable[[Load], Awaitable[LoadReply]]
 

@@ -17,6 +17,7 @@ import asyncpg
 import pydantic
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.audit import folderindex, runs
 from cloudverge_metaserver.audit.lines import COLUMNS, is_true
@@ -42,10 +43,10 @@ from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, InodeId, SpaceId
 
 LIMIT_MAX: Final = 500
-PAGE: Final = 1_000
-AT_ONCE: Final = 100  # lines whose paths are looked up together
+PAGE: Final = cap(1_000, tiny=7)
+AT_ONCE: Final = cap(100, tiny=3)  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
-CHECK_PAGE: Final = 5_000
+CHECK_PAGE: Final = cap(5_000, tiny=7)
 RUN_MAX: Final = 300  # lines of one run on a brief page
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)

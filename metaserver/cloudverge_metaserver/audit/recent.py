@@ -7,12 +7,13 @@ upload keeps the time that the file had before. Paths are those of the present, 
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import ListedFile, ListedOut, listed_by_number
 from cloudverge_protocol.ids import ID_MAX
 
-PAGE: Final = 500
+PAGE: Final = cap(500, tiny=7)
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 
 # With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.

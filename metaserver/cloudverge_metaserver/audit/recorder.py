@@ -16,6 +16,7 @@ from typing import Any, Final
 
 from msgspec.structs import replace
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.audit.lines import COLUMNS, Gathering, Line, Who, row_of
 from cloudverge_metaserver.database.database import Database
@@ -27,7 +28,7 @@ WAITING_S: Final = 60.0  # at most, however busy the space is
 BACKLOG_MAX: Final = 20_000
 PASS_MAX: Final = 20_000  # operations of one pass
 PASSES_AT_ONCE: Final = 10  # for a user who waits
-PAGE: Final = 1_000  # handled before other tasks may run
+PAGE: Final = cap(1_000, tiny=7)  # handled before other tasks may run
 KEEP_DAYS: Final = 730
 FORGET_EVERY_S: Final = 3600.0
 FORGET_AT_ONCE: Final = 5_000

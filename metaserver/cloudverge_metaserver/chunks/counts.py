@@ -6,13 +6,14 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES, has_all_copies_now
 from cloudverge_metaserver.chunks.partial import IS_HOLDER
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
 from cloudverge_metaserver.database.database import Database
 
-STEP: Final = 20_000  # chunks in one statement
+STEP: Final = cap(20_000, tiny=5)  # chunks in one statement
 SILENT_S: Final = SILENT_AFTER_S
 SEALED_WITHIN_S: Final = (
     20.0  # after a start, a chunk is DAMAGED until its servers answer and it is tried again

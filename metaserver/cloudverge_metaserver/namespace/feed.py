@@ -8,6 +8,7 @@ caller who may not see the past asks for changes of more than a minute ago.
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.admission import check_space, no_space
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
@@ -20,7 +21,8 @@ from cloudverge_protocol.messages import Feed, FeedReply
 from cloudverge_protocol.operations import ChunkDone, Forget, LogEntry, Operation
 
 PRESENT_S: Final = 60.0  # what happened earlier is the past, which only some callers may see
-FEED_MAX: Final = 10_000
+FEED_MAX: Final = 10_000  # entries that are examined for a guest
+PAGE_MAX: Final = cap(FEED_MAX, tiny=5)
 FEED_BYTES: Final = 4 * 1024 * 1024
 SILENCE: Final = ChunkDone(ChunkId(0))  # touches nothing
 
@@ -47,7 +49,7 @@ class Feeding:
         A confined session sees the changes in its folder, with its own inode numbers.
         """
         check_space(identity, message.space)
-        limit = max(1, min(message.limit, FEED_MAX))
+        limit = max(1, min(message.limit, PAGE_MAX))
         async with self._database.snapshot() as connection:
             state = await connection.fetchrow(_FEED_STATE, message.space)
             if state is None:

@@ -9,12 +9,13 @@ from typing import Final
 
 import asyncpg
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.operations import Operation
 
-STEP: Final = 1_000  # names or operations in one transaction
+STEP: Final = cap(1_000, tiny=7)  # names or operations in one transaction
 PASS_S: Final = 2.0
 
 _BEGIN: Final = (

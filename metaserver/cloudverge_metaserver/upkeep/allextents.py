@@ -7,10 +7,11 @@ from typing import Final
 
 import asyncpg
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
-REGIONS_AT_ONCE: Final = 1000
+REGIONS_AT_ONCE: Final = cap(1000, tiny=5)
 PIECES_AT_ONCE: Final = 100_000
 
 _NEXT: Final = """

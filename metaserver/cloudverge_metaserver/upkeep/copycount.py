@@ -8,6 +8,7 @@ from collections.abc import Callable, Collection
 from dataclasses import dataclass
 from typing import Final
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -15,7 +16,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.plurals import count_in_words
 
-AT_ONCE: Final = 10_000
+AT_ONCE: Final = cap(10_000, tiny=3)
 EVERY_S: Final = 3600.0  # for a pass that has failed
 
 _SPACES: Final = f"""

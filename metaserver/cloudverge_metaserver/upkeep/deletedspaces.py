@@ -13,6 +13,7 @@ from typing import Final
 
 import structlog
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.authserver import Authority
 from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.database.database import Database
@@ -21,8 +22,8 @@ from cloudverge_protocol.ids import Epoch, SpaceId
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-AT_ONCE: Final = 2_000
-CHUNKS_AT_ONCE: Final = 5_000
+AT_ONCE: Final = cap(2_000, tiny=5)
+CHUNKS_AT_ONCE: Final = cap(5_000, tiny=2)
 CLOSED_EPOCH: Final = Epoch(1 << 62)
 CLOSED_FOR_S: Final = 24 * 3600.0
 BY_SPACE: Final = (

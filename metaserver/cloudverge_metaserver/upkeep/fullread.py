@@ -11,6 +11,7 @@ from typing import Final
 
 import asyncpg
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
 from cloudverge_metaserver.database.database import Database
@@ -19,7 +20,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import Place
 
-AT_ONCE: Final = 200  # chunks
+AT_ONCE: Final = cap(200, tiny=3)  # chunks
 EXAMPLES: Final = 5
 FAILURES_MAX: Final = 3  # in a row: then the other copies on that server count as not read
 COUNTED_WITHIN_S: Final = 3600.0

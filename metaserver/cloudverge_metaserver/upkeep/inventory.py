@@ -12,6 +12,7 @@ from typing import Final
 import asyncpg
 import structlog
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.seal import confirms
@@ -26,7 +27,7 @@ from cloudverge_protocol.messages import FrameType, Place, ReplicaStat, ReplicaS
 _log = structlog.get_logger("cloudverge.metaserver")
 
 EVERY_S: Final = 24 * 3600.0
-AT_ONCE: Final = 1000
+AT_ONCE: Final = cap(1000, tiny=5)
 
 _LISTED: Final = """
     select r.chunk, r.server, s.host, s.frame_port, c.space, c.sealed_length, clock_timestamp() as at

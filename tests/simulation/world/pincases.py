@@ -76,7 +76,7 @@ async def a_pin_follows_saves_and_renames_after_many_other_changes(world):
     await _run_all(desktop)
     await desktop.sync()
     with (
-        patch.object(feed, "FEED_MAX", 20),
+        patch.object(feed, "PAGE_MAX", 20),
         patch.object(recovery, "FOREIGN_MAX", 60),
         patch.object(renames, "CHANGES_MAX", 60),
     ):

@@ -15,12 +15,13 @@ from cloudverge_client.journal.merging.outcome import Outcome, effects
 from cloudverge_client.journal.reconcile import Others, Place, Reconciler, contents_met
 from cloudverge_client.journal.unsavedattributes import Pending
 from cloudverge_client.metadata.cache import UNKNOWN, Rows
+from cloudverge_host.caps import cap
 from cloudverge_protocol.ids import FIRST_FREE_ID, ROOT_INODE, DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Create, Link, Operation, Rmdir
 from cloudverge_protocol.workset import WorkingSet
 
-PAGE: Final = 1000
+PAGE: Final = cap(1000, tiny=3)
 _UNBORN_NS: Final = -1
 
 
