@@ -2,6 +2,7 @@
 
 import codecs
 import time
+from unittest.mock import Mock
 
 import pytest
 from hypothesis import given
@@ -9,7 +10,8 @@ from hypothesis import strategies as st
 from msgspec.structs import replace
 
 from cloudverge_embedded.accesskeys import read_credentials
-from cloudverge_offsite import keeping, targets
+from cloudverge_metaserver.database.rows import pack_extents
+from cloudverge_offsite import keeping, namespace, targets
 from cloudverge_offsite.config import read_key
 from cloudverge_offsite.filling import choose
 from cloudverge_offsite.flags import chosen_head
@@ -17,6 +19,7 @@ from cloudverge_offsite.formats import PARTIAL_MAX, Head, Piece, cover, head_nam
 from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol import ranges
 from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.extents import Extent
 
 DAY_S, PAGE = 24 * 3600, 4096
 sets = st.lists(st.tuples(st.integers(0, 60), st.integers(0, 60))).map(ranges.merged)
@@ -229,3 +232,11 @@ def test_a_backup_of_an_earlier_release_with_a_future_date_is_not_taken_for_the_
         vault.put_head(head(at_s))
     with pytest.raises(Refused, match="in the future"):
         chosen_head(vault, "")
+
+
+def test_a_list_of_files_with_lacking_bytes_says_how_many_it_does_not_name(monkeypatch):
+    packed = rb"\\x" + pack_extents([Extent(0, 10, 7, 0)]).hex().encode()
+    rows = [("meta.extents", ("1", str(ino), packed)) for ino in range(namespace.NAMED_MAX + 2)]
+    monkeypatch.setattr(namespace, "paths_of", lambda dump, files: ["ann:/first"])
+    count, lines = namespace.files_with(Mock(rows=lambda columns: rows), {7: [(0, 10)]})
+    assert (count, lines) == (len(rows), ["ann:/first", "and 2 more, which are not named"])
