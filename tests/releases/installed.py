@@ -24,12 +24,14 @@ RELEASES = {
     "b9b78ce": "b9b78ce82a340ebad6db3d71f3913494107418dd",
     "df46313": "df463135640b21f4d6a024970cecfb155e45b68f",
     "3aa67781": "3aa677813ee5ccf64f68b089593849fdd3c247bb",
+    "056b1cea": "056b1cea09d80e6d198a009aa49780da99c727cd",  # the fifth: items, redo files, vaults
 }
 FIRST, *WITH_HISTORY = RELEASES
 LATEST = WITH_HISTORY[-1]
 BEFORE_OFFSITE = ("0ffb782", "b9b78ce")  # they also have no buckets, pins, second factors or Python API
 WITH_OFFSITE = [release for release in RELEASES if release not in BEFORE_OFFSITE]
 WITH_MAIL = WITH_OFFSITE[1:]  # they also have notices, favourites, and shares of files and with teams
+WITH_ITEMS = WITH_MAIL[1:]  # they also have vaults, and name stored bytes again
 PASSWORD = "a password for the tests"
 # It saves a third of each start.
 RARE_COLLECTIONS = "import atexit, gc; gc.set_threshold(50_000); atexit.register(gc.freeze)"

@@ -12,7 +12,7 @@ from pathlib import Path
 import httpx
 
 from tests.releases.installed import FIRST, RELEASES, WITH_MAIL, WITH_OFFSITE, install
-from tests.releases.socialhousehold import household_of
+from tests.releases.itemhousehold import household_of
 
 HERE = Path(__file__).parent
 LIVE = ("json ", "route ")  # kinds of lines that need a running cluster

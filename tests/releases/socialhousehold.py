@@ -6,19 +6,11 @@ import httpx
 
 from tests.auth.smtpserver import SENDER, mailbox
 from tests.releases.fullhousehold import FullHousehold
-from tests.releases.household import Household
-from tests.releases.installed import PASSWORD, WITH_MAIL, WITH_OFFSITE
+from tests.releases.installed import PASSWORD
 from tests.web.browsing import Visitor
 
 ANN, DAVE = "ann@example.org", "dave@example.org"
 DISPLAY_NAME = "Ann Miller"
-
-
-def household_of(release, programs):
-    kind = (
-        SocialHousehold if release in WITH_MAIL else FullHousehold if release in WITH_OFFSITE else Household
-    )
-    return kind(release, programs)
 
 
 class SocialHousehold(FullHousehold):

@@ -25,17 +25,20 @@ from tests.releases.installed import (
     PASSWORD,
     RELEASES,
     WITH_HISTORY,
+    WITH_ITEMS,
     WITH_MAIL,
     WITH_OFFSITE,
     install,
 )
 from tests.releases.interfaces import live_lines, static_lines, stored
-from tests.releases.socialhousehold import ANN, DAVE, DISPLAY_NAME, household_of
+from tests.releases.itemhousehold import DRAFTS, household_of
+from tests.releases.socialhousehold import ANN, DAVE, DISPLAY_NAME
 
 pytestmark = pytest.mark.timeout(900)
 with_history = pytest.mark.parametrize("home", WITH_HISTORY, indirect=True)
 with_offsite = pytest.mark.parametrize("home", WITH_OFFSITE, indirect=True)
 with_mail = pytest.mark.parametrize("home", WITH_MAIL, indirect=True)
+with_items = pytest.mark.parametrize("home", WITH_ITEMS, indirect=True)
 RENAME_WHITEOUT = 4
 
 
@@ -142,8 +145,8 @@ def test_a_released_client_reads_a_file_that_names_stored_bytes_again(home):
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
-def test_a_new_mount_uploads_every_byte_to_the_servers_of_the_last_release(tmp_path):
-    *_, release = RELEASES
+def test_a_new_mount_uploads_every_byte_to_the_servers_of_a_release_that_cannot_pin_chunks_again(tmp_path):
+    release = "3aa67781"
     with contextlib.closing(Household(release, install(release, tmp_path))) as home:
         home.up()
         device, contents = home.device(), os.urandom(3_000_000)
@@ -275,6 +278,25 @@ def test_the_shares_of_files_and_with_teams_the_notices_and_the_favourites_of_a_
     with home.visitor("ann") as ann:
         assert "<bdi>offer</bdi>" in ann.get("/favourites").text
     assert "open" in home.laptop.cv("admin", "directory")
+
+
+@with_items
+def test_a_file_that_a_release_has_saved_and_renamed_keeps_its_link_and_its_versions(home):
+    device = home.new_device_of_ann()
+    with device.mounted() as cloud:
+        versions = device.json("history", cloud / "letters/letter")
+        assert {each["size"] for each in versions} >= set(map(len, DRAFTS))
+    assert httpx.get(home.letter_link["url"] + "/file", trust_env=False, timeout=60).text == DRAFTS[1]
+
+
+@with_items
+def test_the_vault_of_a_release_is_opened_and_written_by_new_and_released_clients(home):
+    with home.laptop.mounted(), home.open_vault(home.laptop) as plain:
+        assert (plain / "diary").read_text() == "dear diary"
+        (plain / "diary").write_text("after the upgrade")
+    with home.desktop.mounted(*WITH_ACLS), home.open_vault(home.desktop) as plain:
+        assert (plain / "diary").read_text() == "after the upgrade"
+        (plain / "diary").write_text("by the release")
 
 
 def export(home, *options):
