@@ -72,6 +72,7 @@ def make_right_routes(services: Services) -> APIRouter:
     _add_links(router, services)
     _add_directory(router, services)
     _add_tickets(router, services)
+    _add_list(router, services)
 
     @router.post("/v1/grants", status_code=201, responses=refusals(403, 404, 429, 507))
     async def give(request: Request, body: bodies.NewGrant) -> bodies.GrantMade:
@@ -90,6 +91,16 @@ def make_right_routes(services: Services) -> APIRouter:
         number, token = await grants.make_token(services.pool, caller, wanted, body.label or "")
         return bodies.GrantMade(id=number, token=token)
 
+    @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
+    async def end(request: Request, grant: PathId) -> Fine:
+        """Revoke a grant, token or link."""
+        await grants.end(services.pool, caller_of_request(request), GrantId(grant))
+        return Fine()
+
+    return router
+
+
+def _add_list(router: APIRouter, services: Services) -> None:
     @router.get("/v1/grants", responses=refusals(429))
     async def list_grants(
         request: Request,
@@ -115,14 +126,6 @@ def make_right_routes(services: Services) -> APIRouter:
                 services.pool, caller, with_files=files, before=before, limit=limit
             )
         return [_shown(grant) for grant in await services.file_items.current(found)]
-
-    @router.delete("/v1/grants/{grant}", responses=refusals(403, 404))
-    async def end(request: Request, grant: PathId) -> Fine:
-        """Revoke a grant, token or link."""
-        await grants.end(services.pool, caller_of_request(request), GrantId(grant))
-        return Fine()
-
-    return router
 
 
 def _add_tickets(router: APIRouter, services: Services) -> None:

@@ -160,30 +160,7 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
 def make_finding_routes(finding: Finding) -> APIRouter:
     """The lists for the page and for apps."""
     router = APIRouter(tags=["people"], responses=_REFUSALS | problems(400, 403))
-
-    @router.get("/v1/search", responses=problems(404))
-    async def search(
-        request: Request,
-        name: Annotated[str, Query(min_length=1, max_length=255)],
-        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = FOUND_MAX,
-        ino: Bytes64 = ROOT_INODE,
-    ) -> ListedOut:
-        """The files and folders below ``ino`` whose name contains each word, regardless of case and accents."""
-        return await finding.search(_person(request), _raw(request, "name"), limit, ino)
-
-    @router.get("/v1/newest", responses=problems(404))
-    async def newest(
-        request: Request,
-        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = 100,
-        after: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = 0,
-        before: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = TIME_MAX_S,
-        endings: Annotated[str, Query(pattern=ENDINGS_PATTERN)] = "",
-        ino: Bytes64 = ROOT_INODE,
-    ) -> ListedOut:
-        """The files below ``ino`` that were changed last between two times in Unix seconds; ``endings``: jpg,png."""
-        return await finding.newest(
-            _person(request), limit, after, before, endings.split(",") if endings else [], ino
-        )
+    _add_searches(router, finding)
 
     @router.get("/v1/page", responses=problems(404))
     async def page(
@@ -211,6 +188,32 @@ def make_finding_routes(finding: Finding) -> APIRouter:
         return await finding.sizes(_person(request), [int(ino) for ino in inos.split(",")], whole=whole)
 
     return router
+
+
+def _add_searches(router: APIRouter, finding: Finding) -> None:
+    @router.get("/v1/search", responses=problems(404))
+    async def search(
+        request: Request,
+        name: Annotated[str, Query(min_length=1, max_length=255)],
+        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = FOUND_MAX,
+        ino: Bytes64 = ROOT_INODE,
+    ) -> ListedOut:
+        """The files and folders below ``ino`` whose name contains each word, regardless of case and accents."""
+        return await finding.search(_person(request), _raw(request, "name"), limit, ino)
+
+    @router.get("/v1/newest", responses=problems(404))
+    async def newest(
+        request: Request,
+        limit: Annotated[int, Query(ge=1, le=LISTED_MAX)] = 100,
+        after: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = 0,
+        before: Annotated[int, Query(ge=0, le=TIME_MAX_S)] = TIME_MAX_S,
+        endings: Annotated[str, Query(pattern=ENDINGS_PATTERN)] = "",
+        ino: Bytes64 = ROOT_INODE,
+    ) -> ListedOut:
+        """The files below ``ino`` that were changed last between two times in Unix seconds; ``endings``: jpg,png."""
+        return await finding.newest(
+            _person(request), limit, after, before, endings.split(",") if endings else [], ino
+        )
 
 
 def _person(request: Request) -> Identity:

@@ -32,14 +32,13 @@ def make_device_routes(pages: Pages, devices: Devices) -> APIRouter:
             }
             for each in reversed(found)
         ]
-        address = own_address(request)
         return await pages.page(
             visit,
             "devices.html",
             devices=shown,
             former=await visit.device.people.devices(revoked=True),
             former_max=FORMER_DEVICES_MAX,
-            address=address,
+            address=own_address(request),
             note=request.query_params.get("note", ""),
             password=password,
             new_device=new_device,
