@@ -430,7 +430,8 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
         )
     say(
-        "the bytes are not overwritten: earlier backups keep them until these backups expire. The storage disks, later"
-        " backups and the caches of devices keep them until most of the data around them is gone, which may be never. See"
-        ' "What a purge leaves" in the guide to privacy; cv backups on the server shows what holds their space'
+        "the bytes are not overwritten: earlier backups keep them until these backups expire. The storage disks,"
+        " later backups and the caches of devices keep them until most of the data around them is gone, which may"
+        ' be never. See "What a purge leaves" in the guide to privacy; cv backups on the server shows what holds'
+        " their space"
     )
