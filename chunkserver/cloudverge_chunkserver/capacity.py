@@ -23,6 +23,7 @@ class Capacity:
     stored_bytes: int = 0
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
     freed_bytes: int = 0  # since the start; writes can hide what was freed in ``stored_bytes``
+    unfreed_bytes: int = 0  # since the start: unused pages that a file system without holes has kept
 
     def freed(self, size_bytes: int) -> None:
         """Unlike ``stored_bytes -= await ...``, this reads the count after the wait, and so loses no other change."""

@@ -45,7 +45,10 @@ class Cleaner:
                 await self._workers.run(self._replicas.publish, table)
                 self._store.disk.mark(chunk, Part.TABLE, verified_at_s)  # only some blocks were read now
                 self._store.became_sealed(SealedChunk(table))
-            self._store.capacity.freed(await self._workers.run(self._free, chunk, merged, held.length))
+            if (freed := await self._workers.run(self._free, chunk, merged, held.length)) is not None:
+                self._store.capacity.freed(freed)
+            else:
+                self._store.capacity.unfreed_bytes += _size(merged) - _size(held.table.unused)
 
     def _table(self, held: SealedChunk, unused: Sequence[Range], merged: Crcs) -> Table:
         before, crcs = held.view(), held.table.crcs[:]
@@ -63,21 +66,23 @@ class Cleaner:
             return crc32c(bytes(span.size))
         return crc32c(without_unused(after, span, self._store.read_checked(chunk, before, span)))
 
-    def _free(self, chunk: ChunkId, unused: Crcs, length: int) -> int:
-        """Only the last page is freed beyond its range. Any other page can belong to a file."""
+    def _free(self, chunk: ChunkId, unused: Crcs, length: int) -> int | None:
+        """None: the disk has no holes. Only the last page is freed beyond its range: others can belong to a file."""
         disk, last = self._store.disk, length + -length % PAGE_BYTES
         try:
             before = disk.used(chunk, Part.DATA)
-            disk.free(
-                chunk, Part.DATA, [(start, last if end == length else end) for start, end in _pairs(unused)]
-            )
-            return before - disk.used(chunk, Part.DATA)
+            ranges = [(start, last if end == length else end) for start, end in _pairs(unused)]
+            return before - disk.used(chunk, Part.DATA) if disk.free(chunk, Part.DATA, ranges) else None
         except OSError as error:
             raise fault_of(error, chunk) from None
 
 
 def _pairs(unused: Crcs) -> list[Range]:
     return list(zip(unused[::2], unused[1::2], strict=True))
+
+
+def _size(unused: Crcs) -> int:
+    return sum(end - start for start, end in _pairs(unused))
 
 
 def _blocks_of(ranges: Iterable[Range]) -> list[int]:

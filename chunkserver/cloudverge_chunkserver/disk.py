@@ -78,10 +78,10 @@ class Disk(Protocol):
     def truncate(self, chunk: ChunkId, part: Part, size: int) -> None:
         """Cut the file to ``size`` bytes."""
 
-    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> None:
+    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> bool:
         """Give back the disk space of these ranges (start, end). They then read as zeroes.
 
-        Some disks cannot do this. Then the old bytes may stay.
+        Some disks cannot do this. Then the old bytes stay, and the result is False.
         """
 
     def used(self, chunk: ChunkId, part: Part) -> int:

@@ -88,12 +88,13 @@ class MemDisk:
             del file[size:]
             file.extend(bytes(size - len(file)))
 
-    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> None:
+    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> bool:
         with self._lock:
             self.fail("free", chunk, part)
             file = self._file(chunk, part)
             for start, end in ranges:
                 file[start:end] = bytes(min(end, len(file)) - start)
+        return True
 
     def used(self, chunk: ChunkId, part: Part) -> int:
         return self.size(chunk, part)

@@ -131,7 +131,7 @@ class PosixDisk:
     def truncate(self, chunk: ChunkId, part: Part, size: int) -> None:
         os.truncate(self._path(chunk, part), size)
 
-    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> None:
+    def free(self, chunk: ChunkId, part: Part, ranges: Iterable[tuple[int, int]]) -> bool:
         file = self._acquire(chunk, part)
         try:
             for start, end in ranges:
@@ -139,8 +139,10 @@ class PosixDisk:
         except OSError as error:
             if error.errno != errno.EOPNOTSUPP:
                 raise
+            return False
         finally:
             self._files.release(file)
+        return True
 
     def used(self, chunk: ChunkId, part: Part) -> int:
         status = os.stat(self._path(chunk, part))

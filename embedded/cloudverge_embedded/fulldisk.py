@@ -51,12 +51,15 @@ def full_disk(
 
 
 def _in_words(rule: _Rule) -> str:
-    if rule.keeps_history:
-        return "full disks keep the trash and earlier versions, and refuse new contents until you free space"
+    words = (
+        "full disks keep the trash and earlier versions, and refuse new contents until you free space"
+        if rule.keeps_history
+        else "full disks delete the oldest trash and earlier versions in steps, while that makes room"
+    )
     if not rule.stopped_servers:
-        return "full disks delete the oldest trash and earlier versions in steps, while that makes room"
+        return words
     nodes = ", ".join(f"storage node {each}" for each in rule.stopped_servers)
     return (
-        f"the last early deletion of history made no room on {nodes}, so no more is deleted for that disk space. "
+        f"{words}. The last early deletion made no room on {nodes}, so the deletion has stopped there. "
         "Delete the snapshots of the file system, if it has any, and then run cv full-disk retry"
     )

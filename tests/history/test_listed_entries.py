@@ -70,6 +70,22 @@ def test_the_trash_has_the_last_save_however_it_was_made_and_whoever_deleted_it(
     assert (devices[0] / "folder" / "doc").read_text() == "last save"
 
 
+def test_deleting_young_files_does_not_commit_each_of_them(cluster, devices):
+    """They are another device's, or the lock file of a loop that has begun with an old file."""
+    ours, theirs = devices
+    for number in range(200):
+        (theirs / "folder" / f"young {number}").write_text("x")
+    theirs.sync()
+    first = cluster.sql("select seq from meta.spaces where space = $1", space_of(ours))[0][0]
+    for number in range(200):
+        (ours / "folder" / f"young {number}").unlink()
+    for _ in range(200):
+        deleting_first(ours / "folder" / "doc", "locked")
+    ours.sync()
+    query = "select count(distinct xmin::text) from meta.oplog where space = $1 and seq > $2"
+    assert cluster.sql(query, space_of(ours), first)[0][0] < 150
+
+
 def test_an_old_file_stays_in_the_trash_with_the_new_folders_into_which_it_was_moved(devices):
     mount = devices[0]
     (mount / "new" / "inner").mkdir(parents=True)

@@ -112,6 +112,34 @@ def test_an_undo_in_many_parts_returns_files_and_folders_that_depend_on_each_oth
     assert contents(mount.path) == damaged
 
 
+def renumbered_through_a_new_folder(root):
+    (root / "new").mkdir()
+    for number in range(6):
+        (root / "a" / f"{number}.txt").rename(root / "new" / f"{5 - number}.txt")
+    (root / "a").rmdir()
+    (root / "new").rename(root / "a")
+
+
+def replaced_by_a_file_whose_name_gets_a_folder(root):
+    fill(root, 3)
+    shutil.rmtree(root / "a")
+    (root / "file").rename(root / "a")
+    fill(root / "file", 1)
+
+
+@pytest.mark.parametrize(
+    "change", [renumbered_through_a_new_folder, replaced_by_a_file_whose_name_gets_a_folder]
+)
+def test_the_parts_of_an_undo_get_names_that_depend_on_other_parts(mount, change):
+    fill(mount / "a", 6)
+    (mount / "file").write_text("file")
+    mount.sync()
+    before, since = contents(mount.path), time_between()
+    change(mount.path)
+    program("cv", "undo", mount.path, "--since", since, "--yes")
+    assert contents(mount.path) == before
+
+
 def test_an_undo_of_one_folder_leaves_the_many_changes_elsewhere(mount):
     fill(mount / "wanted", 3)
     fill(mount / "other")

@@ -51,6 +51,21 @@ def test_what_is_deleted_after_the_page_was_loaded_stays_in_the_trash(ann, form)
     assert list(ann.trash()) == ["/b"]
 
 
+@pytest.mark.parametrize("is_deleted", [True, False])
+def test_emptying_takes_a_listed_file_although_a_newer_one_has_got_its_name(ann, is_deleted):
+    ann.upload("a", b"listed")
+    ann.do("delete-selected", item=["a"])
+    until = until_of(ann.get(f"/trash/{ann.space}"))
+    ann.upload("a", b"newer")
+    if is_deleted:
+        ann.do("delete-selected", item=["a"])
+    ann.post(f"/trash/{ann.space}", data={"do": "empty", "until": until})
+    if not is_deleted:
+        ann.do("delete-selected", item=["a"])
+    ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a"]})
+    assert ann.trash() == {}
+
+
 @pytest.mark.parametrize("query", ["before=x", "skip=-1", "before=" + "9" * 30])
 def test_a_forged_address_of_a_page_is_refused(ann, query):
     assert ann.get(f"/trash/{ann.space}?{query}").status_code == 400

@@ -83,6 +83,14 @@ def _warn(answer: dict[str, Any]) -> None:
         say(answer["warning"])
 
 
+def _ask_to_change(path: Path, do: str, **arguments: object) -> dict[str, Any]:
+    try:
+        return ask_about(path, do, **arguments)
+    except KeyboardInterrupt:
+        say(f"if the {do} has begun to change files, the mount completes it. Otherwise nothing is changed")
+        raise
+
+
 def history(path: AnyPath, as_json: AsJson = False) -> None:
     """List the kept versions of a file, also from before a rename. cv restore --at takes their times.
 
@@ -139,7 +147,7 @@ def restore(
                 Code.CROSS_SPACE, f"{to} is not in the same mount as {path}: copy it from .snapshots"
             )
         arguments["to"] = located(to)[1]
-    answer = ask_about(path, "restore", **arguments)
+    answer = _ask_to_change(path, "restore", **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{answer.get('path_count', len(paths))} files and folders"
     stayed, version = answer.get("stayed", []), _version(path, answer, at)
@@ -247,7 +255,7 @@ def undo(
         then = show_when(plan["moment_at"])
         typer.confirm(f"Return {items_in_words(plan['count'])} to the state of {then}?", abort=True)
     before = exact_time(time.time())
-    answer = ask_about(place, "undo", since=plan["moment_at"], device=device, go=True)
+    answer = _ask_to_change(place, "undo", since=plan["moment_at"], device=device, go=True)
     again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
     again += ["--device", answer["caller"]] if answer.get("caller") else []
     typer.echo(
@@ -422,16 +430,15 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
     if not yes:
         _show_purge(path)
         typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
-    answer = ask_about(path, "purge")
+    answer = _ask_to_change(path, "purge")
     which = "only some" if answer.get("moved") else "all"
     typer.echo(f"{which} earlier versions of {clean(str(path))} are removed; cv log names this")
     if answer.get("moved"):
         say(
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
         )
+    say("the bytes are not overwritten: earlier backups keep them until these backups expire")
+    say("the storage disks, later backups and the caches of devices can keep them, too, with no time limit")
     say(
-        "the bytes are not overwritten: earlier backups keep them until these backups expire. The storage disks,"
-        " later backups and the caches of devices keep them until most of the data around them is gone, which may"
-        ' be never. See "What a purge leaves" in the guide to privacy; cv backups on the server shows what holds'
-        " their space"
+        '"What a purge leaves" in the guide to privacy tells when they go; cv backups shows what holds their space'
     )

@@ -37,7 +37,7 @@ class Past:
 
     async def trash(self, path: str = "", until: int = 0) -> ScratchList[TrashItem]:
         """All entries at or below a path: the newest deleted item of each name. ``until``: a ``TrashAnswer.seq``."""
-        found, request = ScratchList[TrashItem](), TrashRequest(path, before=until + 1 if until else 0)
+        found, request = ScratchList[TrashItem](), TrashRequest(path, until=until)
         while True:
             page = await self._past.trash(request)
             found.extend(page["deleted"])

@@ -51,6 +51,7 @@ from cloudverge_client.pacing import Pace, paced
 from cloudverge_client.progress import Progress, begin_work
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_client.servers.soleuse import SoleUse
+from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
@@ -60,6 +61,7 @@ from cloudverge_protocol.operations import Create, Operation, Setattr
 from cloudverge_protocol.plurals import count_in_words
 
 TURN: Final = 50  # files restored before other tasks can run
+LOADED_AT_ONCE: Final = cap(500, tiny=3)
 OWN_NAME: Final = b".cv-restore-%d"
 MANY_LINKS: Final = (
     "the trash cannot list so many hard links, but --at with a time before the deletion has all"
@@ -123,7 +125,7 @@ class Restoring:
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
         self._manner = manner
         self.notices = Notices(ledger.subscribers, view, on_begin, is_announced=manner.is_announced)
-        self._progress = Progress()
+        self._progress, self._total = Progress(), 0
         self.count = 0
         self.stayed = ScratchList[str]()
         self.made = ScratchMap[int, Inode]()  # the source of each new inode
@@ -170,15 +172,14 @@ class Restoring:
 
     async def run(self, jobs: ScratchList[Job]) -> Leftovers:
         """Do as much as possible. Returns what is left."""
-        self._progress, left = begin_work("restoring", len(jobs)), Leftovers()
+        left, self._total = Leftovers(), len(jobs)
         waiting = [iter(jobs)]  # the jobs of each folder on the way to the present one
         try:
             logs = await self.logs.fitting_among(jobs)
             if not logs and all(map(is_log, jobs)):
                 return self.logs.refused(jobs)
-            incomplete = [
-                (job, why) async for job in paced(jobs) if (why := await self._look_ahead(job, logs))
-            ]
+            incomplete = await self._prepare(jobs, logs)
+            self._progress = begin_work("restoring", self._total)
             waiting = [_logs_last(jobs, logs)]
             while waiting:
                 count = self.count
@@ -201,6 +202,21 @@ class Restoring:
         left.extend(self._parts)
         return left
 
+    async def _prepare(self, jobs: ScratchList[Job], logs: Collection[Job]) -> list[tuple[Job, Refused]]:
+        """Load the sources, many with each request. Returns the deleted folders that cannot come back whole."""
+        progress, rest, incomplete = (
+            begin_work("preparing", len(jobs)),
+            iter(jobs),
+            list[tuple[Job, Refused]](),
+        )
+        while part := list(itertools.islice(rest, LOADED_AT_ONCE)):
+            await self._loader.ahead_of_copying([job.source for job in part])
+            incomplete += [
+                (job, why) async for job in paced(part) if (why := await self._look_ahead(job, logs))
+            ]
+            progress.done += len(part)
+        return incomplete
+
     async def _look_ahead(self, job: Job, logs: Collection[Job]) -> Refused | None:
         """Learn what other jobs depend on. Returns the reason if a deleted folder cannot come back whole."""
         try:
@@ -212,7 +228,7 @@ class Restoring:
         if row.is_dir and moment_of(job.source) == DELETED:
             return await self._load_links(job.source)
         if row.is_dir:
-            self._progress.total = 0  # nobody has counted the files of this state
+            self._total = 0  # nobody has counted the files of this state
         return None
 
     async def _load_links(self, source: int) -> Refused | None:
@@ -225,7 +241,7 @@ class Restoring:
                 self._links[parent] = self._links.get(parent, {}) | found
                 self._copies.update((ino, ino) for ino in found.values())
             missing, after = missing + reply.missing, reply.last
-            self._progress.total += reply.names if self._progress.total else 0
+            self._total += reply.names if self._total else 0
         if missing:
             return LacksFiles(missing)
         return None if reply.is_complete else Refused(Code.TOO_MANY_LINKS, MANY_LINKS)

@@ -19,7 +19,7 @@ async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
     before = None
     while True:  # the trash lists one item for each name, so a purge can bring an older one to light
         listed, refusal = (0, 0), None
-        async for page in TrashPages(meta, Trash(form.space, before=form.until + 1)):
+        async for page in TrashPages(meta, Trash(form.space, until=form.until)):
             entries = [each.deleted for each in page]
             listed = (
                 listed[0] + len(entries),

@@ -99,23 +99,32 @@ class Undo:
     async def plan(self, parts: UndoParts, scope: Scope) -> Summary:
         """Plan the steps that lead back."""
         planner, frame = partial(self._planner, parts.places, scope), await parts.part(FRAME)
-        folders, emptied = Folders(), Counter[int]()
-        progress = begin_work("comparing", len(parts.others) + 1)
-        if parts.others:
-            folders = await planner(frame, Folders(needed=parts.groups.undone_in)).folders()
+        own = Folders(needed=parts.groups.undone_in if parts.others else ())
+        folders = await planner(frame, own).folders() if parts.others else Folders()
         self._summary.names_top = any(each[:2] == scope.top for each in frame.before)
-        for number in parts.others:
-            changed = await parts.part(number)
-            self._summary.names_top |= any(each[:2] == scope.top for each in changed.before)
-            self._others[number], own = await planner(changed, folders._replace(needed=())).plan()
-            emptied.update(own)
-            progress.done += 1
-        self._frame, _ = await planner(frame, Folders(needed=folders.needed), emptied).plan()
+        while True:
+            emptied = await self._plan_others(parts, scope, folders._replace(needed=()))
+            self._frame, names = await planner(frame, own, emptied).plan()
+            # A deleted folder may get its name only because other parts empty a new folder. Then its files return, too.
+            if not parts.others or names.restored_folders() <= set(folders.returning):
+                break
+            folders = folders._replace(returning=names.restored_folders().union(folders.returning))
         # The newest changes are undone first: what they have added may take the room that earlier deletions had freed.
         self._order = [FRAME, *reversed(parts.others)]
         async for plan in paced(self._plans()):
             self._sum_up(plan)
         return self._summary
+
+    async def _plan_others(self, parts: UndoParts, scope: Scope, folders: Folders) -> Counter[int]:
+        """Returns by how many names they make each folder shorter."""
+        emptied, progress = Counter[int](), begin_work("comparing", len(parts.others) + 1)
+        for number in parts.others:
+            changed = await parts.part(number)
+            self._summary.names_top |= any(each[:2] == scope.top for each in changed.before)
+            self._others[number], names = await self._planner(parts.places, scope, changed, folders).plan()
+            emptied.update(names.emptied())
+            progress.done += 1
+        return emptied
 
     def _sum_up(self, plan: Plan) -> None:
         summary = self._summary
@@ -171,9 +180,25 @@ class Undo:
                     self._keep(number, plan)
                 unfinished += [number] if plan.waiting else []
                 lacks_room |= any(why and why.code == Code.QUOTA for why in plan.waiting.values())
-            due = unfinished if progress.done > done and len(self._order) > 1 else []
+            goes_on = len(self._order) > 1 and (
+                progress.done > done or await self._move_aside(unfinished, progress)
+            )
+            due = unfinished if goes_on else []
             if due and lacks_room:
                 await self._restoring.make_room()
+
+    async def _move_aside(self, numbers: list[int], progress: Progress) -> bool:
+        """Parts can wait for each other's names, if a folder takes the contents of a deleted one with its name."""
+        needed, has_moved = set[Place](), False
+        async for number in paced(numbers):
+            needed |= self._stepping(self._plan_of(number), progress).needed_names()
+        for number in numbers if needed else ():
+            plan = self._plan_of(number)
+            try:
+                has_moved |= await self._stepping(plan, progress).move_aside(needed)
+            finally:
+                self._keep(number, plan)
+        return has_moved
 
     def _keep(self, number: int, plan: Plan) -> None:
         if number != FRAME:

@@ -64,6 +64,10 @@ class NamePlan:
         while self._drop_arrivals() | self._drop_departures():
             pass
 
+    def restored_folders(self) -> set[int]:
+        """The deleted folders that come back."""
+        return {each.ino for each in self.wanted.values() if each.is_deleted_folder}
+
     def emptied(self) -> Counter[int]:
         """By how many names this plan makes each folder shorter; negative: longer."""
         counts = Counter(parent for parent, _ in self.leaving)

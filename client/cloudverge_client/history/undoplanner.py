@@ -5,7 +5,6 @@ get the name of the good ones back. ``undoplan`` decides about the names.
 """
 
 import os
-from collections import Counter
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping
 from contextlib import suppress
 from dataclasses import dataclass, field
@@ -38,8 +37,8 @@ class Scope(NamedTuple):
 class Folders(NamedTuple):
     """What one part must know of the others, beside ``emptied``.
 
-    ``needed``: they have names to undo. ``inside``: they were below the user's path. ``returning``: they have their
-    old names after the undo.
+    ``needed``: they have names to undo. ``inside``: they were below the user's path. ``returning``: they are
+    deleted, and come back.
     """
 
     needed: Collection[int] = ()
@@ -105,12 +104,10 @@ class Planner:
         """For the frame: what the other parts can rely on."""
         before = await self._meant()
         names, _ = await self._name_steps(before, set(self._changed.theirs), set(self._changed.moved))
-        return self._folders._replace(
-            inside=set(before.values()), returning={each.ino for each in names.wanted.values()}
-        )
+        return self._folders._replace(inside=set(before.values()), returning=names.restored_folders())
 
-    async def plan(self) -> tuple[Plan, Counter[int]]:
-        """Also returns ``NamePlan.emptied``."""
+    async def plan(self) -> tuple[Plan, NamePlan]:
+        """Also returns the decisions about the names, on which other parts depend."""
         changed, plan, theirs = self._changed, self._plan, set[int](self._changed.theirs)
         before = await self._meant()
         names, staying = await self._name_steps(before, theirs, set(changed.moved))
@@ -131,7 +128,7 @@ class Planner:
         plan.to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
         plan.waiting = dict.fromkeys(await self._with_whole_databases(rewrites + names.steps()))
-        return plan, names.emptied()
+        return plan, names
 
     async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:
         """Logs come last, because they must stay as they are if their database does."""

@@ -5,6 +5,7 @@ after the others. If names wait for each other, one of them moves aside.
 """
 
 import stat
+from collections.abc import Container
 from contextlib import suppress
 from typing import Final
 
@@ -65,7 +66,7 @@ class Stepping:
     async def run(self) -> None:
         """Do all steps that are possible now. Raises CloudVergeError if the whole undo must stop."""
         waiting = self._plan.waiting
-        while waiting and (await self._try(waiting) or await self._move_aside(waiting)):
+        while waiting and (await self._try(waiting) or await self.move_aside(self.needed_names())):
             if any(error and error.code == Code.QUOTA for error in waiting.values()):
                 await self._restoring.make_room()
 
@@ -109,14 +110,17 @@ class Stepping:
     def _databases_of(self, step: Step) -> set[Place]:
         return set(map(database_of, places_of(step, self._plan.old_places)))
 
-    async def _move_aside(self, waiting: dict[Step, Failure | None]) -> bool:
-        """Free the names that steps wait for, if other steps will take their inodes away. Returns whether any was."""
-        needed = {
+    def needed_names(self) -> set[Place]:
+        """Those for which steps wait, because other files have them."""
+        return {
             (self._successors.get(step.parent, step.parent), step.name)
-            for step, error in waiting.items()
+            for step, error in self._plan.waiting.items()
             if error and error.code == Code.EXISTS
         }
-        count = len(self._plan.aside)
+
+    async def move_aside(self, needed: Container[Place]) -> bool:
+        """Free these names, if steps of this part will take their inodes away. Returns whether any was freed."""
+        count, waiting = len(self._plan.aside), self._plan.waiting
         for step, error in waiting.items():
             if step.kind in ("rename", "remove") and step.now and error and error.code != Code.STALE:
                 place = _source(step)

@@ -13,6 +13,7 @@ for a listing, all its pages are fetched.
 
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from contextlib import suppress
 from typing import Final, Protocol
 
 import trio
@@ -276,6 +277,22 @@ class Loader:
         await load_all(
             self._load, numbers, lambda part: Load(self._space, tuple(part), xattrs=tuple(part)), take
         )
+
+    async def ahead_of_copying(self, inos: Collection[int]) -> None:
+        """Load unknown inodes with all that a copy of a small file needs, in one request if they fit one reply."""
+        part, generation = tuple(map(InodeId, set(inos) - self._rows.known_among(inos))), self.generation
+        if len(part) < 2:
+            return
+        with suppress(ProtocolFault):  # each is then loaded in its turn
+            reply = await self._load(
+                Load(self._space, part, regions=tuple((ino, 0) for ino in part), xattrs=part)
+            )
+            if generation == self.generation:
+                unknown = [row for row in reply.inodes if self._rows.node(row.ino) is None]
+                self._put_inodes([row.ino for row in unknown], reply)
+                first = {ino: extents for ino, _, extents in reply.regions}
+                for row in unknown:
+                    self._put_first_region(row, first)
 
     def _put_inodes(self, inos: Iterable[InodeId], reply: LoadReply) -> None:
         found, xattrs = {inode.ino: inode for inode in reply.inodes}, dict(reply.xattrs)

@@ -15,12 +15,15 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import BATCH_ENTRIES_MAX, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Setattr
 
 YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash
 SAVE_GAP_NS: Final = 2 * 10**9  # between the steps of a save
+WAITS_MAX: Final = (
+    2  # for one name; a program that makes and deletes a lock file in a loop must not wait each time
+)
 UPLOAD_WITHIN_S: Final = 5.0
 SKIP_FOR_S: Final = 60.0
 NAMES_MAX: Final = 10_000
@@ -49,24 +52,25 @@ class Preserver:
         self._skip_until = float("-inf")
         self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)  # and when a rename met them
         self._had_old_files: LRUCache[int, None] = LRUCache(NAMES_MAX)  # folders from which such were deleted
-        # when a file that may be old left a name
-        self._vacated: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)
+        # when a file that may be old left a name, and how often a deletion there may still wait for the servers
+        self._vacated: LRUCache[tuple[int, bytes], tuple[int, int]] = LRUCache(NAMES_MAX)
 
     def renaming(self, parent: int, name: bytes) -> None:
         """A rename is about to change this name. Editors save in this way: the next file there is as old as this."""
         if self._old_file(parent, name) is not None:
-            self._old_names[parent, name] = self._vacated[parent, name] = self._ledger.clock_ns()
-        elif self._may_be_old(parent, name) is not None:
-            self._vacated[parent, name] = self._ledger.clock_ns()
+            self._old_names[parent, name] = self._ledger.clock_ns()
+            self._vacated[parent, name] = self._ledger.clock_ns(), WAITS_MAX
+        elif (row := self._file(parent, name)) is not None and (waits := self._waits_for(parent, name, row)):
+            self._vacated[parent, name] = self._ledger.clock_ns(), waits
 
-    def _may_be_old(self, parent: int, name: bytes) -> Inode | None:
-        """A young file that another device has made, or that took the place of an old one, as when git saves."""
-        row = self._file(parent, name)
-        if row is None or name.endswith(LOGS):
-            return None
-        vacated_ns = self._vacated.get((parent, name))
-        is_save = vacated_ns is not None and -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS
-        return row if is_save or row.version else None  # the rows of this mount's own files have no version
+    def _waits_for(self, parent: int, name: bytes, row: Inode) -> int:
+        """0 unless this young file may be a save of an old one: it is from another device, or has followed one."""
+        if name.endswith(LOGS):
+            return 0
+        if row.version:  # the rows of this mount's own files have none
+            return WAITS_MAX
+        vacated_ns, waits = self._vacated.get((parent, name), (0, 0))
+        return waits if -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS else 0
 
     def keeps_folder(self, parent: int, folder: int) -> bool:
         """Whether a young folder must go to the trash: an old file that was deleted in it is listed only there."""
@@ -108,7 +112,7 @@ class Preserver:
         if row is None:
             await self._commit_if_old(parent, name)
             return False
-        self._vacated[parent, name], self._had_old_files[parent] = self._ledger.clock_ns(), None
+        self._vacated[parent, name], self._had_old_files[parent] = (self._ledger.clock_ns(), WAITS_MAX), None
         if row.nlink != 1:
             return False
         if row.size and not row.size % PAGE_BYTES_MIN:
@@ -126,23 +130,23 @@ class Preserver:
 
     async def _commit_if_old(self, parent: int, name: bytes) -> None:
         """Only the metaserver knows the age of the file's item. It can keep the last save only if it has that save."""
-        if (row := self._may_be_old(parent, name)) is None:
+        if (row := self._file(parent, name)) is None or not (waits := self._waits_for(parent, name, row)):
             return
-        outbox, is_away = self._ledger.outbox, self._ledger.rights.contact.is_away
-        is_unsent = self._content.is_dirty(row.ino) or outbox.settled < outbox.pushed
-        if (
-            is_unsent
-            and self._view.shown(row).size
-            and not is_away
-            and trio.current_time() >= self._skip_until
-        ):
-            with trio.move_on_after(UPLOAD_WITHIN_S), suppress(CloudVergeError):
+        may_wait = not self._ledger.rights.contact.is_away and trio.current_time() >= self._skip_until
+        if may_wait and self._view.shown(row).size and self._is_unsent(row.ino):
+            with trio.move_on_after(UPLOAD_WITHIN_S) as limit, suppress(CloudVergeError):
                 await self._content.upload(row.ino)
                 await self._shipper.barrier()
-                is_unsent = False
-            if is_unsent:
+            if limit.cancelled_caught or self._content.is_dirty(row.ino):
                 self._skip_until = trio.current_time() + SKIP_FOR_S
-        self._vacated[parent, name] = self._ledger.clock_ns()
+            waits -= 1
+        self._vacated[parent, name] = self._ledger.clock_ns(), waits
+
+    def _is_unsent(self, ino: InodeId) -> bool:
+        """Older entries than the last ones are in an earlier batch than the deletion, which is all that matters."""
+        return self._content.is_dirty(ino) or any(
+            each.ino == ino for each in self._ledger.outbox.last(BATCH_ENTRIES_MAX)
+        )
 
     def keep_state(self, ino: int) -> None:
         """Keep this file as it is now. For a folder, keep all that is committed in the space."""

@@ -12,6 +12,7 @@ from heapq import nsmallest
 from itertools import chain, islice
 from typing import Final, TypeVar
 
+import trio
 from msgspec.structs import asdict, replace
 
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
@@ -106,6 +107,7 @@ class PastRequests:
 
     def __init__(self, vfs: Vfs, meta: MetaClient) -> None:
         self._vfs, self._meta = vfs, meta
+        self._turn = trio.Lock()  # a restore that is run again after Ctrl-C would collide with the first one
         self._space = vfs.ledger.rights.space
         self._files = PastFiles(vfs.ledger, vfs.runner, vfs.view, vfs.names, meta)
         self.handlers: dict[str, Handler] = {
@@ -139,7 +141,10 @@ class PastRequests:
             return await action(*arguments)
 
         await self._vfs.barriers.sync(but)
-        return await self._files.holding(with_fresh_rows)
+        if self._turn.locked():
+            begin_work("waiting for an earlier restore or undo")
+        async with self._turn:
+            return await self._files.holding(with_fresh_rows)
 
     async def _uploads_beside(self, *paths: str | None) -> set[int]:
         """The long uploads that change nothing at or below these paths, so that a request need not wait for them."""
@@ -211,7 +216,7 @@ class PastRequests:
         """One page of what was deleted at or below a path."""
         await self._sync_what_fits(await self._uploads_beside(request.path))
         below, found = shown(_names(request.path)).rstrip("/") + "/", list[TrashItem]()
-        pages = TrashPages(self._meta, Trash(self._space, before=request.before))
+        pages = TrashPages(self._meta, Trash(self._space, before=request.before, until=request.until))
         async for page in pages:
             found += (_trash_item(*each) for each in page if f"{each.path}/".startswith(below))
             if len(found) >= request.count:
@@ -578,14 +583,20 @@ class PastRequests:
     async def _purge_preview(self, request: PurgeRequest) -> Answer:
         """A request of its own, because a released mount would ignore a new field of ``purge``, and remove."""
         paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
+        top = shown(_names(request.path)).rstrip("/") + "/"
 
         async def look(message: Purge) -> None:
             nonlocal more
             after: Cursor | None = START
             while after is not None:
                 preview = await self._meta.purge_preview(replace(message, after=after))
-                paths.update(map(os.fsdecode, preview.paths))
-                more, after = more + preview.more, preview.last
+                found = set(map(os.fsdecode, preview.paths)) - paths
+                # Paths elsewhere are always told, because the user may not expect them.
+                left_out = (
+                    {path for path in found if path.startswith(top)} if len(paths) > SHOWN_MAX else set()
+                )
+                paths.update(found - left_out)
+                more, after = more + preview.more + len(left_out), preview.last
                 progress.done = len(paths) + more
 
         await self._purge(request, look)

@@ -30,9 +30,13 @@ class HistoryRequest(PathRequest, frozen=True):
 
 
 class TrashRequest(PathRequest, frozen=True):
-    """``before``: the ``next`` of the previous answer. Each answer but the last has at least ``count`` entries."""
+    """``before``: the ``next`` of the previous answer. Each answer but the last has at least ``count`` entries.
+
+    ``until``: the ``seq`` of an earlier answer, whose entries are wanted.
+    """
 
     before: int = 0
+    until: int = 0
     count: int = cap(10_000, tiny=3)
 
 

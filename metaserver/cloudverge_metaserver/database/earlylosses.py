@@ -21,8 +21,8 @@ AT_RISK: Final = (
 )
 STOPPED: Final = (
     "the disks are almost full, and deleting history made no room, so the rest of the trash and of the earlier "
-    "versions stays. Snapshots of the file system may keep the space, or another program may have taken it: "
-    "free some disk space or add a disk, and see cv full-disk on the server"
+    "versions stays. Snapshots of the file system may keep the space, or another program or the cache of a mount may "
+    "have taken it: free some disk space or add a disk, and see cv full-disk on the server"
 )
 
 _IS_SHOWN: Final = f"deleted_at > now() - interval '{SHOWN_DAYS} days'"

@@ -24,6 +24,7 @@ from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
 EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names for one page; most of them may be back
+NOW: Final = ID_MAX - 1  # later than each change; present names end at ID_MAX
 
 # SQL that tells who made the change with a seq
 WHO: Final = """
@@ -78,10 +79,11 @@ _CANDIDATES: Final = f"""
     union all
     select max(d.until), k.folder, d.name, array_agg(distinct k.parent)::text
     from unnest($3::bigint[], $4::bigint[]) k(folder, parent)
-    cross join lateral (select until, name {_DELETED_NAMES} and parent * 1 = k.parent offset 0) d
+    cross join lateral (select until, name {_DELETED_NAMES} and parent * 1 = k.parent and until * 1 <= $7 offset 0) d
     group by k.folder, d.name having max(d.until) < $5
     order by seq desc fetch first ($6::bigint) rows with ties
 """  # noqa: S608
+# The entries as they were at the seq $6: what has got the name since then does not hide them.
 # "case" keeps the slower test from the names that are in use. A file is no newer version of a folder.
 _ENTRIES: Final = f"""
     select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
@@ -92,17 +94,19 @@ _ENTRIES: Final = f"""
         select * from unnest($2::bigint[], $3::bigint[], $4::bytea[], $5::text[]) k(seq, folder, name, parents)
         where not exists (
             select from meta.past_dentries
-            where space = $1 and parent = k.folder and name = k.name and until > k.seq and deleted offset 0
+            where space = $1 and parent = k.folder and name = k.name and until > k.seq and until <= $6 and deleted
+            offset 0
         ) offset 0
     ) k cross join lateral (
         select * from (
             select n.* from unnest(k.parents::bigint[]) s(parent) cross join lateral (
                 select * from meta.past_dentries
-                where space = $1 and parent = s.parent and name = k.name and deleted offset 0
+                where space = $1 and parent = s.parent and name = k.name and until <= $6 and deleted offset 0
             ) n order by n.until desc offset 0
         ) d where case when exists (
-            select from meta.dentries n
-            where n.space = $1 and n.parent = k.folder and n.name = k.name and (n.kind = 16384 or d.kind <> 16384)
+            select from meta.names n
+            where n.space = $1 and n.parent = k.folder and n.name = k.name and n.until > $6 and n.generation <= $6
+                and (n.kind = 16384 or d.kind <> 16384)
             offset 0
         ) then false else {_IS_GONE} end limit 1
     ) d
@@ -125,8 +129,10 @@ class Page(NamedTuple):
         return self if len(rows) == len(self.rows) else Page(rows, rows[-1]["seq"])
 
 
-async def trash_page(connection: Connection, space: SpaceId, folder: InodeId, before: int | None) -> Page:
-    """One page of the space's trash, or of a ``folder`` without its sources. For ``before``, see ``Trash``."""
+async def trash_page(
+    connection: Connection, space: SpaceId, folder: InodeId, before: int | None, until: int = 0
+) -> Page:
+    """One page of the space's trash, or of a ``folder`` without its sources. For the seqs, see ``Trash``."""
     pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space)]
     if folder:
         folders = {folder} if await connection.fetchval(_IS_FOLDER, space, folder) else set()
@@ -135,12 +141,13 @@ async def trash_page(connection: Connection, space: SpaceId, folder: InodeId, be
     merged = {present for present, _ in pairs}
     pairs += ((present, present) for present in merged)
     where = list(folders - merged), [present for present, _ in pairs], [source for _, source in pairs]
-    rows, end = list[asyncpg.Record](), before or ID_MAX
+    until = min(until or NOW, NOW)
+    rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
     while True:
-        candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX)
+        candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, until)
         is_last = len(candidates) < EXAMINED_MAX
         for part in _parts(candidates, TRASH_MAX):
-            rows += await connection.fetch(_ENTRIES, space, *map(list, zip(*part, strict=True)))
+            rows += await connection.fetch(_ENTRIES, space, *map(list, zip(*part, strict=True)), until)
             end = part[-1]["seq"]
             if len(rows) >= TRASH_MAX and not (is_last and part[-1] is candidates[-1]):
                 return Page(rows, end).first(TRASH_MAX)
@@ -154,7 +161,7 @@ async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, 
         return Page([], 0)
     sources = [source for present, source in await connection.fetch(_SOURCES, space) if present == folder]
     parents = "{" + ",".join(map(str, (folder, *sources))) + "}"
-    return Page(await connection.fetch(_ENTRIES, space, [ID_MAX], [folder], [name], [parents]), 0)
+    return Page(await connection.fetch(_ENTRIES, space, [ID_MAX], [folder], [name], [parents], NOW), 0)
 
 
 async def listed_among(connection: Connection, space: SpaceId, items: Collection[int]) -> set[int]:

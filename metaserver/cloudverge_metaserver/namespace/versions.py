@@ -147,7 +147,7 @@ class PastFiles:
             if message.name:
                 page = await entry_called(connection, message.space, folder, message.name)
             else:
-                page = await trash_page(connection, message.space, folder, message.before)
+                page = await trash_page(connection, message.space, folder, message.before, message.until)
             authors = await authors_of(connection, message.space, identity.name)
             own = await connection.fetchval(_POLICY, message.space)
             kept_s = retention_of(own or await cluster_policy(connection, self._policy)).trash_s

@@ -8,11 +8,13 @@ create table meta.room_steps (
     servers bigint[] primary key, -- those on the disk
     is_limited boolean not null, -- the server's own limit decides, and not its disk
     expected_bytes bigint not null,
-    usable_bytes bigint not null, -- these three are the reading with which later ones are compared
+    usable_bytes bigint not null, -- these four are the reading with which later ones are compared
     freed_bytes bigint not null,
     held_bytes bigint not null,
-    state text not null check (state in ('waiting', 'failed', 'allows next')),
-    is_retry boolean not null
+    stored_bytes bigint not null,
+    state text not null check (state in ('waiting', 'gained', 'disturbed', 'failed', 'allows next')),
+    is_retry boolean not null,
+    is_doubtful boolean not null
 );
 
 -- true: history would give way now, but the last deletion has not made room.

@@ -75,7 +75,7 @@ class MakingRoom:
             freeable = await self._measuring.everything(shortage.servers, with_history=with_history)
             self._wait = self._wait.after_seeing(freeable.released_bytes, shortage.lacking_bytes, now_s)
             plan = plan_room(shortage, freeable, self._proven_bytes)
-        if checked.is_stopped and is_lacking and not is_kept:
+        if checked.is_stopped and is_lacking:
             await set_outlook(self._database, Outlook.STOPPED)
         else:
             await set_outlook(

@@ -20,6 +20,7 @@ from cloudverge_metaserver.upkeep.freeable import held_bytes, released_bytes
 from cloudverge_metaserver.upkeep.roomplan import Wait
 from cloudverge_metaserver.upkeep.stepcheck import (
     Gauge,
+    Need,
     Pool,
     Reading,
     State,
@@ -42,17 +43,19 @@ _GAUGES: Final = """
     from meta.servers where removed_at is null and bucket is null
 """
 _STEPS: Final = """
-    select servers, is_limited, expected_bytes, usable_bytes, freed_bytes, held_bytes, state, is_retry
+    select servers, is_limited, expected_bytes, usable_bytes, freed_bytes, held_bytes, stored_bytes, state, is_retry,
+        is_doubtful
     from meta.room_steps order by servers
 """
 _STORE: Final = """
-    insert into meta.room_steps values ($1, $2, $3, $4, $5, $6, $7, $8) on conflict (servers) do update set
-        is_limited = $2, expected_bytes = $3, usable_bytes = $4, freed_bytes = $5, held_bytes = $6, state = $7,
-        is_retry = $8
+    insert into meta.room_steps values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) on conflict (servers) do update set
+        is_limited = $2, expected_bytes = $3, usable_bytes = $4, freed_bytes = $5, held_bytes = $6, stored_bytes = $7,
+        state = $8, is_retry = $9, is_doubtful = $10
 """
 # The operator may have deleted the row meanwhile, so this must not insert it again.
 _JUDGED: Final = """
-    update meta.room_steps set usable_bytes = $2, freed_bytes = $3, held_bytes = $4, state = $5, is_retry = $6
+    update meta.room_steps set usable_bytes = $2, freed_bytes = $3, held_bytes = $4, stored_bytes = $5, state = $6,
+        is_retry = $7, is_doubtful = $8
     where servers = $1
 """
 _FORGET: Final = "delete from meta.room_steps where servers = $1"
@@ -96,18 +99,18 @@ class RoomSteps:
             gauges = await self._gauges(connection) if steps else []
             self._waits = {step: wait for step, wait in self._waits.items() if step in steps}
             for step in steps:
-                blocks = shortage is not None and step.blocks(shortage)
-                needs_held = blocks or step.state == State.WAITING  # measuring this reads all chunks
-                held = (
+                need = step.need_in(shortage)
+                needs_held = step.state == State.WAITING or (need != Need.NONE and step.state != State.GAINED)
+                held = (  # measuring this reads all chunks
                     await held_bytes(connection, step.pool.servers) if needs_held else step.before.held_bytes
                 )
-                after = await self._judge(connection, step, gauges, held)
-                if after is None:
+                after = await self._judge(connection, step, gauges, held, need)
+                if after is not None and (step.state, after.state) == (State.WAITING, State.GAINED):
                     proven += step.expected_bytes
-                elif blocks and after.state != State.ALLOWS_NEXT:
+                elif after is not None and need != Need.NONE and not after.allows_next:
                     blocking.append(after)
-                    may_end_holds &= after.lets_holds_end(held)
-        is_stopped = any(step.state == State.FAILED for step in blocking)
+                    may_end_holds &= after.lets_holds_end(held, need)
+        is_stopped = any(step.state != State.WAITING for step in blocking)
         return Checked(not blocking, may_end_holds, is_stopped, proven)
 
     async def baseline(self, connection: Connection, servers: Sequence[ServerId]) -> Baseline:
@@ -121,7 +124,7 @@ class RoomSteps:
         return Baseline(await _steps(connection), readings)
 
     async def _judge(
-        self, connection: Connection, step: Step, gauges: Sequence[Gauge], held: int
+        self, connection: Connection, step: Step, gauges: Sequence[Gauge], held: int, need: Need
     ) -> Step | None:
         servers = step.pool.servers
         after: Step | None = step._replace(state=State.ALLOWS_NEXT)
@@ -131,12 +134,14 @@ class RoomSteps:
                 self._waits.pop(step, None)  # they free their pages when they return
                 return step
             is_overdue = step.state == State.WAITING and await self._is_overdue(connection, step)
-            after = judge(step, now, is_overdue=is_overdue)
+            after = judge(step, now, need, is_overdue=is_overdue)
         if after is None:
             await connection.execute(_FORGET, servers)
         elif after != step:
-            await connection.execute(_JUDGED, servers, *after.before, after.state, after.is_retry)
-            if (step.state, after.state) == (State.WAITING, State.FAILED):
+            await connection.execute(
+                _JUDGED, servers, *after.before, after.state, after.is_retry, after.is_doubtful
+            )
+            if after.state == State.FAILED != step.state:
                 _log.warning("deleting history has made no room", servers=servers, size=step.expected_bytes)
         return after
 
@@ -181,13 +186,17 @@ async def allow_retry(connection: Connection) -> None:
 
 async def failed_steps(connection: Connection) -> list[Step]:
     """Those that have made no room, whether or not their disks lack room now."""
-    return [step for step in await _steps(connection) if step.state == State.FAILED]
+    return [step for step in await _steps(connection) if step.state in (State.FAILED, State.DISTURBED)]
 
 
 async def _steps(connection: Connection) -> list[Step]:
     return [
-        Step(Pool(tuple(servers), is_limited), expected, Reading(*before), State(state), is_retry)
-        for servers, is_limited, expected, *before, state, is_retry in await connection.fetch(_STEPS)
+        Step(
+            Pool(tuple(servers), is_limited), expected, Reading(*before), State(state), is_retry, is_doubtful
+        )
+        for servers, is_limited, expected, *before, state, is_retry, is_doubtful in await connection.fetch(
+            _STEPS
+        )
     ]
 
 
@@ -197,5 +206,5 @@ async def _store(connection: Connection, steps: Sequence[Step]) -> None:
         await connection.execute(_FORGET, step.pool.servers)
     for step in {*steps} - {*old}:
         await connection.execute(
-            _STORE, *step.pool, step.expected_bytes, *step.before, step.state, step.is_retry
+            _STORE, *step.pool, step.expected_bytes, *step.before, step.state, step.is_retry, step.is_doubtful
         )

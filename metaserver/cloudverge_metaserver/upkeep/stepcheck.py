@@ -7,18 +7,24 @@ The database knows which pages a deletion releases, but not whether the disk get
 So history goes in steps, and each step leaves a ``Step`` for each disk. A disk that lacks room allows no further
 step until it has gained half of what was expected:
 
-    WAITING -- the disk gains the space ------------------------------------------> the step is forgotten
-    WAITING -- daily backups hold the contents, so ending their holds must follow --> ALLOWS_NEXT
-    WAITING -- nothing is left to free, and the disk has not gained the space ------> FAILED
-    FAILED --- the space arrives later, for example because a snapshot has expired -> ALLOWS_NEXT
+    WAITING ---- the disk gains the space ------------------------------------------> GAINED
+    WAITING ---- daily backups hold the contents, so ending their holds must follow -> ALLOWS_NEXT
+    WAITING ---- nothing is left to free, and the disk has not gained the space -----> FAILED, or DISTURBED
+    GAINED ----- the disk has room, and the gain came at once -----------------------> the step is forgotten
+    GAINED ----- the disk lacks room, and the gain is gone --------------------------> a retry, or DISTURBED
+    FAILED ----- the space arrives later, for example when a snapshot has expired ---> a retry
+    DISTURBED -- the disk is so full that it refuses writers ------------------------> a retry
 
-Space that arrives later proves little: another program may free and take the same space every night. So if the retry
-fails, too, only the operator allows another one. Time alone never does.
+A gain that comes late, or is too large, proves little: a job may remove its temporary file just then, and make it again
+an hour later. So such a step is *doubtful*, and is compared with the disk again before the next one. A step is
+DISTURBED instead of FAILED if users wrote meanwhile, because the cache of their mount may be on the same disk.
+
+There is one retry until a step has surely made room. Only the operator allows more, and time alone never does.
 """
 
 from collections import defaultdict
 from collections.abc import Sequence
-from enum import StrEnum
+from enum import Enum, StrEnum, auto
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.shortage import Shortage
@@ -49,7 +55,7 @@ class Pool(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """The state of a pool. Writers change none of these numbers, so their growth cannot hide a gain.
+    """The state of a pool. Writers change only ``stored_bytes``, so what they store cannot hide a gain.
 
     ``usable_bytes``: the free space plus what the servers store. It falls if the disk keeps what they free.
     ``freed_bytes``: all that the servers have ever freed. It stands still on a file system without holes.
@@ -59,14 +65,25 @@ class Reading(NamedTuple):
     usable_bytes: int
     freed_bytes: int
     held_bytes: int = 0
+    stored_bytes: int = 0
 
 
 class State(StrEnum):
     """See the diagram above."""
 
     WAITING = "waiting"
+    GAINED = "gained"
+    DISTURBED = "disturbed"
     FAILED = "failed"
     ALLOWS_NEXT = "allows next"
+
+
+class Need(Enum):
+    """How full a pool is."""
+
+    NONE = auto()
+    LACKS_ROOM = auto()
+    REFUSES_WRITERS = auto()
 
 
 class Step(NamedTuple):
@@ -77,17 +94,31 @@ class Step(NamedTuple):
     before: Reading
     state: State = State.WAITING
     is_retry: bool = False
+    is_doubtful: bool = False
 
-    def blocks(self, shortage: Shortage) -> bool:
-        """Whether no history may go. A disk that has room does not keep the other disks full."""
-        lacking = {
-            server for disk in shortage.disks if disk.free_bytes < disk.needed_bytes for server in disk.ids
-        }
-        return self.state != State.ALLOWS_NEXT and bool(lacking & {*shortage.servers} & {*self.pool.servers})
+    @property
+    def is_measurable(self) -> bool:
+        """Smaller steps add up until they are."""
+        return self.expected_bytes >= MEASURABLE_BYTES
 
-    def lets_holds_end(self, held_bytes: int) -> bool:
-        """Whether daily backups keep contents that were deleted since. A purge must still free the disk (I23)."""
-        return self.state == State.FAILED and held_bytes - self.before.held_bytes >= MEASURABLE_BYTES
+    @property
+    def allows_next(self) -> bool:
+        return self.state in (State.GAINED, State.ALLOWS_NEXT) or not self.is_measurable
+
+    def need_in(self, shortage: Shortage | None) -> "Need":
+        """Of its own pool: a disk that has room does not keep the other disks full."""
+        if shortage is None:
+            return Need.NONE
+        own = {*shortage.servers} & {*self.pool.servers}
+        if any(own & {*disk.ids} for disk in shortage.refusing):
+            return Need.REFUSES_WRITERS
+        is_lacking = any(own & {*disk.ids} for disk in shortage.disks if disk.free_bytes < disk.needed_bytes)
+        return Need.LACKS_ROOM if is_lacking else Need.NONE
+
+    def lets_holds_end(self, held_bytes: int, need: Need) -> bool:
+        """Whether daily backups may give way although this step blocks. A purge must still free the disk (I23)."""
+        has_grown = held_bytes - self.before.held_bytes >= MEASURABLE_BYTES
+        return self.state != State.WAITING and (has_grown or need == Need.REFUSES_WRITERS)
 
 
 def pools_of(gauges: Sequence[Gauge]) -> list[Pool]:
@@ -112,30 +143,73 @@ def reading_of(pool: Pool, gauges: Sequence[Gauge], held_bytes: int) -> Reading 
     if not available:
         return None
     # The servers report at different moments. While they are written to, the mean fits the sum of what they store.
-    on_disk = sum(available) // len(available) + sum(each.stored_bytes for each in members)
+    stored = sum(each.stored_bytes for each in members)
+    on_disk = sum(available) // len(available) + stored
     usable = members[0].capacity_bytes if pool.is_limited else on_disk
-    return Reading(usable, sum(each.freed_bytes for each in members), held_bytes)
+    return Reading(usable, sum(each.freed_bytes for each in members), held_bytes, stored)
 
 
-def judge(step: Step, now: Reading, *, is_overdue: bool) -> Step | None:
-    """The step after a reading; None if it has made room. ``is_overdue``: the wait for its space is over."""
-    before = step.before
-    grown = now.usable_bytes - before.usable_bytes
+def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | None:
+    """The step after a reading; None if it is forgotten. ``is_overdue``: the wait for its space is over."""
     if step.state == State.WAITING:
-        freed, held = now.freed_bytes - before.freed_bytes, max(0, now.held_bytes - before.held_bytes)
-        if 2 * (grown + freed) >= step.expected_bytes:
-            return None
-        if 2 * (grown + freed + held) >= step.expected_bytes:
-            return step._replace(state=State.ALLOWS_NEXT)
-        if not is_overdue:
+        return _judge_waiting(step, now, is_overdue=is_overdue)
+    if step.state == State.GAINED:
+        if need == Need.NONE:
+            return step if step.is_doubtful else None
+        if _has_gained(step, now):
             return step
-        # What the servers free from now on belongs to other deletions, and must not count for this one.
-        usable = before.usable_bytes - freed
-        return step._replace(state=State.FAILED, before=before._replace(usable_bytes=usable))
-    if step.state == State.FAILED and not step.is_retry and 2 * grown >= step.expected_bytes:
-        return step._replace(state=State.ALLOWS_NEXT, is_retry=True)
+        failed = _failed(step, now)
+        return _retry(step) if failed.state == State.FAILED and not step.is_retry else failed
+    if step.state == State.DISTURBED and need == Need.REFUSES_WRITERS:
+        return _retry(step)
+    has_arrived = 2 * (now.usable_bytes - step.before.usable_bytes) >= step.expected_bytes
+    if has_arrived and not step.is_retry:
+        return _retry(step)
     # Holds that have ended must not hide those of a later purge.
-    return step._replace(before=before._replace(held_bytes=min(before.held_bytes, now.held_bytes)))
+    return step._replace(before=step.before._replace(held_bytes=min(step.before.held_bytes, now.held_bytes)))
+
+
+def _judge_waiting(step: Step, now: Reading, *, is_overdue: bool) -> Step:
+    before = step.before
+    is_freed = 2 * (now.freed_bytes - before.freed_bytes) >= step.expected_bytes
+    if _has_gained(step, now):
+        is_too_large = 2 * (now.usable_bytes - before.usable_bytes) > step.expected_bytes
+        is_doubtful = step.is_doubtful or is_too_large or not is_freed
+        return step._replace(
+            state=State.GAINED, is_doubtful=is_doubtful, is_retry=step.is_retry and is_doubtful
+        )
+    if _has_gained(step, now, max(0, now.held_bytes - before.held_bytes)):
+        return step._replace(state=State.ALLOWS_NEXT)
+    if is_overdue and step.is_measurable:
+        return _failed(step, now)
+    return step._replace(is_doubtful=step.is_doubtful or is_freed)
+
+
+def _freed_for(step: Step, now: Reading) -> int:
+    """Other deletions free pages, too. They must not make up for those of this step that the disk has kept."""
+    return min(now.freed_bytes - step.before.freed_bytes, step.expected_bytes)
+
+
+def _has_gained(step: Step, now: Reading, more_bytes: int = 0) -> bool:
+    grown = now.usable_bytes - step.before.usable_bytes
+    return 2 * (grown + _freed_for(step, now) + more_bytes) >= step.expected_bytes
+
+
+def _failed(step: Step, now: Reading) -> Step:
+    """What the servers free from now on belongs to other deletions, and must not count for this one."""
+    before = step.before
+    written = now.stored_bytes - before.stored_bytes + now.freed_bytes - before.freed_bytes
+    is_disturbed = (
+        8 * written >= step.expected_bytes and not step.is_retry
+    )  # a mount can have two copies of them
+    return step._replace(
+        state=State.DISTURBED if is_disturbed else State.FAILED,
+        before=before._replace(usable_bytes=before.usable_bytes - _freed_for(step, now)),
+    )
+
+
+def _retry(step: Step) -> Step:
+    return step._replace(state=State.ALLOWS_NEXT, is_retry=True)
 
 
 def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
@@ -143,7 +217,16 @@ def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
     steps = list(old)
     for step in new:
         same = [each for each in steps if {*each.pool.servers} & {*step.pool.servers}]
-        if step.expected_bytes >= MEASURABLE_BYTES and all(each.state == State.ALLOWS_NEXT for each in same):
+        if step.expected_bytes > 0 and all(each.allows_next for each in same):
             steps = [each for each in steps if each not in same]
-            steps.append(step._replace(is_retry=any(each.is_retry for each in same)))
+            small = next(
+                (each for each in same if each.state == State.WAITING and each.pool == step.pool), None
+            )
+            whole = (
+                small._replace(expected_bytes=small.expected_bytes + step.expected_bytes) if small else step
+            )
+            # A step that is still GAINED has just passed its second comparison.
+            steps.append(
+                whole._replace(is_retry=any(each.is_retry and each.state != State.GAINED for each in same))
+            )
     return steps

@@ -111,6 +111,8 @@ class Trash(Message, frozen=True):
     ``before``: only what was deleted before this seq, which is the ``next`` of the previous page; 0: all. With None,
     from clients that read only one page, that page is full unless it is the last one. ``after``: the same for the
     pages of ``links``, which begin with ``START``.
+
+    ``until``: list the entries of this seq that the trash still has, also those that later files hide; 0: of now.
     """
 
     space: SpaceId
@@ -119,6 +121,7 @@ class Trash(Message, frozen=True):
     name: bytes = b""
     before: int | None = None
     after: Cursor | None = None
+    until: int = 0
 
 
 class Deleted(Message, frozen=True):

@@ -79,7 +79,7 @@ class Disk:
 
     def restart(self):
         """All servers start anew, or another metaserver takes over."""
-        world, self.freed = self.world, 0
+        world, self.freed, self.unfreed = self.world, 0, set()
         desk = TicketDesk(world.chunks._desk.key, "c" * 32)
         self.thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
         self.cleaning = Cleaning(
@@ -89,6 +89,8 @@ class Disk:
     async def call(self, _place, _kind, message, _reply, timeout_s=0.0):
         if self.has_holes:
             self.give_back(message.chunk, message.unused)
+        else:
+            self.unfreed |= {(message.chunk, page) for page in pages_of(message.unused)}
         return Empty()
 
     def give_back(self, chunk, ranges):
@@ -104,7 +106,8 @@ class Disk:
 
     def heartbeat(self, _server):
         """A negative ``free`` is a part of the reserve."""
-        counts = {"stored_bytes": self.stored, "freed_bytes": self.freed, "available_bytes": self.free + GIB}
+        available = self.free + GIB - len(self.unfreed) * PAGE_BYTES
+        counts = {"stored_bytes": self.stored, "freed_bytes": self.freed, "available_bytes": available}
         return Heartbeat(max(0, self.free), self.size, 0, 0, False, **counts)
 
     async def report(self):
@@ -457,6 +460,58 @@ async def test_other_deletions_are_no_reason_for_a_retry_on_a_disk_without_holes
     assert await lost(disk) == 1
 
 
+@pytest.mark.parametrize(("has_snapshots", "files"), [(False, 1), (True, 2)])
+async def test_a_temporary_file_that_goes_during_each_step_does_not_excuse_them_all(
+    world, monkeypatch, has_snapshots, files
+):
+    monkeypatch.setattr(roomsteps, "SHOWN_AFTER_S", 90.0)
+    disk = await short_of_room(world, -20 * MIB)
+    disk.has_snapshots = has_snapshots
+    for _ in range(5):
+        for change, passes in ((-50 * MIB, 2), (50 * MIB, 1)):
+            disk.free += change
+            await disk.give_way(passes)
+    assert await lost(disk, 0) == files
+
+
+@pytest.mark.parametrize("has_holes", [True, False], ids=["snapshots", "no holes"])
+async def test_other_contents_that_are_written_and_freed_excuse_no_step(world, has_holes):
+    disk = await short_of_room(world, 30 * MIB)
+    disk.has_snapshots = disk.has_holes = has_holes
+    for _ in range(10):
+        disk.freed += 32 * MIB
+        await disk.give_way(1)
+    assert await lost(disk, 0) == 1
+
+
+@pytest.mark.parametrize("has_snapshots", [False, True])
+async def test_a_step_that_the_cache_of_a_writer_has_hidden_is_retried_when_writers_are_refused(
+    world, has_snapshots
+):
+    disk = await short_of_room(world, 30 * MIB)
+    disk.has_snapshots = has_snapshots
+    await disk.report()
+    await disk.thinning.run()
+    disk.stored, disk.free = disk.stored + 40 * MIB, disk.free - 120 * MIB
+    assert await lost(disk) == 1
+    disk.stored, disk.free = disk.stored + disk.free, 0
+    assert await lost(disk, 10) == (3 if has_snapshots else FILES)  # the retry needs two files for a chunk
+    assert (STOPPED in await problems(world)) == has_snapshots
+
+
+async def test_steps_that_are_too_small_to_be_measured_add_up(world):
+    disk, mount = Disk(world, 100 * GIB), await open_space(world)
+    disk.has_snapshots = True
+    for name in (b"a", b"b", b"c", b"d"):
+        await disk.report()
+        _, (file,) = await filled(mount, [6 * MIB], name)
+        await mount.do(Unlink(1, file.name, file.ino, False, NOW_NS))
+        disk.free = 80 * MIB
+        await disk.give_way(3)
+        disk.free = 50 * GIB
+    assert await trash(world) == [b"c0", b"d0"]
+
+
 async def test_the_operator_allows_one_more_step(world):
     disk = await short_of_room(world)
     disk.has_snapshots = True
@@ -468,7 +523,7 @@ async def test_the_operator_allows_one_more_step(world):
     assert STOPPED in await problems(world)
 
 
-async def test_the_holds_of_backups_do_not_go_one_by_one_on_a_disk_with_snapshots(world):
+async def held_by_three_backups(world):
     disk, mount = Disk(world, 100 * GIB), await open_space(world)
     for name in ("monday", "tuesday", "wednesday"):
         await disk.report()
@@ -483,6 +538,22 @@ async def test_the_holds_of_backups_do_not_go_one_by_one_on_a_disk_with_snapshot
             "update meta.chunks set created_at = created_at - interval '1 h', "
             "idle_since = idle_since - interval '50 min'"
         )
+    return disk
+
+
+async def test_a_failed_step_keeps_no_backup_from_freeing_a_disk_that_refuses_writers(world):
+    disk = await held_by_three_backups(world)
+    await keep_history(world)
+    disk.free = 0
+    await disk.report()
+    await disk.thinning.run()
+    disk.free -= 40 * MIB
+    await disk.give_way(12)
+    assert disk.free >= CHUNK_BYTES
+
+
+async def test_the_holds_of_backups_do_not_go_one_by_one_on_a_disk_with_snapshots(world):
+    disk = await held_by_three_backups(world)
     disk.free, disk.has_snapshots = GIB, True
     await disk.give_way()
     assert await holds(world) == ["tuesday", "wednesday"]

@@ -169,7 +169,7 @@ def make_trash_routes(pages: Pages) -> APIRouter:
             visit, "trash.html", status, place=here, section="trash", message=message, **notice_in(request),
             name=await visit.name_of(here), rows=[_row(each) for each in deleted[skip:end]], until=found["seq"],
             count=len(deleted) if found["is_complete"] and not before else 0, older=older, is_first=not before,
-            may_purge=role == "owner",
+            may_purge=role == "owner", is_cut=not (found["is_complete"] or older),
         )  # fmt: skip
 
     @router.get("/trash/{place}")
