@@ -243,9 +243,7 @@ class ChunkServer(Member):
             over_limit_bytes=store.capacity.over_limit_bytes(room, claimed),
             freed_bytes=store.capacity.freed_bytes,
             # Pages that stay count like those of a snapshot, or other deletions would pass for theirs.
-            available_bytes=max(
-                0, room.free_bytes + store.preallocated_bytes() - store.capacity.unfreed_bytes
-            ),
+            available_bytes=room.free_bytes + store.preallocated_bytes() - store.capacity.unfreed_bytes,
         )
 
     def figures(self) -> dict[str, float]:

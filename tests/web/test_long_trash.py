@@ -12,7 +12,7 @@ COUNT = 520
 
 
 def until_of(page):
-    return re.search(r'name="until" value="(\d+)"', page.text)[1]
+    return re.search(r'name="seq" value="(\d+)"', page.text)[1]
 
 
 def paths_on(page):
@@ -35,7 +35,7 @@ def test_each_entry_is_on_one_page_and_all_come_back(cluster, ann):
     assert sorted(path for page in pages for path in paths_on(page)) == sorted(
         f"/{file.name}" for file in files
     )
-    ann.post(f"/trash/{ann.space}", data={"do": "restore", "everything": "1", "until": until_of(pages[0])})
+    ann.post(f"/trash/{ann.space}", data={"do": "restore", "everything": "1", "seq": until_of(pages[0])})
     assert ann.trash() == {}
     assert all(file.read_text() == "x" for file in files)
 
@@ -47,7 +47,7 @@ def test_what_is_deleted_after_the_page_was_loaded_stays_in_the_trash(ann, form)
     ann.do("delete-selected", item=["a"])
     until = until_of(ann.get(f"/trash/{ann.space}"))
     ann.do("delete-selected", item=["b"])
-    ann.post(f"/trash/{ann.space}", data=form | {"until": until})
+    ann.post(f"/trash/{ann.space}", data=form | {"seq": until})
     assert list(ann.trash()) == ["/b"]
 
 
@@ -59,11 +59,25 @@ def test_emptying_takes_a_listed_file_although_a_newer_one_has_got_its_name(ann,
     ann.upload("a", b"newer")
     if is_deleted:
         ann.do("delete-selected", item=["a"])
-    ann.post(f"/trash/{ann.space}", data={"do": "empty", "until": until})
+    ann.post(f"/trash/{ann.space}", data={"do": "empty", "seq": until})
     if not is_deleted:
         ann.do("delete-selected", item=["a"])
     ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a"]})
     assert ann.trash() == {}
+
+
+def test_emptying_leaves_a_file_that_a_namesake_hid_when_the_page_was_loaded(cluster, ann):
+    mount = mount_of(cluster, ann.name)
+    ann.upload("a", b"hidden")
+    ann.upload("other", b"x")
+    ann.do("delete-selected", item=["a", "other"])
+    (mount / "a").write_text("young")
+    mount.sync()
+    until = until_of(ann.get(f"/trash/{ann.space}"))
+    (mount / "a").rename(mount / "b")
+    mount.sync()
+    ann.post(f"/trash/{ann.space}", data={"do": "empty", "seq": until})
+    assert list(ann.trash()) == ["/a"]
 
 
 @pytest.mark.parametrize("query", ["before=x", "skip=-1", "before=" + "9" * 30])

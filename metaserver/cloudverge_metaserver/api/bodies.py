@@ -79,7 +79,7 @@ class HeartbeatBody(SeenBody):
     stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
     over_limit_bytes: OverLimit = 0
     freed_bytes: Bytes64 = pydantic.Field(default=0, description="by deleting and cleaning, since its start")
-    available_bytes: Bytes64 | None = pydantic.Field(
+    available_bytes: Annotated[int, pydantic.Field(gt=-(1 << 62), lt=1 << 62)] | None = pydantic.Field(
         default=None, description="free on its file system, including the reserve"
     )
     hosts_version: Text255 = ""

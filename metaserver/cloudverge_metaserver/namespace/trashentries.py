@@ -83,7 +83,8 @@ _CANDIDATES: Final = f"""
     group by k.folder, d.name having max(d.until) < $5
     order by seq desc fetch first ($6::bigint) rows with ties
 """  # noqa: S608
-# The entries as they were at the seq $6: what has got the name since then does not hide them.
+# The entries as they were at the seq $6: what has got the name since then does not hide them. A young file can
+# have had the name then, and have left only a line in the oplog; in that doubt, the name counts as in use.
 # "case" keeps the slower test from the names that are in use. A file is no newer version of a folder.
 _ENTRIES: Final = f"""
     select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
@@ -96,6 +97,12 @@ _ENTRIES: Final = f"""
             select from meta.past_dentries
             where space = $1 and parent = k.folder and name = k.name and until > k.seq and until <= $6 and deleted
             offset 0
+        ) and not exists (
+            select from meta.oplog o
+            where o.space + 0 = $1 and vacated = int8send(k.folder) || k.name and o.seq > $6 and not exists (
+                select from meta.past_dentries
+                where space = $1 and parent = k.folder and name = k.name and until = o.seq offset 0
+            ) offset 0
         ) offset 0
     ) k cross join lateral (
         select * from (

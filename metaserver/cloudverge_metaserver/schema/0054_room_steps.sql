@@ -1,4 +1,5 @@
--- available_bytes: the free space of the server's file system, including the reserve. null: the server does not report it.
+-- available_bytes: the free space of the server's file system, including the reserve, less the unused pages that a file
+-- system without holes has kept. So it can be negative. null: the server does not report it.
 -- freed_bytes: all that the server has ever freed. freed_since_start: its own count of that, as last reported.
 alter table meta.servers add column available_bytes bigint, add column freed_bytes bigint not null default 0,
     add column freed_since_start bigint not null default 0;

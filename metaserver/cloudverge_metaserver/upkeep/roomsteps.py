@@ -100,7 +100,8 @@ class RoomSteps:
             self._waits = {step: wait for step, wait in self._waits.items() if step in steps}
             for step in steps:
                 need = step.need_in(shortage)
-                needs_held = step.state == State.WAITING or (need != Need.NONE and step.state != State.GAINED)
+                is_open = step.state == State.WAITING or need != Need.NONE
+                needs_held = is_open and not step.allows_next
                 held = (  # measuring this reads all chunks
                     await held_bytes(connection, step.pool.servers) if needs_held else step.before.held_bytes
                 )

@@ -17,9 +17,10 @@ step until it has gained half of what was expected:
 
 A gain that comes late, or is too large, proves little: a job may remove its temporary file just then, and make it again
 an hour later. So such a step is *doubtful*, and is compared with the disk again before the next one. A step is
-DISTURBED instead of FAILED if users wrote meanwhile, because the cache of their mount may be on the same disk.
+DISTURBED instead of FAILED if the mounts of those who wrote meanwhile can have taken the space, on the same disk. Its
+retry decides: a disk that keeps the pages goes on refusing writers, so nothing can disturb that step.
 
-There is one retry until a step has surely made room. Only the operator allows more, and time alone never does.
+A FAILED step has one retry until a step has surely made room. Only the operator allows more, never time alone.
 """
 
 from collections import defaultdict
@@ -32,6 +33,7 @@ from cloudverge_protocol.ids import ServerId
 
 # The database and the logs change the free space, too. They would hide a smaller gain.
 MEASURABLE_BYTES: Final = 8 << 20
+CACHED_COPIES: Final = 2  # a mount has what it writes in its spill file, and in its cache
 
 
 class Gauge(NamedTuple):
@@ -98,7 +100,7 @@ class Step(NamedTuple):
 
     @property
     def is_measurable(self) -> bool:
-        """Smaller steps add up until they are."""
+        """Smaller steps that show no gain add up until they are."""
         return self.expected_bytes >= MEASURABLE_BYTES
 
     @property
@@ -163,7 +165,7 @@ def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | N
     if step.state == State.DISTURBED and need == Need.REFUSES_WRITERS:
         return _retry(step)
     has_arrived = 2 * (now.usable_bytes - step.before.usable_bytes) >= step.expected_bytes
-    if has_arrived and not step.is_retry:
+    if step.state == State.FAILED and has_arrived and not step.is_retry:
         return _retry(step)
     # Holds that have ended must not hide those of a later purge.
     return step._replace(before=step.before._replace(held_bytes=min(step.before.held_bytes, now.held_bytes)))
@@ -198,10 +200,8 @@ def _has_gained(step: Step, now: Reading, more_bytes: int = 0) -> bool:
 def _failed(step: Step, now: Reading) -> Step:
     """What the servers free from now on belongs to other deletions, and must not count for this one."""
     before = step.before
-    written = now.stored_bytes - before.stored_bytes + now.freed_bytes - before.freed_bytes
-    is_disturbed = (
-        8 * written >= step.expected_bytes and not step.is_retry
-    )  # a mount can have two copies of them
+    written = max(0, now.stored_bytes - before.stored_bytes + _freed_for(step, now))
+    is_disturbed = _has_gained(step, now, CACHED_COPIES * written)
     return step._replace(
         state=State.DISTURBED if is_disturbed else State.FAILED,
         before=before._replace(usable_bytes=before.usable_bytes - _freed_for(step, now)),
@@ -219,14 +219,9 @@ def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
         same = [each for each in steps if {*each.pool.servers} & {*step.pool.servers}]
         if step.expected_bytes > 0 and all(each.allows_next for each in same):
             steps = [each for each in steps if each not in same]
-            small = next(
-                (each for each in same if each.state == State.WAITING and each.pool == step.pool), None
-            )
+            unproven = sum(each.expected_bytes for each in same if each.state == State.WAITING)
             whole = (
-                small._replace(expected_bytes=small.expected_bytes + step.expected_bytes) if small else step
+                step if step.is_measurable else step._replace(expected_bytes=step.expected_bytes + unproven)
             )
-            # A step that is still GAINED has just passed its second comparison.
-            steps.append(
-                whole._replace(is_retry=any(each.is_retry and each.state != State.GAINED for each in same))
-            )
+            steps.append(whole._replace(is_retry=any(each.is_retry for each in same)))
     return steps

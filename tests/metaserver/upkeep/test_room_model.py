@@ -495,7 +495,7 @@ async def test_a_step_that_the_cache_of_a_writer_has_hidden_is_retried_when_writ
     disk.stored, disk.free = disk.stored + 40 * MIB, disk.free - 120 * MIB
     assert await lost(disk) == 1
     disk.stored, disk.free = disk.stored + disk.free, 0
-    assert await lost(disk, 10) == (3 if has_snapshots else FILES)  # the retry needs two files for a chunk
+    assert await lost(disk, 10) == (1 if has_snapshots else FILES)  # two copies of 40 MiB explain no more
     assert (STOPPED in await problems(world)) == has_snapshots
 
 

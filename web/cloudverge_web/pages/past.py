@@ -99,7 +99,7 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
     """Returns the note, and the number of items."""
     do, until = (
         form.text("do"),
-        _number(form.text("until")),
+        _number(form.text("seq")),
     )  # what was deleted since the page was loaded stays
     if do == "empty":
         await files.past.empty_trash(until)
