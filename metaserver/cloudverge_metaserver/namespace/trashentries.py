@@ -99,7 +99,8 @@ _ENTRIES: Final = f"""
             offset 0
         ) and not exists (
             select from meta.oplog o
-            where o.space + 0 = $1 and vacated = int8send(k.folder) || k.name and o.seq > $6 and not exists (
+            where $6 < {NOW} and o.space + 0 = $1 and vacated = int8send(k.folder) || k.name and o.seq > $6
+            and not exists (
                 select from meta.past_dentries
                 where space = $1 and parent = k.folder and name = k.name and until = o.seq offset 0
             ) offset 0

@@ -14,7 +14,7 @@ create table meta.room_steps (
     held_bytes bigint not null,
     stored_bytes bigint not null,
     state text not null check (state in ('waiting', 'gained', 'disturbed', 'failed', 'allows next')),
-    is_retry boolean not null,
+    retries integer not null,
     is_doubtful boolean not null
 );
 

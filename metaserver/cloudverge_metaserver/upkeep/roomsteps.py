@@ -43,19 +43,19 @@ _GAUGES: Final = """
     from meta.servers where removed_at is null and bucket is null
 """
 _STEPS: Final = """
-    select servers, is_limited, expected_bytes, usable_bytes, freed_bytes, held_bytes, stored_bytes, state, is_retry,
+    select servers, is_limited, expected_bytes, usable_bytes, freed_bytes, held_bytes, stored_bytes, state, retries,
         is_doubtful
     from meta.room_steps order by servers
 """
 _STORE: Final = """
     insert into meta.room_steps values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) on conflict (servers) do update set
         is_limited = $2, expected_bytes = $3, usable_bytes = $4, freed_bytes = $5, held_bytes = $6, stored_bytes = $7,
-        state = $8, is_retry = $9, is_doubtful = $10
+        state = $8, retries = $9, is_doubtful = $10
 """
 # The operator may have deleted the row meanwhile, so this must not insert it again.
 _JUDGED: Final = """
     update meta.room_steps set usable_bytes = $2, freed_bytes = $3, held_bytes = $4, stored_bytes = $5, state = $6,
-        is_retry = $7, is_doubtful = $8
+        retries = $7, is_doubtful = $8
     where servers = $1
 """
 _FORGET: Final = "delete from meta.room_steps where servers = $1"
@@ -100,8 +100,8 @@ class RoomSteps:
             self._waits = {step: wait for step, wait in self._waits.items() if step in steps}
             for step in steps:
                 need = step.need_in(shortage)
-                is_open = step.state == State.WAITING or need != Need.NONE
-                needs_held = is_open and not step.allows_next
+                is_awaited = step.state == State.WAITING and step.is_measurable
+                needs_held = is_awaited or (need != Need.NONE and step.state != State.GAINED)
                 held = (  # measuring this reads all chunks
                     await held_bytes(connection, step.pool.servers) if needs_held else step.before.held_bytes
                 )
@@ -140,7 +140,7 @@ class RoomSteps:
             await connection.execute(_FORGET, servers)
         elif after != step:
             await connection.execute(
-                _JUDGED, servers, *after.before, after.state, after.is_retry, after.is_doubtful
+                _JUDGED, servers, *after.before, after.state, after.retries, after.is_doubtful
             )
             if after.state == State.FAILED != step.state:
                 _log.warning("deleting history has made no room", servers=servers, size=step.expected_bytes)
@@ -192,10 +192,8 @@ async def failed_steps(connection: Connection) -> list[Step]:
 
 async def _steps(connection: Connection) -> list[Step]:
     return [
-        Step(
-            Pool(tuple(servers), is_limited), expected, Reading(*before), State(state), is_retry, is_doubtful
-        )
-        for servers, is_limited, expected, *before, state, is_retry, is_doubtful in await connection.fetch(
+        Step(Pool(tuple(servers), is_limited), expected, Reading(*before), State(state), retries, is_doubtful)
+        for servers, is_limited, expected, *before, state, retries, is_doubtful in await connection.fetch(
             _STEPS
         )
     ]
@@ -207,5 +205,5 @@ async def _store(connection: Connection, steps: Sequence[Step]) -> None:
         await connection.execute(_FORGET, step.pool.servers)
     for step in {*steps} - {*old}:
         await connection.execute(
-            _STORE, *step.pool, step.expected_bytes, *step.before, step.state, step.is_retry, step.is_doubtful
+            _STORE, *step.pool, step.expected_bytes, *step.before, step.state, step.retries, step.is_doubtful
         )

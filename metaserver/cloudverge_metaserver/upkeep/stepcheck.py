@@ -18,7 +18,7 @@ step until it has gained half of what was expected:
 A gain that comes late, or is too large, proves little: a job may remove its temporary file just then, and make it again
 an hour later. So such a step is *doubtful*, and is compared with the disk again before the next one. A step is
 DISTURBED instead of FAILED if the mounts of those who wrote meanwhile can have taken the space, on the same disk. Its
-retry decides: a disk that keeps the pages goes on refusing writers, so nothing can disturb that step.
+retry decides: a disk that keeps the pages goes on refusing writers, so little can disturb that step.
 
 A FAILED step has one retry until a step has surely made room. Only the operator allows more, never time alone.
 """
@@ -33,6 +33,7 @@ from cloudverge_protocol.ids import ServerId
 
 # The database and the logs change the free space, too. They would hide a smaller gain.
 MEASURABLE_BYTES: Final = 8 << 20
+DISTURBED_MAX: Final = 3  # retries; writers can still fill their open chunks on a disk that refuses new ones
 CACHED_COPIES: Final = 2  # a mount has what it writes in its spill file, and in its cache
 
 
@@ -89,13 +90,13 @@ class Need(Enum):
 
 
 class Step(NamedTuple):
-    """A deletion that should free ``expected_bytes`` in a pool. ``is_retry``: the one automatic retry is used."""
+    """A deletion that should free ``expected_bytes`` in a pool. ``retries``: since the last sure gain."""
 
     pool: Pool
     expected_bytes: int
     before: Reading
     state: State = State.WAITING
-    is_retry: bool = False
+    retries: int = 0
     is_doubtful: bool = False
 
     @property
@@ -161,11 +162,11 @@ def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | N
         if _has_gained(step, now):
             return step
         failed = _failed(step, now)
-        return _retry(step) if failed.state == State.FAILED and not step.is_retry else failed
+        return _retry(step) if failed.state == State.FAILED and not step.retries else failed
     if step.state == State.DISTURBED and need == Need.REFUSES_WRITERS:
         return _retry(step)
     has_arrived = 2 * (now.usable_bytes - step.before.usable_bytes) >= step.expected_bytes
-    if step.state == State.FAILED and has_arrived and not step.is_retry:
+    if step.state == State.FAILED and has_arrived and not step.retries:
         return _retry(step)
     # Holds that have ended must not hide those of a later purge.
     return step._replace(before=step.before._replace(held_bytes=min(step.before.held_bytes, now.held_bytes)))
@@ -178,7 +179,7 @@ def _judge_waiting(step: Step, now: Reading, *, is_overdue: bool) -> Step:
         is_too_large = 2 * (now.usable_bytes - before.usable_bytes) > step.expected_bytes
         is_doubtful = step.is_doubtful or is_too_large or not is_freed
         return step._replace(
-            state=State.GAINED, is_doubtful=is_doubtful, is_retry=step.is_retry and is_doubtful
+            state=State.GAINED, is_doubtful=is_doubtful, retries=step.retries if is_doubtful else 0
         )
     if _has_gained(step, now, max(0, now.held_bytes - before.held_bytes)):
         return step._replace(state=State.ALLOWS_NEXT)
@@ -200,8 +201,8 @@ def _has_gained(step: Step, now: Reading, more_bytes: int = 0) -> bool:
 def _failed(step: Step, now: Reading) -> Step:
     """What the servers free from now on belongs to other deletions, and must not count for this one."""
     before = step.before
-    written = max(0, now.stored_bytes - before.stored_bytes + _freed_for(step, now))
-    is_disturbed = _has_gained(step, now, CACHED_COPIES * written)
+    written = max(0, now.stored_bytes - before.stored_bytes + now.freed_bytes - before.freed_bytes)
+    is_disturbed = step.retries < DISTURBED_MAX and _has_gained(step, now, CACHED_COPIES * written)
     return step._replace(
         state=State.DISTURBED if is_disturbed else State.FAILED,
         before=before._replace(usable_bytes=before.usable_bytes - _freed_for(step, now)),
@@ -209,7 +210,7 @@ def _failed(step: Step, now: Reading) -> Step:
 
 
 def _retry(step: Step) -> Step:
-    return step._replace(state=State.ALLOWS_NEXT, is_retry=True)
+    return step._replace(state=State.ALLOWS_NEXT, retries=step.retries + 1)
 
 
 def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
@@ -219,9 +220,9 @@ def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
         same = [each for each in steps if {*each.pool.servers} & {*step.pool.servers}]
         if step.expected_bytes > 0 and all(each.allows_next for each in same):
             steps = [each for each in steps if each not in same]
-            unproven = sum(each.expected_bytes for each in same if each.state == State.WAITING)
-            whole = (
-                step if step.is_measurable else step._replace(expected_bytes=step.expected_bytes + unproven)
-            )
-            steps.append(whole._replace(is_retry=any(each.is_retry for each in same)))
+            whole = step
+            for small in (each for each in same if each.state == State.WAITING and each.pool == step.pool):
+                if not step.is_measurable:  # a large step must not depend on a baseline that may be weeks old
+                    whole = small._replace(expected_bytes=small.expected_bytes + step.expected_bytes)
+            steps.append(whole._replace(retries=max((each.retries for each in same), default=0)))
     return steps

@@ -67,7 +67,7 @@ class Model:
         self.present, self.folders, self.links = {}, set(), []
         self._files, self._trash = [], []  # the newest last
         self._allowed = defaultdict(set)  # for each path, the saves that its history may list
-        self._made_anew = set()  # folders; docs/STATUS.md says that a restore into one gives a new file
+        self.made_anew = set()  # folders; docs/STATUS.md says that a restore into one gives a new file
         self._copied, self._purged = set(), set()
         self._moved_over = set()  # pairs of a file, and the path from which another one was moved over it
 
@@ -85,7 +85,6 @@ class Model:
 
     def saved(self, path, save, *, keeps_the_old=False):
         """``keeps_the_old``: the product itself has replaced the contents."""
-        self._made_anew |= {path.rpartition("/")[0]} - self.folders - {""}
         if keeps_the_old and path in self.present:
             self._record(path)
         self._put(path, self.present.get(path) or self._new_file(), save)
@@ -112,7 +111,6 @@ class Model:
         self.folders.remove(folder)
 
     def moved(self, path, to):
-        self._made_anew |= {to.rpartition("/")[0]} - self.folders - {""}
         file = self.present.pop(path)
         if to in self.present or any("/" in each[1:] for each in file.restored_at):
             self._may_return_to_the_trash(file)
@@ -129,7 +127,7 @@ class Model:
         """An entry of the trash has come back to its path."""
         entries = [entry for entry in self._candidates(path) if entry.fits(save)]
         self._copied.add(save)
-        if len(entries) == 1 and path.rpartition("/")[0] not in self._made_anew:
+        if len(entries) == 1 and path.rpartition("/")[0] not in self.made_anew:
             self._trash.remove(entries[0])
             self._put(path, entries[0].file, save)
         else:
@@ -145,7 +143,7 @@ class Model:
             if holders != [file]:
                 self._restored_from_another_file(file, holders)
             self.saved(path, save, keeps_the_old=True)
-        elif own and path.rpartition("/")[0] not in self._made_anew:
+        elif own and path.rpartition("/")[0] not in self.made_anew:
             self._trash.remove(own[0])
             self._put(path, own[0].file, save)
         else:

@@ -512,6 +512,21 @@ async def test_steps_that_are_too_small_to_be_measured_add_up(world):
     assert await trash(world) == [b"c0", b"d0"]
 
 
+async def test_a_small_step_that_a_backup_holds_is_not_counted_twice(world):
+    disk, mount = Disk(world, 100 * GIB), await open_space(world)
+    await disk.report()
+    _, (file,) = await filled(mount, [6 * MIB], b"a")
+    await mount.do(Unlink(1, file.name, file.ino, False, NOW_NS))
+    await back_up(world, "daily", automatic=True)
+    disk.free = 80 * MIB
+    await disk.report()
+    for _ in range(5):
+        await disk.thinning.run()
+        disk.free -= 64 * 1024
+        await disk.clean()
+        assert STOPPED not in await problems(world)
+
+
 async def test_the_operator_allows_one_more_step(world):
     disk = await short_of_room(world)
     disk.has_snapshots = True

@@ -73,6 +73,18 @@ class Disk:
     def shrink_the_cache(self):
         self.free, self.cache = self.free + self.cache, 0
 
+    def fill_an_open_chunk(self):
+        """That goes on while the disk refuses new chunks."""
+        self.stored, self.free = self.stored + 16 * MIB, self.free - 16 * MIB
+
+    def write_through_a_cache_and_free(self):
+        if self.need != Need.REFUSES_WRITERS:
+            self.freed, self.free, self.cache = (
+                self.freed + 40 * MIB,
+                self.free - 40 * MIB,
+                self.cache + 40 * MIB,
+            )
+
     def write_and_free(self):
         if self.need != Need.REFUSES_WRITERS:
             self.freed += 32 * MIB
@@ -86,7 +98,7 @@ class Disk:
 
 
 @pytest.mark.parametrize("keeps", ["snapshots", "no holes"])
-def test_a_disk_that_keeps_the_pages_loses_two_steps_unless_other_space_appears_during_one(keeps):
+def test_a_disk_that_keeps_the_pages_loses_four_steps_at_most_unless_other_space_appears_during_one(keeps):
     """Such a coincidence looks like the gain of its step, and so allows the next one and its retry."""
     for seed in range(300):
         disk, chance = Disk(keeps), random.Random(seed)
@@ -94,13 +106,27 @@ def test_a_disk_that_keeps_the_pages_loses_two_steps_unless_other_space_appears_
         events = disk.write, disk.write_and_free, disk.make_or_remove_a_temporary_file, disk.rest
         for _ in range(200):
             disk.give_way(chance.choice(events))
-        assert disk.taken <= 2 + 2 * disk.coincidences, seed
+        assert disk.taken <= 4 + 2 * disk.coincidences, seed
 
 
-def test_writers_and_their_caches_never_stop_a_healthy_disk_for_good():
+def test_writers_and_their_caches_stop_a_healthy_disk_only_by_hiding_three_retries_in_a_row():
     for seed in range(300):
         disk, chance = Disk(None), random.Random(seed)
         events = disk.write, disk.write_through_a_cache, disk.shrink_the_cache, disk.write_and_free, disk.rest
         for _ in range(200):
             disk.give_way(chance.choice(events))
-            assert all(step.state != State.FAILED for step in disk.steps), seed
+            assert all(step.state != State.FAILED or step.retries == 3 for step in disk.steps), seed
+
+
+def test_writers_who_fill_their_open_chunks_excuse_only_three_retries():
+    disk = Disk("snapshots")
+    for _ in range(100):
+        disk.give_way(disk.fill_an_open_chunk)
+    assert disk.taken == 4
+
+
+def test_a_writer_who_also_frees_contents_only_disturbs_a_step():
+    disk = Disk(None)
+    disk.give_way(disk.write_through_a_cache_and_free)
+    disk.look(True)
+    assert [step.state for step in disk.steps] == [State.DISTURBED]

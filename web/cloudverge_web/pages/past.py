@@ -105,7 +105,9 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
         await files.past.empty_trash(until)
         return "purged", 1
     if form.text("everything") and not form.has("only"):
-        items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(until=until)
+        items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(
+            until=until if do == "purge" else 0
+        )
     else:
         items = [item_in(key) for key in form.texts("only") or form.texts("item")]
     if not items:
