@@ -160,6 +160,7 @@ class VirtualFolders:
         keys = {(each.parent, each.name, each.at_s): each for each in reversed(deleted)}
         if len(self._trash_names) > TRASH_NAMES_MAX:
             self._trash_names = {key: name for key, name in self._trash_names.items() if key in keys}
+        self.taken_out &= keys.keys()  # an entry that has left the list can return, and must be shown then
         self._give_chosen_names(keys)
         taken = {MORE, *self._trash_names.values()}
         self.items = {}
