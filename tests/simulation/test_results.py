@@ -14,6 +14,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_client.operations import keeping
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.sharing import remotechanges
 from cloudverge_protocol import operations as op
@@ -221,6 +222,8 @@ async def absence(world, dice):
 
 async def play(seed, monkeypatch):
     monkeypatch.setattr(remotechanges, "NoPlan", ())  # no fallback may hide a wrong plan
+    # The laptop is offline only in that its sender does not run. A deletion must not send in its place.
+    monkeypatch.setattr(keeping, "WAITS_MAX", 0)
     dice = random.Random(seed)
     with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
         world = World(Path(folder), [])
