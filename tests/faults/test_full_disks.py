@@ -181,7 +181,7 @@ def test_the_choice_of_the_operator_outlasts_a_restart(make_cluster):
 
     cluster.sql(
         """insert into meta.room_steps
-            select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 'failed', true from meta.servers"""
+            select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 0, 'failed', 1, false from meta.servers"""
     )
     assert choose("keep-history")["keeps_history"]
     cluster.kill("metaserver-1")

@@ -165,11 +165,11 @@ def test_a_restore_keeps_what_it_replaces_however_young(cluster, mount):
 def test_each_listed_time_and_name_gives_its_version_in_any_time_zone(mount):
     file, out, far = mount / ODD, mount / "out", os.environ | {"TZ": "XXX-5:30"}
     for text in ("1", "2", "3"):
-        (mount / "new").write_text(text)
-        (mount / "new").rename(file)
+        (mount / f"new {text}").write_text(text)
+        (mount / f"new {text}").rename(file)
         mount.sync()
     ask(mount, "snapshot", path="", name="2h")
-    lines = program("cv", "history", file, env=far).splitlines()[1:]
+    lines = program("cv", "history", file, env=far).splitlines()[1:4]  # a state may have "new 1" still empty
     rows = json.loads(program("cv", "history", file, "--json"))
     names = {
         each.name: (each / ODD).read_text()
