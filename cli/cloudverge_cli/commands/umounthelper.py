@@ -15,7 +15,7 @@ import time
 from pathlib import Path
 from typing import Final, NoReturn
 
-from cloudverge_cli.commands.cvumount import ends_within
+from cloudverge_cli.commands.cvumount import PAUSE_S, TRIES, ends_within
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.vaultclosing import close_vaults_in
 from cloudverge_mount.process.controlclient import ask
@@ -38,6 +38,16 @@ def upload(record: MountRecord) -> bool:
     return not left
 
 
+def _unmount(arguments: list[str]) -> int:
+    """The exit code of umount(8). Tries several times, because a program may use the mount for a moment only."""
+    command = ["umount", "-i", "--no-canonicalize", *arguments]
+    for _ in range(TRIES - 1):
+        if subprocess.run(command, stderr=subprocess.DEVNULL, check=False).returncode == 0:
+            return 0
+        time.sleep(PAUSE_S)
+    return subprocess.run(command, check=False).returncode
+
+
 def main() -> NoReturn:
     """Entry point of ``umount.fuse.cloudverge``."""
     parser = argparse.ArgumentParser(prog="umount.fuse.cloudverge", add_help=False)
@@ -52,7 +62,7 @@ def main() -> NoReturn:
         except CloudVergeError as error:  # the vault keeps the mount busy, so the unmount fails, too
             print(f"umount: {clean(error.message)}", file=sys.stderr)
     is_uploaded = record is None or upload(record)
-    code = subprocess.run(["umount", "-i", "--no-canonicalize", *sys.argv[1:]], check=False).returncode
+    code = _unmount(sys.argv[1:])
     if record is not None and not record.share_of and code == 0:
         ends_within(record, END_WITHIN_S)
     if not is_uploaded and code == 0:

@@ -20,8 +20,9 @@ from msgspec.structs import replace
 from cloudverge_cli.vaults.gocryptfs import Decrypting
 from cloudverge_cli.vaults.hiddenfiles import HiddenFiles
 from cloudverge_cli.vaults.lock import Finding, Hold, VaultLock
+from cloudverge_host.processes import start_time
 from cloudverge_mount.process.openvaults import VaultRecord, VaultState, publish, withdraw
-from cloudverge_mount.process.runningmounts import MountRecord, is_alive, start_time
+from cloudverge_mount.process.runningmounts import MountRecord, is_alive
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.vaultlayout import ENCRYPTED
 

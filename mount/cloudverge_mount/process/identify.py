@@ -10,8 +10,9 @@ from cloudverge_client.account.clusteraddress import Endpoints, load_cluster
 from cloudverge_client.account.credentials import no_such_user, user_name
 from cloudverge_client.account.identity import TicketKeeper
 from cloudverge_client.account.profiles import Profiles
+from cloudverge_host.processes import start_time
 from cloudverge_mount.process.config import MountConfig
-from cloudverge_mount.process.runningmounts import MountRecord, start_time
+from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_mount.process.statefolders import cache_root
 from cloudverge_protocol.errors import Unavailable
 

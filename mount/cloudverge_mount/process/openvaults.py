@@ -17,8 +17,9 @@ import msgspec
 
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_at
+from cloudverge_host.processes import start_time
 from cloudverge_mount.kernel.mounttable import unmount
-from cloudverge_mount.process.runningmounts import record_files, runtime_folder, start_time
+from cloudverge_mount.process.runningmounts import record_files, runtime_folder
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 

@@ -14,6 +14,7 @@ import msgspec
 import platformdirs
 
 from cloudverge_host.files import write_atomically
+from cloudverge_host.processes import start_time
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
 
@@ -45,15 +46,6 @@ class MountRecord(msgspec.Struct, frozen=True):
     shares: tuple["MountRecord", ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
-
-
-def start_time(pid: int) -> int:
-    """The start time of a process, in ticks since boot; 0 if there is no such process."""
-    try:
-        fields = Path(f"/proc/{pid}/stat").read_text(errors="replace").rpartition(")")[2].split()
-        return 0 if fields[0] in "ZX" else int(fields[19])
-    except (OSError, IndexError, ValueError):
-        return 0
 
 
 def is_alive(record: MountRecord) -> bool:
