@@ -14,7 +14,7 @@ from measure import DATA, sh
 from peer import HERE, Conditions, Peer, is_mounted, out, wait
 
 BIN = Path(sys.executable).parent
-RELEASES = ("df46313", "3aa67781")
+RELEASES = ("df46313", "3aa67781", "056b1cea")
 REMOTE_CACHE = "cache=2G"  # the default of a mount whose servers are on another machine
 SYSTEM_PYTHON = (
     f"/usr/bin/python3.{sys.version_info.minor}"  # must fit the compiled packages of this environment

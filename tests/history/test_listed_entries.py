@@ -1,5 +1,6 @@
 """What the trash lists is what comes back, and what has left the trash is gone."""
 
+import json
 import os
 import shutil
 
@@ -108,3 +109,21 @@ def test_the_mount_that_empties_the_trash_forgets_the_contents_too(mount):
     assert is_readable()
     (mount / TRASH / "diary").unlink()
     wait_until(lambda: not is_readable(), 20, "no state has the file")
+
+
+@pytest.mark.parametrize("name", ["plan", "inner/plan"])
+def test_a_file_that_is_restored_into_a_folder_that_was_made_anew_takes_its_versions_along(mount, name):
+    file = mount / "docs" / name
+    file.parent.mkdir(parents=True)
+    for text in ("first", "second save"):
+        file.write_text(text)
+        program("cv", "history", file)
+    (mount / "docs").rename(mount / TRASH / "docs")
+    wait_until(lambda: not (mount / "docs").exists(), 10, "the kernel forgets the name")
+    (mount / "docs").mkdir()
+    program("cv", "restore", file)
+    file.rename(mount / "moved")
+    assert listed(mount) == []
+    assert {5, 11} <= {
+        each["size"] for each in json.loads(program("cv", "history", mount / "moved", "--json"))
+    }

@@ -12,13 +12,11 @@ import itertools
 import os
 import random
 import signal
-import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
-from tests.fixtures.clock import VARIABLE, Clock
+from tests.fixtures.clock import VARIABLE, Clock, run_under_a_clock
 from tests.life.plan import KINDS, STEPS, round_of
 
 # Local files get the true time from the kernel. In a life in the future, each would look old as soon as it is written.
@@ -60,17 +58,6 @@ def live(clock, seed, rounds, names, without):
     print(f"seed {seed}: {count} steps were right, in {os.times().elapsed - began_s:.0f} s")
 
 
-def live_under_a_clock(words):
-    with tempfile.TemporaryDirectory(prefix="cv-clock-", dir="/tmp") as folder:
-        os.chmod(folder, 0o711)
-        own = {"CLOUDVERGE_WEB": "no", "XDG_CONFIG_HOME": folder, "CLOUDVERGE_DATA_DIR": f"{folder}/none"}
-        command = [sys.executable, "-u", "-m", "tests.life", *words]
-        print("python", *command[2:], flush=True)
-        with subprocess.Popen(command, env=os.environ | own | Clock(Path(folder)).environment) as child:
-            signal.signal(signal.SIGTERM, lambda *_: child.terminate())
-            return child.wait()
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seed", type=int)
@@ -88,7 +75,7 @@ def main():
     options = [f"--rounds={given.rounds}", *(f"--without={kind}" for kind in given.without), *given.steps]
     end_s = time.monotonic() + given.seconds
     for seed in itertools.count(given.seed):
-        if (code := live_under_a_clock([str(seed), *options])) or time.monotonic() >= end_s:
+        if (code := run_under_a_clock("tests.life", [str(seed), *options])) or time.monotonic() >= end_s:
             return code
 
 

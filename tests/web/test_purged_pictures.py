@@ -144,3 +144,19 @@ async def test_old_pictures_go_and_so_does_all_that_earlier_releases_have_cached
     await Spaces(tmp_path / "spaces", "cluster", lambda ticket: None, lambda user: ()).sweep()
     assert holders(tmp_path, b"picture") == [str(new.path)]
     assert await store.spaces() == [2]
+
+
+@pytest.mark.trio
+async def test_a_folder_that_cannot_be_deleted_does_not_keep_the_pictures_of_other_spaces(tmp_path):
+    store = ThumbnailStore(tmp_path)
+
+    async def ask(since):
+        return Purges(dict.fromkeys(since, 5), [space for space, seq in since.items() if seq < 5])
+
+    (tmp_path / "space-1").touch()
+    await store.keep(store.entry(2, "a"), b"picture")
+    watch = PurgeWatch(tmp_path / "purges", store, ask)
+    for _ in range(2):
+        with pytest.raises(NotADirectoryError):
+            await watch.look()
+    assert await store.spaces() == [1]

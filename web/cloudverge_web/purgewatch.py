@@ -61,11 +61,18 @@ class PurgeWatch:
     async def look(self) -> None:
         """Delete the pictures of each space with a new purge. Raises CloudVergeError and OSError."""
         spaces, seqs = await self._store.spaces(), dict(self._seqs)
+        failure = None
         for start in range(0, len(spaces), AT_ONCE):
             answer = await self._ask({space: seqs.get(space, 0) for space in spaces[start : start + AT_ONCE]})
             for space in answer.purged:
-                await self._store.forget(space)
+                try:
+                    await self._store.forget(space)
+                except OSError as error:  # the other spaces must not wait for this one
+                    failure = error
+                    answer.seqs.pop(space, None)
             seqs |= answer.seqs
         if seqs != self._seqs:  # only after the deletions, so that a crash repeats them
             self._seqs = seqs
             await trio.to_thread.run_sync(statefile.save, self._file, seqs)
+        if failure is not None:
+            raise failure

@@ -315,7 +315,7 @@ def _apply(
     durable = {receipt.chunk: chunks[receipt.chunk].durable for receipt in counted}
     write_chunks(statement, applied, usage, durable)
     write_rows(statement, ws, admitted.session, past)
-    write_log(statement, applied, admitted.session, ws.items.vacated)
+    write_log(statement, applied, admitted.session, ws.items)
     applied.backups = tuple(folder for folder, _ in ws.items.backups)
     if is_limited(admitted.limits):
         grown_inodes = applied.used_inodes - admitted.used_inodes

@@ -8,8 +8,8 @@ from typing import Final
 
 import msgspec
 
-from cloudverge_metaserver.commit.items import DEPARTURES_MAX, Departure
-from cloudverge_protocol.keys import Name
+from cloudverge_metaserver.commit.items import DEPARTURES_MAX, Departure, Items
+from cloudverge_metaserver.database.rows import vacated_key
 
 # SQL about the name ``k`` in the space $1. With "+ 0", PostgreSQL cannot read the whole oplog by its primary key.
 _NEWEST_FIRST: Final = (
@@ -27,6 +27,14 @@ def departures_in(packed: Iterable[bytes]) -> tuple[Departure, ...]:
     return tuple(map(_decode, packed))
 
 
-def columns_of(place: Name, departure: Departure) -> tuple[bytes, int, bytes]:
-    """The columns vacated, vacated_ns and departure of the oplog."""
-    return place[0].to_bytes(8, "big") + place[1], departure.at_ns, _encode(departure)
+def columns_of(items: Items, seq: int) -> tuple[bytes | None, int | None, bytes | None, str | None]:
+    """The columns vacated, vacated_ns, departure and vacated_by_others of the oplog.
+
+    The last one is the text of an array, because ``unnest`` cannot take one array for each row.
+    """
+    keys = [f'"\\\\x{vacated_key(*place).hex()}"' for place in items.vacated_by_others.get(seq, ())]
+    others = "{" + ",".join(keys) + "}" if keys else None
+    if seq not in items.vacated:
+        return None, None, None, others
+    place, departure = items.vacated[seq]
+    return vacated_key(*place), departure.at_ns, _encode(departure), others

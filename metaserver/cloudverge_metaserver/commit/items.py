@@ -97,11 +97,13 @@ class Items:
         self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
         # what the batch must write, beside the items of the names that it has changed
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
+        self.vacated_by_others: dict[int, list[Name]] = {}  # by what is no regular file
         self.backups: set[Name] = set()
 
     def settle(self) -> None:
         """The batch is committed."""
         self.vacated.clear()
+        self.vacated_by_others.clear()
         self.backups.clear()
         self.restorable = None
 
@@ -229,6 +231,8 @@ class Items:
             departure = msgspec.structs.replace(departure, contents=(inode.size, inode.mtime_ns))
             self.departures[place] = (departure, *self.departures.get(place, ()))[:DEPARTURES_MAX]
             self.vacated[departure.seq] = place, departure
+        else:
+            self.vacated_by_others.setdefault(departure.seq, []).append(place)
 
 
 def _returned(

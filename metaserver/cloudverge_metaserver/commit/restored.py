@@ -1,16 +1,19 @@
 """Loads what ``items`` needs to give a restored file or folder its item back."""
 
-from collections.abc import Sequence
+from collections.abc import Mapping, Sequence
 from typing import Final
 
+import asyncpg
+
 from cloudverge_metaserver.commit.items import Restorable
+from cloudverge_metaserver.database.places import last_folder_paths
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_protocol.ids import SpaceId
+from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.moments import present
 from cloudverge_protocol.operations import Create
 
 _SOURCES: Final = """
-    select k.ino, meta.item_of($1, last.parent) as folder, last.name, n.item, last.is_now
+    select k.ino, last.parent, meta.item_of($1, last.parent) as folder, last.name, n.item, last.is_now
     from unnest($2::bigint[]) k(ino)
     cross join lateral (select distinct item from meta.names_of_inode($1, k.ino)) n
     cross join lateral meta.last_name($1, n.item) last order by last.until
@@ -30,9 +33,31 @@ async def load_restorable(
     if not copies:
         return Restorable(named={row["item"] for row in named})
     rows = await connection.fetch(_SOURCES, space, list({present(op.like) for op in copies}))
-    folders = await connection.fetch(_FOLDERS, space, list({op.parent for op in copies}))
+    folders = {
+        row[0]: row[1] for row in await connection.fetch(_FOLDERS, space, list({op.parent for op in copies}))
+    }
+    heirs = await _made_anew(connection, space, rows, folders)
     return Restorable(
-        {(row["ino"], row["folder"], row["name"]): row["item"] for row in rows},
-        {row[0]: row[1] for row in folders},
+        {(row["ino"], heirs.get(row["parent"], row["folder"]), row["name"]): row["item"] for row in rows},
+        folders,
         {row["item"] for row in rows if row["is_now"]}.union(row["item"] for row in named),
     )
+
+
+async def _made_anew(
+    connection: Connection, space: SpaceId, sources: Sequence[asyncpg.Record], folders: Mapping[InodeId, int]
+) -> dict[InodeId, int]:
+    """For each deleted folder of these sources, the item of the one among ``folders`` that has its path now.
+
+    Example: after ``rm -r docs; mkdir docs; cv restore docs/plan``, the file is in its old place, and gets its item.
+    """
+    known = {
+        *folders.values(),
+        *(row["item"] for row in sources),
+    }  # the same batch can restore the folder, too
+    others = {row["parent"] for row in sources if row["folder"] not in known and not row["is_now"]}
+    if not others:
+        return {}
+    paths = await last_folder_paths(connection, space, others | folders.keys())
+    present_at = {paths[ino]: item for ino, item in folders.items() if ino in paths}
+    return {ino: present_at[paths[ino]] for ino in others if paths.get(ino) in present_at}

@@ -4,14 +4,13 @@ Rows are deleted by their physical place (ctid). Subqueries that the planner can
 ``load``), and the lock of the space keeps the rows where they are meanwhile.
 """
 
-from collections.abc import Mapping
 from operator import attrgetter
 from typing import Final
 
 from cloudverge_metaserver.commit.apply import Applied
 from cloudverge_metaserver.commit.history import Past, write_moment, write_past
 from cloudverge_metaserver.commit.itemrows import VACATED_NS, columns_of
-from cloudverge_metaserver.commit.items import Departure
+from cloudverge_metaserver.commit.items import Items
 from cloudverge_metaserver.commit.load import Presumed
 from cloudverge_metaserver.commit.workingset import BatchSet, Usage
 from cloudverge_metaserver.database.past import NEXT_NUMBER
@@ -19,7 +18,6 @@ from cloudverge_metaserver.database.rows import pack_extents, pack_operation
 from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import ChunkId, SessionId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
-from cloudverge_protocol.keys import Name
 
 _inode_fields: Final = attrgetter(
     "ino", "mode", "uid", "gid", "nlink", "size", "atime_ns", "mtime_ns", "ctime_ns", "btime_ns", "rdev",
@@ -80,10 +78,11 @@ _OPLOG: Final = """insert into meta.oplog (space, seq, session, incarnation, num
     select $1::bigint, k.seq, {0}::bigint, k.incarnation, k.number, k.op, (select now())
     from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[]) k(seq, incarnation, number, op)"""
 _OPLOG_WITH_DEPARTURES: Final = """insert into meta.oplog (space, session, at,
-        seq, incarnation, number, op, vacated, vacated_ns, departure)
-    select $1::bigint, {0}::bigint, (select now()), * from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[],
-        {4}::bytea[], {5}::bytea[], {6}::bigint[], {7}::bytea[])"""
-_NO_DEPARTURE: Final = None, None, None
+        seq, incarnation, number, op, vacated, vacated_ns, departure, vacated_by_others)
+    select $1::bigint, {0}::bigint, (select now()),
+        seq, incarnation, number, op, vacated, vacated_ns, departure, others::bytea[]
+    from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[], {5}::bytea[], {6}::bigint[], {7}::bytea[],
+        {8}::text[]) k(seq, incarnation, number, op, vacated, vacated_ns, departure, others)"""
 _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
     from unnest({1}::bigint[], {2}::bigint[]) k(incarnation, number)
     where i.incarnation = k.incarnation and i.session = {0}"""
@@ -205,12 +204,7 @@ def write_chunks(statement: Statement, applied: Applied, usage: Usage, durable: 
     )
 
 
-def write_log(
-    statement: Statement,
-    applied: Applied,
-    session: SessionId,
-    vacated: Mapping[int, tuple[Name, Departure]] | None = None,
-) -> None:
+def write_log(statement: Statement, applied: Applied, session: SessionId, items: Items | None = None) -> None:
     """Add the oplog entries with their departures, and the highest entry number of each incarnation."""
     if not applied.entries:
         return
@@ -219,8 +213,8 @@ def write_log(
         (seq, entry.incarnation, entry.number, pack_operation(entry.op))
         for seq, entry in enumerate(applied.entries, first)
     ]
-    if vacated:
-        more = (columns_of(*vacated[seq]) if seq in vacated else _NO_DEPARTURE for seq, *_ in rows)
+    if items and (items.vacated or items.vacated_by_others):
+        more = (columns_of(items, seq) for seq, *_ in rows)
         statement.add(_OPLOG_WITH_DEPARTURES, session, *zip(*rows, strict=True), *zip(*more, strict=True))
     else:
         statement.add(_OPLOG, session, *zip(*rows, strict=True))

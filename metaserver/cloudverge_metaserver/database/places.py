@@ -9,6 +9,7 @@ from cloudverge_protocol.keys import Name
 
 SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
 DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
+DEEP_STEPS_MAX: Final = 16  # one such path still fits a frame
 
 _PLACES: Final = f"""
     with recursive up(ino, at, names) as (
@@ -18,7 +19,7 @@ _PLACES: Final = f"""
             select parent, name from meta.dentries where space + 0 = $1 and ino + 0 = u.at order by dentry limit 1
         ) d where u.at <> $3 and cardinality(u.names) < {DEPTH_MAX}
     )
-    select ino, names, at = $3 as is_whole from up where at = $3 or cardinality(names) = {DEPTH_MAX}
+    select ino, names, at from up where at = $3 or cardinality(names) = {DEPTH_MAX}
 """  # noqa: S608  # our own number
 # The last name of a deleted folder that the history has, and so on up to the root.
 _OF_SNAPSHOTS: Final = """
@@ -52,10 +53,17 @@ _LAST_PATHS: Final = """
 """
 
 
+async def last_folder_paths(
+    connection: Connection, space: SpaceId, folders: Collection[int]
+) -> dict[int, bytes]:
+    """The present or last path of each folder, with a "/" at both ends. Paths that are not kept are missing."""
+    rows = await connection.fetch(_LAST_PATHS, space, list(folders)) if folders else []
+    return {row["ino"]: b"/".join((b"", *row["names"], b"")) for row in rows}
+
+
 async def last_paths(connection: Connection, space: SpaceId, names: Collection[Name]) -> dict[Name, bytes]:
     """For users: each name with the present or last path of its folder. If that is not kept or too long, alone."""
-    rows = await connection.fetch(_LAST_PATHS, space, list({folder for folder, _ in names})) if names else []
-    paths = {row["ino"]: b"/".join((b"", *row["names"], b"")) for row in rows}
+    paths = await last_folder_paths(connection, space, {folder for folder, _ in names})
     shown = {folder: path for folder, path in paths.items() if len(path) <= SHOWN_BYTES_MAX}
     return {(folder, name): shown.get(folder, b"") + name for folder, name in names}
 
@@ -81,9 +89,20 @@ async def whole_and_deep_names(
     """The result of ``names_above``, and the last names of the inodes that are too deep. These can be outside."""
     rows = await connection.fetch(_PLACES, space, inos, root)
     return (
-        {ino: names for ino, names, is_whole in rows if is_whole},
-        {ino: names for ino, names, is_whole in rows if not is_whole},
+        {ino: names for ino, names, at in rows if at == root},
+        {ino: names for ino, names, at in rows if at != root},
     )
+
+
+async def long_names_above(
+    connection: Connection, space: SpaceId, inos: Sequence[int], root: InodeId, steps: int = DEEP_STEPS_MAX
+) -> dict[InodeId, list[bytes]]:
+    """Like ``names_above``, for a depth of ``steps`` times DEPTH_MAX."""
+    rows = await connection.fetch(_PLACES, space, inos, root)
+    above: dict[InodeId, list[bytes]] = {root: []}
+    if steps > 1 and (deep := {row["at"] for row in rows} - {root}):
+        above |= await long_names_above(connection, space, list(deep), root, steps - 1)
+    return {ino: above[at] + names for ino, names, at in rows if at in above}
 
 
 async def places_of(

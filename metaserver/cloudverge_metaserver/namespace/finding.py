@@ -27,7 +27,7 @@ from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
 from cloudverge_protocol.typed import words_of
 
 LISTED_MAX: Final = 10_000  # files that a request may ask for
-CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a folder are looked for at a time
+CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a folder are looked for
 WALKED_MAX: Final = 100_000  # names, for the sizes of one request
 WALKED_MIN: Final = 500  # for each folder
 HARD_LINKS_MAX: Final = 10  # names that are listed for a file that is asked for by its number
@@ -57,7 +57,20 @@ _NEWEST: Final = f"""
     ) i cross join lateral (
         select * from meta.dentries
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
-    ) d limit $5 offset $6
+    ) d limit $5
+"""  # noqa: S608
+# The same for the files below the folder $6. It reads only that folder, but all of it.
+_NEWEST_BELOW: Final = f"""
+    with recursive below(parent, name, ino, kind) as (
+        select 0::bigint, ''::bytea, $6::bigint, 16384
+        union all
+        select d.* from below b cross join lateral (
+            select parent, name, ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
+        ) d where b.kind = 16384
+    )
+    select {_COLUMNS} from below d {_INODE}
+    where d.kind = 32768 and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
+    order by i.mtime_ns desc, i.ino limit $5
 """  # noqa: S608
 _NUMBERED: Final = f"""
     select {_COLUMNS} from unnest($2::bigint[]) with ordinality k(ino, at) cross join lateral (
@@ -163,20 +176,16 @@ class Finding:
         Reads all inodes of a space. The list is shorter than ``limit`` only if it is complete.
         """
         pattern, most = rf"\.({'|'.join(endings)})$" if endings else "", _candidates(identity, ino, limit)
-        asked, found, offset = (
-            (identity.space, after_s * 10**9, before_s * 10**9, pattern, most),
-            _Placed(),
-            0,
-        )
+        asked = identity.space, after_s * 10**9, before_s * 10**9, pattern
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             way = await _way_to(connection, identity, ino)
-            while True:
-                rows = await connection.fetch(_NEWEST, *asked, offset)
-                found |= await _placed(connection, identity, rows, limit - len(found), way)
-                if len(found) > limit or len(rows) < most:
-                    return _listed(found, limit, True)
-                offset += most
+            rows = await connection.fetch(_NEWEST, *asked, most)
+            found = await _placed(connection, identity, rows, limit, way)
+            if len(found) <= limit and len(rows) == most:  # newer files of other folders have filled the list
+                rows = await connection.fetch(_NEWEST_BELOW, *asked, limit + 1, real_ino(identity, ino))
+                found = await _placed(connection, identity, rows, limit, way)
+        return _listed(found, limit, True)
 
     async def numbered(self, identity: Identity, inos: Sequence[int]) -> ListedOut:
         """These files and folders, except those that are deleted or not below the caller's root."""

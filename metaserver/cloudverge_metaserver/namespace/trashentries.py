@@ -10,6 +10,10 @@ it. But when a folder has come back, or a new one has its path, the files that i
 folder is then a *source* of the present one.
 
 Pages go back in time. Each name has its place at the seq of its last deletion, and a page ends at such a seq.
+
+*Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The history lacks
+names that lasted for less than a minute, so that list is not always certain. In doubt, an entry is left out, because
+the caller deletes what it gets.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -19,7 +23,7 @@ import asyncpg
 
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
-from cloudverge_metaserver.database.rows import INODE, Connection
+from cloudverge_metaserver.database.rows import INODE, Connection, vacated_key
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
@@ -40,23 +44,30 @@ _IS_GONE: Final = f"{WAS_LAST} and not {HAS_SUCCESSOR}".format("d")
 _DELETED_NAMES: Final = "from meta.past_dentries where space * 1 = $1 and deleted"
 _DELETED_FOLDERS: Final = f"select * {_DELETED_NAMES} and kind = 16384 and parent - 0"
 _EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = {} and nlink > 0 offset 0)"
-# The present folders from which names were deleted. The index leads from one folder to the next in one step.
+# The folder exists, or was deleted after the seq $2.
+_EXISTED: Final = f"""{_EXISTS} or exists (
+    select from meta.past_inodes where space = $1 and ino = {{}} and until > $2 and deleted offset 0
+)"""
+# The folders of the seq $2 from which names were deleted. The index leads from one folder to the next in one step.
 _FOLDERS: Final = f"""
     with recursive folders(ino) as (
         select 0::bigint
         union all
         select (select parent {_DELETED_NAMES} and parent * 1 > f.ino order by parent * 1 limit 1)
         from folders f where f.ino is not null
-    ) select ino from folders f where {_EXISTS.format("f.ino")}
+    ) select ino from folders f where {_EXISTED.format("f.ino", "f.ino")}
 """  # noqa: S608  # our own texts
 _NAMESAKE: Final = """cross join lateral (
-    select ino from meta.dentries where space = $1 and parent = {} and name = d.name and kind = 16384 offset 0
+    select ino from meta.dentries
+    where space = $1 and parent = {} and name = d.name and kind = 16384 and version <= $2 offset 0
 ) n"""
-# A deleted folder is a source of the folder that has its item now, or else its path.
+# A deleted folder is a source of the folder that has its item now, or else its path. A folder that has got its
+# name after the seq $2 has no sources: other names than its own decided then which files of the source were listed.
 _SOURCES: Final = f"""
     with recursive folders as ({_DELETED_FOLDERS} is not null), pairs(earlier, item, folder) as (
         select d.ino, null::bigint, n.ino from folders d cross join lateral (
-            select ino from meta.dentries where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) offset 0
+            select ino from meta.dentries
+            where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) and version <= $2 offset 0
         ) n
         union
         select d.ino, d.item, n.ino from folders d {_NAMESAKE.format("d.parent")} where {_IS_GONE}
@@ -122,6 +133,10 @@ _ENTRIES: Final = f"""
     {WHO.format("d.until")}
     order by k.seq desc
 """  # noqa: S608
+# Those of the names $3 that a folder or a symlink has left after the seq $2.
+_VACATED_BY_OTHERS: Final = """
+    select unnest(vacated_by_others) from meta.oplog where space = $1 and seq > $2 intersect select unnest($3::bytea[])
+"""
 _IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
 
 
@@ -141,21 +156,21 @@ async def trash_page(
     connection: Connection, space: SpaceId, folder: InodeId, before: int | None, until: int = 0
 ) -> Page:
     """One page of the space's trash, or of a ``folder`` without its sources. For the seqs, see ``Trash``."""
-    pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space)]
+    until = min(until or NOW, NOW)
+    pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space, until)]
     if folder:
         folders = {folder} if await connection.fetchval(_IS_FOLDER, space, folder) else set()
     else:
-        folders = {row[0] for row in await connection.fetch(_FOLDERS, space)}
+        folders = {row[0] for row in await connection.fetch(_FOLDERS, space, until)}
     merged = {present for present, _ in pairs}
     pairs += ((present, present) for present in merged)
     where = list(folders - merged), [present for present, _ in pairs], [source for _, source in pairs]
-    until = min(until or NOW, NOW)
     rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
     while True:
         candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, until)
         is_last = len(candidates) < EXAMINED_MAX
         for part in _parts(candidates, TRASH_MAX):
-            rows += await connection.fetch(_ENTRIES, space, *map(list, zip(*part, strict=True)), until)
+            rows += await _entries_among(connection, space, part, until)
             end = part[-1]["seq"]
             if len(rows) >= TRASH_MAX and not (is_last and part[-1] is candidates[-1]):
                 return Page(rows, end).first(TRASH_MAX)
@@ -163,11 +178,25 @@ async def trash_page(
             return Page(rows, 0 if is_last else end).first(TRASH_MAX)
 
 
+async def _entries_among(
+    connection: Connection, space: SpaceId, candidates: list[asyncpg.Record], until: int
+) -> list[asyncpg.Record]:
+    rows = await connection.fetch(_ENTRIES, space, *map(list, zip(*candidates, strict=True)), until)
+    if until == NOW:
+        return rows
+    by_key = {vacated_key(row["folder"], row["name"]): row for row in rows}
+    for (key,) in await connection.fetch(_VACATED_BY_OTHERS, space, until, list(by_key)):
+        del by_key[key]
+    return list(by_key.values())
+
+
 async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:
     """The entry that the pages of the whole space have for this name, if any."""
     if not await connection.fetchval(_IS_FOLDER, space, folder):
         return Page([], 0)
-    sources = [source for present, source in await connection.fetch(_SOURCES, space) if present == folder]
+    sources = [
+        source for present, source in await connection.fetch(_SOURCES, space, NOW) if present == folder
+    ]
     parents = "{" + ",".join(map(str, (folder, *sources))) + "}"
     return Page(await connection.fetch(_ENTRIES, space, [ID_MAX], [folder], [name], [parents], NOW), 0)
 

@@ -22,7 +22,7 @@ from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR
-from cloudverge_metaserver.database.places import last_paths, names_above
+from cloudverge_metaserver.database.places import last_paths, long_names_above
 from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import (
     INODE,
@@ -153,7 +153,7 @@ class PastFiles:
             kept_s = retention_of(own or await cluster_policy(connection, self._policy)).trash_s
             if identity.is_confined:
                 page = page._replace(rows=await _trash_inside(connection, identity, page.rows))
-            folders = await names_above(
+            folders = await long_names_above(
                 connection, message.space, list({row["folder"] for row in page.rows}), scope.root
             )
         page = page.first(_fitting(page.rows, folders))

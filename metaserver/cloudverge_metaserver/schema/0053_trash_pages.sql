@@ -3,6 +3,10 @@
 alter table meta.past_dentries add column is_brief boolean;
 create index past_dentries_brief on meta.past_dentries ((space + 0)) where is_brief and deleted;
 
+-- The names that folders, symlinks and special files have left, in the form of the column vacated. One rename can end
+-- two of them. They tell which deleted files the trash did not list at an earlier seq: see namespace/trashentries.py.
+alter table meta.oplog add column vacated_by_others bytea[];
+
 -- These indexes let the trash and a purge find their folders without reading the names of all files in them.
 -- No other index has these expressions, so wrong statistics cannot lead a query to another one: see 0018.
 create index past_dentries_deleted_by_folder on meta.past_dentries ((space * 1), (parent * 1), (until * 1))

@@ -12,13 +12,11 @@ import contextlib
 import os
 import random
 import signal
-import subprocess
 import sys
-import tempfile
 import time
 from pathlib import Path
 
-from tests.fixtures.clock import VARIABLE, Clock
+from tests.fixtures.clock import VARIABLE, Clock, run_under_a_clock
 from tests.history.randomrun.checks import Checks
 from tests.history.randomrun.model import Model
 from tests.history.randomrun.steps import STEPS, Steps
@@ -44,17 +42,6 @@ def run(clock, seed, count, names):
     print(f"seed {seed}: {count} steps and {checks.restored} restored entries were right")
 
 
-def run_under_a_clock(words):
-    with tempfile.TemporaryDirectory(prefix="cv-clock-", dir="/tmp") as folder:
-        os.chmod(folder, 0o711)
-        own = {"CLOUDVERGE_WEB": "no", "XDG_CONFIG_HOME": folder, "CLOUDVERGE_DATA_DIR": f"{folder}/none"}
-        command = [sys.executable, "-u", "-m", "tests.history.randomrun", *words]
-        print("python", *command[2:], flush=True)
-        with subprocess.Popen(command, env=os.environ | own | Clock(Path(folder)).environment) as child:
-            signal.signal(signal.SIGTERM, lambda *_: child.terminate())
-            return child.wait()
-
-
 def main():
     parser = argparse.ArgumentParser(description=__doc__)
     parser.add_argument("seed", type=int)
@@ -63,7 +50,7 @@ def main():
     given = parser.parse_args()
     signal.signal(signal.SIGTERM, signal.default_int_handler)
     if VARIABLE not in os.environ:
-        return run_under_a_clock(sys.argv[1:])
+        return run_under_a_clock("tests.history.randomrun", sys.argv[1:])
     return run(Clock(Path(os.environ[VARIABLE]).parent), given.seed, given.steps, (*given.only,) or STEPS)
 
 

@@ -67,7 +67,6 @@ class Model:
         self.present, self.folders, self.links = {}, set(), []
         self._files, self._trash = [], []  # the newest last
         self._allowed = defaultdict(set)  # for each path, the saves that its history may list
-        self.made_anew = set()  # folders; docs/STATUS.md says that a restore into one gives a new file
         self._copied, self._purged = set(), set()
         self._moved_over = set()  # pairs of a file, and the path from which another one was moved over it
 
@@ -112,7 +111,7 @@ class Model:
 
     def moved(self, path, to):
         file = self.present.pop(path)
-        if to in self.present or any("/" in each[1:] for each in file.restored_at):
+        if to in self.present:
             self._may_return_to_the_trash(file)
         if there := self.present.get(to):
             self._end_links(file)
@@ -127,7 +126,7 @@ class Model:
         """An entry of the trash has come back to its path."""
         entries = [entry for entry in self._candidates(path) if entry.fits(save)]
         self._copied.add(save)
-        if len(entries) == 1 and path.rpartition("/")[0] not in self.made_anew:
+        if len(entries) == 1:
             self._trash.remove(entries[0])
             self._put(path, entries[0].file, save)
         else:
@@ -143,7 +142,7 @@ class Model:
             if holders != [file]:
                 self._restored_from_another_file(file, holders)
             self.saved(path, save, keeps_the_old=True)
-        elif own and path.rpartition("/")[0] not in self.made_anew:
+        elif own:
             self._trash.remove(own[0])
             self._put(path, own[0].file, save)
         else:
@@ -282,7 +281,7 @@ class Model:
         self._put(path, file, save)
 
     def _may_return_to_the_trash(self, file):
-        """docs/STATUS.md: the trash can list the source of a restore again. Its contents must be those of ``file``."""
+        """Once a restored file has ended, the trash may list its source again, with earlier contents of ``file``."""
         for path in file.restored_at:
             source = self._new_file(file)
             source.saves, source.paths = set(file.saves), set(file.paths)

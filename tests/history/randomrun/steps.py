@@ -219,7 +219,6 @@ class Steps:
             print(f"  {(computer := self.computer()).name}: mkdir {FOLDER}")
             (computer / FOLDER).mkdir()
             self._model.folders.add(FOLDER)
-            self._model.made_anew.add(FOLDER)
 
     def _a_file(self, among=PATHS):
         if not any(path in self._model.present for path in among):

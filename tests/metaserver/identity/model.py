@@ -142,12 +142,15 @@ class Model:
         self._watch_rights()
         return self.rights[-1]
 
-    def restore(self, place, source, doc, folder):
-        """Copy the deleted inode ``source``, which ``doc`` had in ``folder``."""
+    def restore(self, place, source, doc, folder, *, has_its_path=False):
+        """Copy the deleted inode ``source``, which ``doc`` had in ``folder``.
+
+        ``has_its_path``: ``place`` lies in a folder that was made anew at the path of ``folder``.
+        """
         like = at_moment(source.ino, DELETED)
         self.rows.put_inode(replace(source, ino=like))
         inode = self._apply(Create(*place, self._id(), self._id(), source.mode, 0, 0, self.now_ns, like=like))
-        if doc.place or self.folders[folder] is not self.folders[place[0]]:
+        if doc.place or not (has_its_path or self.folders[folder] is self.folders[place[0]]):
             doc = Doc(0, source.is_dir)
         doc.life, doc.born_ns, doc.saver, doc.is_shared = doc.life + 1, source.btime_ns, "", False
         doc.is_restored = True

@@ -181,7 +181,9 @@ class Run:
         if not doc or self.model.device == "guest":
             raise Impossible
         assert doc.place is None, "the trash lists a file that exists"
-        self.model.restore(place, replace(source, ino=present(source.ino)), doc, names[0][0])
+        self.model.restore(
+            place, replace(source, ino=present(source.ino)), doc, names[0][0], has_its_path=True
+        )
 
     async def do_undo(self, path):
         await self.do_restore(path)

@@ -128,8 +128,8 @@ async def test_a_request_about_one_item_does_not_read_the_rest_of_the_past(first
 @pytest.mark.parametrize(
     ("query", "arguments"),
     [
-        (trashentries._FOLDERS, ()),
-        (trashentries._SOURCES, ()),
+        (trashentries._FOLDERS, (trashentries.NOW,)),
+        (trashentries._SOURCES, (trashentries.NOW,)),
         (deletedtrees._FOLDERS, (7,)),
         (purgereach._SUBFOLDERS, ([7], 99)),
     ],

@@ -46,6 +46,16 @@ async def test_the_newest_files_of_a_folder_are_found_behind_many_newer_ones(
         await lists.newest(guest, 5, 0, 1, [], folders["new"])
 
 
+async def test_the_newest_files_of_a_folder_cost_two_queries_however_many_newer_ones_the_space_has(
+    world, folders, make_identity, monkeypatch
+):
+    monkeypatch.setattr(finding, "CANDIDATES_MAX", 1)
+    monkeypatch.setattr(finding, "_placed", placed := AsyncMock(wraps=finding._placed))
+    guest = make_identity(user=2, root=folders["old"], grant=1)
+    assert len((await Finding(world.database, None).newest(guest, 5, 0, 1, ["jpg"])).files) == 5
+    assert placed.await_count == 2
+
+
 async def test_a_size_says_when_only_a_part_of_the_folder_was_counted(world, mount, folders, monkeypatch):
     monkeypatch.setattr(finding, "WALKED_MAX", 8)
     monkeypatch.setattr(finding, "WALKED_MIN", 1)

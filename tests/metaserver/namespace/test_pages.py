@@ -1,10 +1,12 @@
 """The pages of the trash, of versions and of moments add up to the whole, and a purge in steps removes the same."""
 
 import stat
+import time
 
 import pytest
 from msgspec.structs import replace
 
+from cloudverge_metaserver.database import places
 from cloudverge_metaserver.namespace import deletedtrees, trashentries, versions
 from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep import purgereach
@@ -19,6 +21,7 @@ from tests.metaserver.conftest import NOW_NS, keep_history
 
 pytestmark = pytest.mark.anyio
 FOLDER = stat.S_IFDIR | 0o755
+SYMLINK = stat.S_IFLNK | 0o777
 
 
 @pytest.fixture
@@ -161,3 +164,57 @@ async def test_a_purge_leaves_what_is_deleted_or_moved_in_after_the_confirmation
     assert names(await whole_trash(past, mount)) == [b"z"]
     kept = await past.versions(mount.who, Versions(1, top.ino, b"other", follows=True))
     assert [each.inode.size for each in kept.versions] == [5, 0]
+
+
+async def make_young(world, mount, parent, name, mode):
+    """No state will have this name, so it leaves no row in the history."""
+    await world.sql(
+        "update meta.spaces set moment_due = now() + interval '1 day', revision = revision + 1 returning 1"
+    )
+    made = mount.create(parent, name, mode, **({"target": b"x"} if stat.S_ISLNK(mode) else {}))
+    await commit(mount, made := replace(made, now_ns=time.time_ns()))
+    return made
+
+
+async def listed_at(past, mount, until):
+    return names((await past.trash(mount.who, Trash(1, until=until))).deleted)
+
+
+@pytest.mark.parametrize("mode", [FOLDER, SYMLINK, 0o100644], ids=["folder", "symlink", "file"])
+@pytest.mark.parametrize("way", ["renamed", "removed", "replaced"])
+async def test_emptying_leaves_a_file_that_a_young_name_hid_from_the_list(world, past, mount, mode, way):
+    files = await make(mount, 1, b"hidden", b"shown")
+    await commit(mount, *map(unlink, files))
+    young = await make_young(world, mount, 1, b"hidden", mode)
+    seen = await past.trash(mount.who, Trash(1))
+    if way == "renamed":
+        await commit(mount, rename(mount, young, b"other"))
+    elif way == "removed":
+        await commit(mount, (Rmdir if mode == FOLDER else Unlink)(1, b"hidden", young.ino, False, NOW_NS))
+    else:
+        newer = await make_young(world, mount, 1, b"newer", mode)
+        await commit(mount, rename(mount, newer, b"hidden", young.ino))
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]
+
+
+@pytest.mark.parametrize("is_made_anew", [False, True])
+async def test_emptying_takes_the_listed_files_of_a_folder_that_was_deleted_since(past, mount, is_made_anew):
+    (folder,) = await make(mount, 1, b"d", mode=FOLDER)
+    await commit(mount, *map(unlink, await make(mount, folder.ino, b"hidden", b"shown")))
+    (newer,) = await make(mount, folder.ino, b"hidden")
+    seen = await past.trash(mount.who, Trash(1))
+    await commit(mount, unlink(newer), Rmdir(1, b"d", folder.ino, False, NOW_NS))
+    if is_made_anew:
+        await make(mount, 1, b"d", mode=FOLDER)
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]
+
+
+async def test_the_trash_has_the_whole_path_of_a_very_deep_file(past, mount):
+    folders = [mount.create(1, b"d", FOLDER)]
+    while len(folders) <= places.DEPTH_MAX:
+        folders.append(mount.create(folders[-1].ino, b"d", FOLDER))
+    await commit(mount, *folders)
+    await commit(mount, *map(unlink, await make(mount, folders[-1].ino, b"deep")))
+    assert (await past.trash(mount.who, Trash(1))).folders == (
+        (folders[-1].ino, b"/".join([b"d"] * len(folders))),
+    )
