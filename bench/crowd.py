@@ -55,6 +55,8 @@ def measure(mounts, metaservers):
         before = metaserver_cpu_ms(metaservers)
         time.sleep(max(0, start + SECONDS - time.monotonic()))
         used = metaserver_cpu_ms(metaservers) - before
+        pool.close()  # terminating the pool can hang, because a saver can miss its signal
+        pool.join()
         return sum(counts.get()), used
 
 

@@ -3,13 +3,12 @@
 Items are columns of names, and departures are columns of the oplog. So a save writes no further row.
 """
 
-from collections.abc import Iterable
 from typing import Final
 
 import msgspec
 
-from cloudverge_metaserver.commit.items import DEPARTURES_MAX, Departure, Items
-from cloudverge_metaserver.database.rows import vacated_key
+from cloudverge_metaserver.commit.items import DEPARTURES_MAX, Items
+from cloudverge_metaserver.database.departures import vacated_key
 
 # SQL about the name ``k`` in the space $1. With "+ 0", PostgreSQL cannot read the whole oplog by its primary key.
 _NEWEST_FIRST: Final = (
@@ -19,12 +18,6 @@ DEPARTURES: Final = f"array(select departure {_NEWEST_FIRST} limit {DEPARTURES_M
 VACATED_NS: Final = f"(select vacated_ns {_NEWEST_FIRST} limit 1)"
 
 _encode: Final = msgspec.msgpack.Encoder().encode
-_decode: Final = msgspec.msgpack.Decoder(Departure).decode
-
-
-def departures_in(packed: Iterable[bytes]) -> tuple[Departure, ...]:
-    """The result of ``DEPARTURES``."""
-    return tuple(map(_decode, packed))
 
 
 def columns_of(items: Items, seq: int) -> tuple[bytes | None, int | None, bytes | None, str | None]:

@@ -19,57 +19,22 @@ All times are those of the operations, so a late batch and an offline journal ge
 
 from collections.abc import Container, Iterable
 from dataclasses import dataclass, field
-from typing import Final, NamedTuple
+from typing import Final
 
 import msgspec
 
+from cloudverge_metaserver.database.departures import Departure, Item
 from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.moments import present
 from cloudverge_protocol.operations import RENAME_EXCHANGE, Create, Link, Rename, Rmdir, Unlink
 
-GAP_NS: Final = 2 * 10**9  # between the steps of a save
 NEW_NS: Final = 60 * 10**9  # the highest age of a file that can continue a save
 DEPARTURES_MAX: Final = 8  # the newest ones of a name count
 
 Arrival = Create | Link | Rename
 NameChange = Arrival | Unlink | Rmdir
-
-
-class Item(NamedTuple):
-    """The identity of a name. The fields are columns of ``meta.dentries``."""
-
-    number: int | None  # None: the number of the inode, because the item has never had another inode
-    generation: int  # the seq that made the item, or brought it back after a deletion
-    born_ns: int | None = None  # None: as old as the inode
-    moved_seq: int | None = None  # the rename to this name, while that can be the beginning of a save
-    is_shared: bool | None = None
-
-    def detached(self, inode: Inode) -> "Item":
-        """The item of ``inode`` in a form that another inode can take."""
-        return Item(self.number or inode.ino, self.generation, self.birth_ns(inode), None, self.is_shared)
-
-    def birth_ns(self, inode: Inode) -> int:
-        """The birth of the item or of its inode, whichever is earlier."""
-        return inode.btime_ns if self.born_ns is None else min(self.born_ns, inode.btime_ns)
-
-
-class Departure(msgspec.Struct, frozen=True, array_like=True):
-    """An item has left the name of a regular file. The oplog stores this beside the operation."""
-
-    seq: Seq
-    session: SessionId  # 0: no save continues it
-    at_ns: int
-    ino: InodeId
-    item: Item
-    to: Name | None  # None: the item is gone
-    is_deleted: bool = False
-    contents: tuple[int, int] = (0, 0)  # the size and mtime of the inode
-
-    def is_prompt(self, session: SessionId, now_ns: int) -> bool:
-        """Whether an operation can belong to the same save."""
-        return self.session == session and 0 <= now_ns - self.at_ns <= GAP_NS
 
 
 @dataclass(slots=True)

@@ -15,10 +15,11 @@ from typing import NamedTuple
 
 from msgspec.structs import replace
 
-from cloudverge_metaserver.commit.itemrows import DEPARTURES, departures_in
-from cloudverge_metaserver.commit.items import GAP_NS, Arrival, Item, place_of
+from cloudverge_metaserver.commit.itemrows import DEPARTURES
+from cloudverge_metaserver.commit.items import Arrival, place_of
 from cloudverge_metaserver.commit.restored import load_restorable
 from cloudverge_metaserver.commit.workingset import BatchSet
+from cloudverge_metaserver.database.departures import GAP_NS, Item, departures_in
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import INODE, Connection, inode_of, unpack_extents
 from cloudverge_protocol.errors import Code, ProtocolFault

@@ -23,8 +23,9 @@ from typing import Any, Final
 from msgspec.structs import replace
 
 from cloudverge_metaserver.access.subtree import Openers
-from cloudverge_metaserver.commit.items import Item, Items
+from cloudverge_metaserver.commit.items import Items
 from cloudverge_metaserver.commit.knownkeys import KnownKeys
+from cloudverge_metaserver.database.departures import Item
 from cloudverge_protocol.extents import bytes_in, chunk_bytes, chunk_changes
 from cloudverge_protocol.ids import ChunkId, Incarnation, InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Dentry, Extent, Extents, Inode, Upload

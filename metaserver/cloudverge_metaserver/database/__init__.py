@@ -2,6 +2,6 @@
 ``grouping`` (one transaction for several spaces), ``places`` (paths), ``past`` (earlier states), ``sharedquery`` (one
 result for many requests), ``continuity`` (whether the database has lost changes),
 ``witnesses`` and ``devicemarks`` (whether the whole cluster has), ``randomids`` (which it must not give out again),
-``authors`` (devices and their labels), ``restoring`` (thinning waits for restores),
+``authors`` (devices and their labels), ``departures`` (stored items), ``restoring`` (thinning waits for restores),
 ``activelock`` (standbys), ``roster`` (the metaservers that work together), ``clusterpolicy`` (retention).
 """

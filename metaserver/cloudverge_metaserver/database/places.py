@@ -10,6 +10,7 @@ from cloudverge_protocol.keys import Name
 SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
 DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
 DEEP_STEPS_MAX: Final = 16  # one such path still fits a frame
+DEEP_FOLDERS_MAX: Final = 16  # each step for one of them costs as much as a thousand usual paths
 
 _PLACES: Final = f"""
     with recursive up(ino, at, names) as (
@@ -97,11 +98,11 @@ async def whole_and_deep_names(
 async def long_names_above(
     connection: Connection, space: SpaceId, inos: Sequence[int], root: InodeId, steps: int = DEEP_STEPS_MAX
 ) -> dict[InodeId, list[bytes]]:
-    """Like ``names_above``, for a depth of ``steps`` times DEPTH_MAX."""
+    """Like ``names_above``, but some inodes can be ``steps`` times as deep as DEPTH_MAX."""
     rows = await connection.fetch(_PLACES, space, inos, root)
     above: dict[InodeId, list[bytes]] = {root: []}
     if steps > 1 and (deep := {row["at"] for row in rows} - {root}):
-        above |= await long_names_above(connection, space, list(deep), root, steps - 1)
+        above |= await long_names_above(connection, space, sorted(deep)[:DEEP_FOLDERS_MAX], root, steps - 1)
     return {ino: above[at] + names for ino, names, at in rows if at in above}
 
 

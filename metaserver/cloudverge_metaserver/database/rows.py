@@ -66,8 +66,3 @@ def unpack_extents(packed: bytes) -> Extents:
 def unpack_operation(packed: bytes) -> Operation:
     """An operation of the oplog."""
     return _operation.decode(packed)
-
-
-def vacated_key(folder: int, name: bytes) -> bytes:
-    """A name as the columns vacated and vacated_by_others of the oplog have it."""
-    return folder.to_bytes(8, "big") + name

@@ -173,7 +173,7 @@ class Finding:
     ) -> ListedOut:
         """The files below the folder ``ino`` that were changed last, from ``after_s`` until before ``before_s``.
 
-        Reads all inodes of a space. The list is shorter than ``limit`` only if it is complete.
+        Reads all inodes of a space.
         """
         pattern, most = rf"\.({'|'.join(endings)})$" if endings else "", _candidates(identity, ino, limit)
         asked = identity.space, after_s * 10**9, before_s * 10**9, pattern
@@ -183,9 +183,10 @@ class Finding:
             rows = await connection.fetch(_NEWEST, *asked, most)
             found = await _placed(connection, identity, rows, limit, way)
             if len(found) <= limit and len(rows) == most:  # newer files of other folders have filled the list
-                rows = await connection.fetch(_NEWEST_BELOW, *asked, limit + 1, real_ino(identity, ino))
+                most += limit  # very deep files have no path, and do not count
+                rows = await connection.fetch(_NEWEST_BELOW, *asked, most, real_ino(identity, ino))
                 found = await _placed(connection, identity, rows, limit, way)
-        return _listed(found, limit, True)
+        return _listed(found, limit, len(rows) < most)
 
     async def numbered(self, identity: Identity, inos: Sequence[int]) -> ListedOut:
         """These files and folders, except those that are deleted or not below the caller's root."""

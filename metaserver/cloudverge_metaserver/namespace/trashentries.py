@@ -12,8 +12,9 @@ folder is then a *source* of the present one.
 Pages go back in time. Each name has its place at the seq of its last deletion, and a page ends at such a seq.
 
 *Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The history lacks
-names that lasted for less than a minute, so that list is not always certain. In doubt, an entry is left out, because
-the caller deletes what it gets.
+names that lasted for less than a minute, so it cannot give that list exactly. But a deleted file can only join the list
+when something leaves its name, or when its item ends, and the oplog has both events. An entry with such an event after
+``until`` is left out, because the caller deletes what it gets.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -22,8 +23,9 @@ from typing import Final, NamedTuple
 import asyncpg
 
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.departures import departures_in, vacated_key
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
-from cloudverge_metaserver.database.rows import INODE, Connection, vacated_key
+from cloudverge_metaserver.database.rows import INODE, Connection
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
@@ -133,9 +135,9 @@ _ENTRIES: Final = f"""
     {WHO.format("d.until")}
     order by k.seq desc
 """  # noqa: S608
-# Those of the names $3 that a folder or a symlink has left after the seq $2.
-_VACATED_BY_OTHERS: Final = """
-    select unnest(vacated_by_others) from meta.oplog where space = $1 and seq > $2 intersect select unnest($3::bytea[])
+_DEPARTED_SINCE: Final = """
+    select departure, vacated_by_others from meta.oplog
+    where space = $1 and seq > $2 and (departure is not null or vacated_by_others is not null)
 """
 _IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
 
@@ -182,12 +184,15 @@ async def _entries_among(
     connection: Connection, space: SpaceId, candidates: list[asyncpg.Record], until: int
 ) -> list[asyncpg.Record]:
     rows = await connection.fetch(_ENTRIES, space, *map(list, zip(*candidates, strict=True)), until)
-    if until == NOW:
+    if until == NOW or not rows:
         return rows
-    by_key = {vacated_key(row["folder"], row["name"]): row for row in rows}
-    for (key,) in await connection.fetch(_VACATED_BY_OTHERS, space, until, list(by_key)):
-        del by_key[key]
-    return list(by_key.values())
+    names, items = {vacated_key(row["folder"], row["name"]) for row in rows}, {row["item"] for row in rows}
+    async for packed, others in connection.cursor(_DEPARTED_SINCE, space, until, prefetch=TRASH_MAX):
+        names.difference_update(others or ())
+        for departure in departures_in([packed] if packed else []):
+            if departure.to is None:
+                items.discard(departure.item.number)
+    return [row for row in rows if row["item"] in items and vacated_key(row["folder"], row["name"]) in names]
 
 
 async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:

@@ -5,7 +5,9 @@ import itertools
 import pytest
 
 from cloudverge_metaserver.commit import items
-from cloudverge_metaserver.commit.items import Item, Items, NameChange, Restorable
+from cloudverge_metaserver.commit.items import Items, NameChange, Restorable
+from cloudverge_metaserver.database import departures
+from cloudverge_metaserver.database.departures import Item
 from tests.metaserver.conftest import NOW_NS
 from tests.metaserver.identity.model import START, STEPS, Impossible, Model, Numbering, check_right
 
@@ -118,7 +120,7 @@ WITHOUT = {
     "2, the same inode": (items, "_returned", lambda *_: None),
     "2, a restored copy": (Items, "_restored", lambda *_: None),
     "3, a save": (Items, "_continued", lambda *_: None),
-    "3, only at once": (items, "GAP_NS", 10**18),
+    "3, only at once": (departures, "GAP_NS", 10**18),
     "3, only a new file": (items, "NEW_NS", 10**18),
     "3, not after the trash": (items, "_is_thrown_away", lambda *_: False),
     "4, the item follows": (Items, "_arrive", forgets_the_item),

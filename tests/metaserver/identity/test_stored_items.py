@@ -385,3 +385,46 @@ async def test_a_released_purge_that_could_mean_either_of_two_hard_links_waits_u
     await purge(b"e")
     await purge(b"f")
     assert present(entries[b"f"]) not in {ino for _, ino, _ in await run.kept()}
+
+
+class RunWithOpenPages(Run):
+    """After each batch, somebody loads the trash page. Few batches end with a moment, as on a real cluster."""
+
+    def __init__(self, world, seed):
+        super().__init__(world, seed, cuts=1)
+        self.pages = {}
+
+    async def listed(self, until=0):
+        reply = await self.past.trash(self.owner, Trash(self.space, until=until))
+        return reply.seq, {(each.parent, each.name) for each in reply.deleted}
+
+    async def commit(self):
+        if not self.model.changes:
+            return
+        due = """update meta.spaces set moment_due = now() + $2 * interval '1 h', revision = revision + 1
+            where space = $1"""
+        await self.world.sql(due, self.space, self.chance.choice((-1, 1, 1, 1, 1)))
+        await super().commit()
+        seq, self.pages[seq] = await self.listed()
+        for until in list(self.pages)[-8:]:
+            assert (await self.listed(until))[1] <= self.pages[until], f"the page of {until} lacked an entry"
+
+    async def check_history(self):
+        """The model does not know which states are kept here."""
+
+    check_guest = check_history
+
+
+async def test_emptying_leaves_the_deleted_state_of_a_restored_file_that_has_ended_since(world):
+    await RunWithOpenPages(world, 1).play("trash f; restore f; mv f g; mv g s")
+
+
+@pytest.mark.slow
+async def test_emptying_takes_only_what_an_earlier_page_has_listed_after_random_steps(world):
+    steps = [
+        each
+        for each in LONGER
+        if not any(word in each for word in ("purge", "erase", "thin", "undo", "share"))
+    ]
+    for seed in range(1, 41):
+        await RunWithOpenPages(world, seed).play("; ".join(random.Random(seed).choices(steps, k=40)))
