@@ -14,7 +14,8 @@ Pages go back in time. Each name has its place at the seq of its last deletion, 
 *Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The history lacks
 names that lasted for less than a minute, so it cannot give that list exactly. But a deleted file can only join the list
 when something leaves its name, or when its item ends, and the oplog has both events. An entry with such an event after
-``until`` is left out, because the caller deletes what it gets.
+``until`` is left out, because the caller deletes what it gets. A purge after ``until`` can also bring an earlier state
+of the purged item to light, and that state then goes, too.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -136,8 +137,8 @@ _ENTRIES: Final = f"""
     order by k.seq desc
 """  # noqa: S608
 _DEPARTED_SINCE: Final = """
-    select departure, vacated_by_others from meta.oplog
-    where space = $1 and seq > $2 and (departure is not null or vacated_by_others is not null)
+    select seq, departure, vacated_by_others from meta.oplog
+    where space = $1 and seq > $2 and (departure is not null or vacated_by_others is not null) order by seq limit $3
 """
 _IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
 
@@ -187,11 +188,12 @@ async def _entries_among(
     if until == NOW or not rows:
         return rows
     names, items = {vacated_key(row["folder"], row["name"]) for row in rows}, {row["item"] for row in rows}
-    async for packed, others in connection.cursor(_DEPARTED_SINCE, space, until, prefetch=TRASH_MAX):
-        names.difference_update(others or ())
-        for departure in departures_in([packed] if packed else []):
-            if departure.to is None:
-                items.discard(departure.item.number)
+    after = until
+    while events := await connection.fetch(_DEPARTED_SINCE, space, after, EXAMINED_MAX):
+        names.difference_update(key for each in events for key in each["vacated_by_others"] or ())
+        departures = departures_in(each["departure"] for each in events if each["departure"])
+        items.difference_update(each.item.number for each in departures if each.to is None)
+        after = events[-1]["seq"]
     return [row for row in rows if row["item"] in items and vacated_key(row["folder"], row["name"]) in names]
 
 
