@@ -12,10 +12,10 @@ folder is then a *source* of the present one.
 Pages go back in time. Each name has its place at the seq of its last deletion, and a page ends at such a seq.
 
 *Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The history lacks
-names that lasted for less than a minute, so it cannot give that list exactly. But a deleted file can only join the list
-when something leaves its name, or when its item ends, and the oplog has both events. An entry with such an event after
-``until`` is left out, because the caller deletes what it gets. A purge after ``until`` can also bring an earlier state
-of the purged item to light, and that state then goes, too.
+names that lasted for less than a minute, so it cannot give that list exactly. But a deleted name can only join the list
+when something leaves that name, when its item ends, or when its file loses the last hard link. An entry with such an
+event after ``until`` is left out, because the caller deletes what it gets. A purge after ``until`` can also bring an
+earlier state of the purged item to light, and that state then goes, too.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -127,13 +127,17 @@ _ENTRIES: Final = f"""
             ) n order by n.until desc offset 0
         ) d where case when exists (
             select from meta.names n
-            where n.space = $1 and n.parent = k.folder and n.name = k.name and n.until > $6 and n.generation <= $6
+            where n.space = $1 and n.parent = k.folder and n.name = k.name and n.until > $6
+                and least(n.generation, n.version) <= $6
                 and (n.kind = 16384 or d.kind <> 16384)
             offset 0
         ) then false else {_IS_GONE} end limit 1
     ) d
     cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
     {WHO.format("d.until")}
+    where $6 = {NOW} or exists (
+        select from meta.past_inodes where space = $1 and ino = d.ino and until <= $6 and deleted offset 0
+    )
     order by k.seq desc
 """  # noqa: S608
 _DEPARTED_SINCE: Final = """

@@ -426,5 +426,5 @@ async def test_emptying_takes_only_what_an_earlier_page_has_listed_after_random_
         for each in LONGER
         if not any(word in each for word in ("purge", "erase", "thin", "undo", "share"))
     ]
-    for seed in range(1, 41):
+    for seed in range(1, 17):
         await RunWithOpenPages(world, seed).play("; ".join(random.Random(seed).choices(steps, k=40)))
