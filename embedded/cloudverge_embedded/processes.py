@@ -13,7 +13,6 @@ from typing import Self
 
 import msgspec
 
-from cloudverge_host.processes import start_time
 from cloudverge_wire.serviceusers import forbid_new_privileges
 
 _PR_SET_PDEATHSIG = 1
@@ -31,8 +30,14 @@ class Identity(msgspec.Struct, frozen=True):
     @classmethod
     def of(cls, pid: int) -> Self | None:
         """The process that has ``pid`` now, or None. Zombies do not count."""
-        started = start_time(pid)
-        return cls(pid, started, boot_id()) if started else None
+        try:
+            stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
+        except (FileNotFoundError, ProcessLookupError):
+            return None
+        fields = stat.rpartition(")")[2].split()  # the name before it may contain spaces and brackets
+        if fields[0] in "ZX":
+            return None
+        return cls(pid, int(fields[19]), boot_id())
 
     def is_alive(self) -> bool:
         """Whether exactly this process is running."""
