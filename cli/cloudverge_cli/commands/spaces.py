@@ -179,12 +179,22 @@ def add_member(
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
+    yes: Annotated[bool, typer.Option("--yes", help="Do not ask for a personal space.")] = False,
 ) -> None:
-    """Add a user to a space, as an editor by default."""
+    """Add a user to a space, as an editor by default.
+
+    A member of your personal space gets all your files, so the command asks first on a terminal.
+    """
 
     async def ask(people: People) -> None:
         found = await people.space(name)
+        warning = _all_files_warning(found, who, role)
+        is_asked = bool(warning) and prompts.at_terminal() and not yes  # scripts get only the warning
+        if is_asked:
+            prompts.approve(warning, yes=False)
         await people.add_member(found.id, who, role.value)
+        if warning and not is_asked:
+            say(f"{warning} To take that back: cv member remove {found.id} {shlex.quote(who)}")
         typer.echo(f"{who} is {role.value} of {found.name}: it appears in Shared in their mounts")
         if (group := group_in(who)) and all(each.group != group for each in await people.members(found.id)):
             say(
@@ -192,6 +202,16 @@ def add_member(
             )
 
     run(wish_of(server, cluster, user), ask)
+
+
+def _all_files_warning(found: Space, who: str, role: Role) -> str:
+    """Empty for a team, and for a request that auth will refuse."""
+    if found.kind != "personal" or found.role != Role.owner or role == Role.owner:
+        return ""
+    may = "read" if role == Role.reader else "read, change and delete"
+    return (
+        f"{found.name} is your personal space: as a member, {who} may {may} all your files, also later ones."
+    )
 
 
 @member.command("list")

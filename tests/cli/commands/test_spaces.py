@@ -78,6 +78,21 @@ def test_members_are_added_changed_and_removed(cv, enter, people):
     assert people.members[7] == {"ann": "owner"}
 
 
+def test_a_member_of_a_personal_space_needs_a_confirmation_only_on_a_terminal(cv, enter, people, monkeypatch):
+    enter("ann")
+    for name in ("bob", "cyd", "dan"):
+        people.add(name)
+    assert cv("member", "add", "ann", "bob", "reader") == 0
+    assert "bob may read all your files" in cv.err
+    monkeypatch.setattr(prompts, "at_terminal", lambda: True)
+    assert cv("member", "add", "ann", "cyd", stdin="n\n") == 1
+    assert "cyd may read, change and delete all your files" in cv.err
+    assert "cyd" not in people.members[7]
+    assert cv("member", "add", "ann", "cyd", stdin="y\n") == cv("member", "add", "ann", "dan", "--yes") == 0
+    assert cv("space", "create", "Firm") == cv("member", "add", "Firm", "bob") == 0
+    assert (cv.err, len(people.members[7])) == ("", 4)
+
+
 def test_an_unknown_role_is_a_usage_error_and_a_missing_right_a_refusal(cv, enter, people):
     enter("ann")
     enter("bob")

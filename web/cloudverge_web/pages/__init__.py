@@ -5,7 +5,7 @@ Reading order: rendering (templates and what all pages show), forms; then one mo
 browse (folders and files) with listing, details, previews, tables and vaultmarks, editing with textsaving,
 search, photos, changes (what the forms of these pages do) with
 selections, transfers, moving, leftbehind, undoing, past (trash and versions), sharing with sharerows and sharelists,
-linkdoor, linkpreviews, linkpage, filelinkpage and uploadlinkpage (visitors without
+personalmembers, linkdoor, linkpreviews, linkpage, filelinkpage and uploadlinkpage (visitors without
 an account), devices, account, security, admin with overview and adminindex,
 shortlists (Recent and Favourites), activity with logpaging.
 """

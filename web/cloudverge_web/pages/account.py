@@ -16,6 +16,7 @@ from cloudverge_protocol.translation import N_
 from cloudverge_web.download import status_for
 from cloudverge_web.languagechoice import language_cookie
 from cloudverge_web.pages.forms import Form, form_of, outdated
+from cloudverge_web.pages.personalmembers import is_own_personal, own_members
 from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
 from cloudverge_web.pages.sharerows import suggestions
 from cloudverge_web.views import time_of
@@ -80,6 +81,8 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
                 visit, "team.html", status, **common, **await _team(people, found, visit.who)
             )
         deleted = [(each, time_of(seconds_of(each.until) or 0)) for each in await people.deleted_spaces()]
+        if not await own_members(people, spaces):  # in this list, users took their own space for a team
+            spaces = [each for each in spaces if not is_own_personal(each)]
         return await pages.page(visit, "teams.html", status, **common, teams=spaces, deleted=deleted)
 
     @router.get("/teams")
@@ -94,6 +97,16 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
         """Do what one of the forms asks for."""
         visit, form = visit_of(request), await form_of(request)
         try:
+            if form.has("asks"):  # the released form lacks this field, and adds the member at once
+                user = await _new_member(visit.device.people, form)
+                return await pages.page(
+                    visit,
+                    "allmyfiles.html",
+                    section="teams",
+                    space=space,
+                    member=user,
+                    role=form.text("role"),
+                )
             shown = await _change(visit.device.people, visit.who.user, space, form)
         except CloudVergeError as error:
             return await page(request, space, error.message, status_for(error))
@@ -127,6 +140,16 @@ async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
     }
 
 
+async def _new_member(people: People, form: Form) -> str:
+    """The name of the user or group that a form adds. Raises Refused if a typed name is unclear."""
+    user = form.text("user")
+    if not form.has("typed") or group_in(user) is not None:  # in the released form, a name is a user name
+        return user
+    refuse_unknown(user)
+    refuse_ambiguous(user, (), await people.suggested())
+    return receiver_of(user, ()).name
+
+
 async def _change(people: People, own: str, space: int, form: Form) -> int:
     """Returns the space to show next; 0: the list."""
     user, role = form.text("user"), form.text("role")
@@ -136,11 +159,7 @@ async def _change(people: People, own: str, space: int, form: Form) -> int:
         case "restore":
             await people.restore_space(space := form.number("space"))
         case "add":
-            if form.has("typed") and group_in(user) is None:  # in the released form, a name is a user name
-                refuse_unknown(user)
-                refuse_ambiguous(user, (), await people.suggested())
-                user = receiver_of(user, ()).name
-            await people.add_member(space, user, role)
+            await people.add_member(space, await _new_member(people, form), role)
         case "role":
             await people.change_role(space, user, role)
         case "accept":

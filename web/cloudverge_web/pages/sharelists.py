@@ -1,4 +1,7 @@
-"""The pages "Shared by me" and "Shared with me". They leave out the shares of deleted items."""
+"""The pages "Shared by me" and "Shared with me": shares, links, and the members of personal spaces.
+
+They leave out the shares of deleted items.
+"""
 
 import stat
 from collections.abc import Sequence
@@ -8,7 +11,7 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_client.account.answers import Grant
+from cloudverge_client.account.answers import Grant, Member
 from cloudverge_client.account.everywhere import ask_each
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.placenames import strongest
@@ -17,13 +20,14 @@ from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.translation import _
+from cloudverge_protocol.translation import _, translated
 from cloudverge_web.devices import Place
 from cloudverge_web.filelinks import FileLinks
 from cloudverge_web.pages.filelinkpage import visitor_for
 from cloudverge_web.pages.forms import form_of
+from cloudverge_web.pages.personalmembers import is_own_personal, own_members
 from cloudverge_web.pages.rendering import Pages, notice_in, notice_url
-from cloudverge_web.pages.sharerows import people_first, share_row
+from cloudverge_web.pages.sharerows import MAY, people_first, share_row
 from cloudverge_web.views import PAGE_ROWS, kind_of, name_of, shown, time_of, url_of
 from cloudverge_web.visits import Visit, visit_of
 
@@ -51,6 +55,11 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
             for each in grants
         ]
         values: dict[str, Any] = notice_in(request) | {"rows": rows, "before": before, "older": older}
+        members = [] if before else await own_members(visit.device.people, await visit.device.people.spaces())
+        values |= {
+            "own_space": members and members[0][0],
+            "members": [_member(each) for _space, each in members],
+        }
         return await pages.page(visit, "sharedbyme.html", section="by-me", **values)
 
     @router.get("/shared/with-me")
@@ -65,8 +74,16 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         gone = await ask_each(grants, partial(_is_deleted, request, file_links))
         rows = [_received(each) for each, is_gone in zip(grants, gone, strict=True) if not is_gone]
+        spaces = [] if before else await visit.device.people.spaces()
+        personal = [each for each in spaces if each.kind == "personal" and not is_own_personal(each)]
         return await pages.page(
-            visit, "sharedwithme.html", section="with-me", rows=rows, older=older, **notice_in(request)
+            visit,
+            "sharedwithme.html",
+            section="with-me",
+            rows=rows,
+            personal=personal,
+            older=older,
+            **notice_in(request),
         )
 
     @router.post("/shared/by-me")
@@ -149,6 +166,11 @@ def _given(grants: Sequence[Grant], path: Path, space_name: str) -> dict[str, An
         "shares": shares,
         "folder": folder,
     }
+
+
+def _member(member: Member) -> dict[str, str]:
+    since = time_of(seconds_of(member.since) or 0)
+    return {"who": member.user, "may": translated(MAY[member.role]), "since": since}
 
 
 def _received(grant: Grant) -> dict[str, Any]:
