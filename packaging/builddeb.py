@@ -1,8 +1,9 @@
-"""``./dev deb``: builds the Debian packages cloudverge-client, -server and -csi, for the system that runs it.
+"""``./dev deb``: builds the Debian packages cloudverge-client, -server, -heif and -csi, for the system that runs it.
 
 They fill one virtual environment on the system's Python. The client has all of our code and the libraries of a mount.
 The server adds the other libraries, the servers' programs and the units. The driver for Kubernetes adds its program and
-grpcio. Files that are not generated are in ``debian``, as they are installed.
+grpcio. The decoder for HEIF has a package of its own, because it is under the GPL. Files that are not generated are
+in ``debian``, as they are installed.
 """
 
 import email.utils
@@ -113,7 +114,8 @@ def pack(tree: Path, version: str, target: Path) -> Path:
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
     documents = tree / "usr/share/doc" / name
     others = f"\nEach bundled library has its licence in /{LIBRARIES}/NAME.dist-info.\n"
-    write(documents / "copyright", (ROOT / "LICENSE.txt").read_bytes() + others.encode())
+    if not (documents / "copyright").exists():  # a package with another licence brings its own
+        write(documents / "copyright", (ROOT / "LICENSE.txt").read_bytes() + others.encode())
     write(documents / "NEWS.gz", (ROOT / "CHANGELOG.md").read_bytes())
     entry = f"{name} ({version}) unstable; urgency=medium\n\n  * NEWS.gz lists the changes.\n\n"
     write(
@@ -139,7 +141,7 @@ def pack(tree: Path, version: str, target: Path) -> Path:
 
 def build(uv: str, scratch: Path) -> list[Path]:
     """Build all packages in an empty folder."""
-    client, server, csi = scratch / "client", scratch / "server", scratch / "csi"
+    client, server, heif, csi = (scratch / name for name in ("client", "server", "heif", "csi"))
     output(uv, "build", "-q", "--wheel", "--python", PYTHON, "-b", LOCK, "-o", scratch, ROOT)
     (wheel,) = scratch.glob("*.whl")
     create_environment(client)
@@ -148,9 +150,14 @@ def build(uv: str, scratch: Path) -> list[Path]:
     install(uv, client, f"{wheel}[csi]")
     with_driver = files_in(client / LIBRARIES)
     install(uv, client, f"{wheel}[embedded]")
+    without_heif = files_in(client / LIBRARIES)
+    install(uv, client, f"{wheel}[heif]")
+    for path in files_in(client / LIBRARIES) - without_heif:
+        os.renames(client / LIBRARIES / path, heif / LIBRARIES / path)
     add_generated(client, scratch)
     publish_programs(client)
     remove_traces(client)
+    remove_traces(heif)
     of_driver = {LIBRARIES / path for path in (files_in(client / LIBRARIES) & with_driver) - of_client}
     for path in of_driver | {path for path in files_in(client) if path.name == DRIVER_PROGRAM}:
         os.renames(client / path, csi / path)
@@ -160,7 +167,7 @@ def build(uv: str, scratch: Path) -> list[Path]:
     }
     for path in of_server:
         os.renames(client / path, server / path)
-    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server, csi)]
+    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server, heif, csi)]
 
 
 def main(uv: str, folder: str) -> None:

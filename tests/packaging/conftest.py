@@ -49,7 +49,8 @@ def debian(tmp_path_factory, debs):
             subprocess.check_output(["dpkg-deb", "-f", each, "Depends"], text=True)
             for each in debs.rglob("*.deb")
         ]
-        needed = {each.split()[0] for each in ",".join(fields).split(",")} - {"cloudverge-client"}
+        needed = {each.split()[0] for each in ",".join(fields).split(",")}
+        needed -= {"cloudverge-client", "cloudverge-server"}
         options = ["--quiet", "--variant=apt", f"--include={FOR_BOOTING} {' '.join(needed)}"]
         options += ['--aptopt=Acquire::Check-Date "false"', "--dpkgopt=force-unsafe-io"]
         options += [f"--setup-hook={NO_MAIN_CLUSTER}", "--hook-dir=/usr/share/mmdebstrap/hooks/merged-usr"]

@@ -113,6 +113,10 @@ def the_packages_take_the_cluster_over_after_a_backup(site):
     assert "NO_PROXY=example.org" in server.run("systemctl show -P Environment cloudverge-mount-mnt-cloud")
 
 
+def the_installed_decoder_for_heif_loads(site):
+    site.server.run("/usr/lib/cloudverge/bin/python -c 'import pillow_heif; pillow_heif.libheif_version()'")
+
+
 def a_user_mounts_with_the_client_alone(site):
     laptop = site.laptop
     laptop.apt("install /debs/cloudverge-client_*.deb")
@@ -237,6 +241,7 @@ def a_purge_keeps_all_data(site):
 def test_nothing_is_lost_from_a_release_through_reboots_and_an_upgrade_to_a_purge(site):
     a_release_runs_the_cluster(site)
     the_packages_take_the_cluster_over_after_a_backup(site)
+    the_installed_decoder_for_heif_loads(site)
     a_user_mounts_with_the_client_alone(site)
     systemd_does_not_undo_an_unmount(site)
     a_shutdown_waits_for_each_kind_of_mount(site)
@@ -245,6 +250,17 @@ def test_nothing_is_lost_from_a_release_through_reboots_and_an_upgrade_to_a_purg
     a_failed_start_is_tried_again_but_not_for_a_cluster_of_another_installation(site)
     an_upgrade_restarts_the_running_servers_and_mounts_go_on(site)
     a_purge_keeps_all_data(site)
+
+
+def test_only_the_recommended_package_has_the_decoder_for_heif_and_it_names_the_gpl(debs):
+    def shown(option, package, *fields):
+        return subprocess.check_output(["dpkg-deb", option, package, *fields], text=True)
+
+    (heif,), (server,) = debs.glob("cloudverge-heif_*.deb"), debs.glob("cloudverge-server_*.deb")
+    for library in ("libheif", "libx265", "pillow_heif"):
+        assert [each for each in debs.rglob("*.deb") if library in shown("-c", each)] == [heif]
+    assert "GPL" in shown("-f", heif, "Description")
+    assert "cloudverge-heif" in shown("-f", server, "Recommends")
 
 
 @needs("lintian")

@@ -49,7 +49,7 @@ def clone(tmp_path):
 def test_a_mount_gets_only_what_it_needs_and_tests_add_the_rest(clone):
     code, installed = clone.dev("run", "true")
     assert code == 0
-    assert {"fuse3", "embedded"} <= {*installed.split()}
+    assert {"fuse3", "embedded,heif"} <= {*installed.split()}
     assert not {"gcc", "chromium", "dev"} & {*installed.split()}
     code, added = clone.dev("test")
     assert code == 0
@@ -71,9 +71,9 @@ def test_nothing_is_done_again_after_the_tests(clone):
 def test_a_new_lock_file_and_a_move_of_the_clone_are_noticed(clone):
     clone.dev("run", "true")
     (clone.root / "requirements.lock").write_text("")
-    assert clone.dev("run", "true") == (0, "extra embedded\n")
+    assert clone.dev("run", "true") == (0, "extra embedded,heif\n")
     clone.root = clone.root.rename(clone.root.with_name("moved"))
-    assert clone.dev("run", "true") == (0, "extra embedded\n")
+    assert clone.dev("run", "true") == (0, "extra embedded,heif\n")
 
 
 def test_a_return_to_an_earlier_commit_installs_its_versions_again(clone):
@@ -95,6 +95,6 @@ def test_a_failed_set_up_is_repeated_and_does_not_prevent_unmounting(clone, tmp_
     assert clone.dev("run", "true")[0] == 1
     (clone.root / ".venv/bin").mkdir()
     shutil.copy(clone.programs / "cvumount", clone.root / ".venv/bin")
-    assert clone.dev("umount", "cloud") == (0, "extra embedded\ncvumount cloud\n")
+    assert clone.dev("umount", "cloud") == (0, "extra embedded,heif\ncvumount cloud\n")
     (tmp_path / "calls.fail").unlink()
-    assert clone.dev("run", "true") == (0, "extra embedded\n")
+    assert clone.dev("run", "true") == (0, "extra embedded,heif\n")

@@ -5,6 +5,7 @@ size, and its input on stdin. Only stdout comes back. If the sandbox cannot be m
 """
 
 import os
+import shlex
 import stat
 import subprocess
 from collections.abc import Mapping
@@ -22,6 +23,7 @@ VISIBLE: Final = (
     "/usr/bin", "/usr/lib", "/usr/lib64", "/usr/share", "/bin", "/lib", "/lib64", "/etc/alternatives",
     "/etc/ld.so.cache", "/etc/fonts", "/etc/libreoffice", "/var/cache/fontconfig", "/var/lib/libreoffice",
 )  # fmt: skip
+_STAGE: Final = "/sys"  # each system has this folder, and covering it hides no installation
 _MIB: Final = 1024 * 1024
 
 _log = structlog.get_logger()
@@ -68,13 +70,20 @@ def _confined(script: str, limits: Limits, bwrap: str, shown: Mapping[str, str])
 
 
 def _confined_by_root(script: str, limits: Limits, bwrap: str, shown: Mapping[str, str]) -> list[str]:
-    """For an installation in a private home. Root mounts its parts where the user nobody can reach them."""
-    staged = {inside: f"/{number}" for number, inside in enumerate(shown)}
+    """For an installation in a private home. Root mounts its parts where the user nobody can reach them.
+
+    A second bubblewrap cannot do that: under Ubuntu's profile bwrap-userns-restrict, its child cannot change the user.
+    """
+    staged = {inside: f"{_STAGE}/{number}" for number, inside in enumerate(shown)}
+    steps = [["mount", "-n", "-t", "tmpfs", "-o", "mode=755", "tmpfs", _STAGE]]
+    for inside, path in shown.items():
+        if os.path.exists(path):
+            steps.append(["mkdir" if os.path.isdir(path) else "touch", staged[inside]])
+            steps.append(["mount", "-n", "--rbind", path, staged[inside]])
     return [
-        bwrap, "--die-with-parent", "--unshare-pid", "--dir", "/usr", "--dir", "/etc", "--dir", "/var/cache",
-        "--dir", "/var/lib", *_binds({staged[inside]: path for inside, path in shown.items()}),
-        # The kernel gives the sandbox a /proc only if one without covered parts is mounted around it.
-        "--proc", "/proc", "--bind", "/proc", "/whole-proc", "--dev", "/dev", "--dir", SCRATCH,
+        # With private mounts, a filesystem that is unmounted outside would stay in use here.
+        "unshare", "--mount", "--propagation", "slave",
+        "sh", "-c", " && ".join([*map(shlex.join, steps), 'exec "$@"']), "sh",
         "setpriv", f"--reuid={NOBODY}", f"--regid={NOBODY}", "--clear-groups", "--inh-caps=-all",
         *_confined(script, limits, bwrap, staged),
     ]  # fmt: skip

@@ -11,21 +11,22 @@ from pathlib import Path
 from typing import Final
 
 from cloudverge_web.sandbox import VISIBLE
+from cloudverge_web.workerpipe import CONFINED
 
 FOLDER: Final = "/packages"
 MODULES: Final = (
-    "cloudverge_web", "cloudverge_protocol", "PIL", "pi_heif", "_pi_heif", "pypdfium2", "pypdfium2_raw",
-    "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl",
+    "cloudverge_web", "cloudverge_protocol", "PIL", "pillow_heif", "_pillow_heif", "pypdfium2",
+    "pypdfium2_raw", "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl",
 )  # fmt: skip
 # Wheels keep compiled libraries beside their package.
-BESIDE: Final = {"PIL": "[Pp]illow.libs", "_pi_heif": "pi_heif.libs", "charset_normalizer": "*__mypyc.*.so"}
+BESIDE: Final = {"PIL": "[Pp]illow.libs", "_pillow_heif": "pillow_heif.libs", "charset_normalizer": "*__mypyc.*.so"}
 
 
 def script_for(module: str) -> str:
     """The shell script that runs a module in the sandbox."""
     python = shlex.quote(os.path.realpath(sys.executable))
     home = shlex.quote(os.path.realpath(sys.base_prefix))
-    return f"PYTHONHOME={home} PYTHONPATH={FOLDER} exec {python} -BPS -m {module}"
+    return f"{CONFINED}=1 PYTHONHOME={home} PYTHONPATH={FOLDER} exec {python} -BPS -m {module}"
 
 
 def shown_paths() -> dict[str, str]:

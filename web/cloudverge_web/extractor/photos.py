@@ -1,15 +1,21 @@
 """The date and size of a photo. No pixel is decoded."""
 
 import io
+import os
 import re
 from contextlib import suppress
 from datetime import UTC, datetime
 from typing import BinaryIO, Final
 
-import pi_heif
 from PIL import ExifTags, Image
 
 from cloudverge_web.extractor import is_plausible
+from cloudverge_web.workerpipe import CONFINED
+
+try:
+    import pillow_heif
+except ImportError:  # it is optional, because its wheels are under the GPL
+    pillow_heif = None  # type: ignore[assignment]
 
 FORMATS: Final = ("JPEG", "PNG", "WEBP", "GIF", "BMP", "TIFF", "HEIF", "AVIF")
 END_BYTES: Final = 128 * 1024
@@ -20,7 +26,9 @@ Found = tuple[int | None, int, int]
 
 def open_picture(file: BinaryIO) -> Image.Image:
     """A picture of any size. A caller that decodes it must check its size first."""
-    pi_heif.register_heif_opener()
+    # libheif has had holes that run a picture's code. Pillow goes by the contents, so any name can reach it.
+    if pillow_heif is not None and CONFINED in os.environ:
+        pillow_heif.register_heif_opener()
     Image.init()
     Image.MAX_IMAGE_PIXELS = None
     return Image.open(file, formats=[each for each in FORMATS if each in Image.OPEN])
