@@ -22,6 +22,7 @@ from typing import Final
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_csi import programs
 from cloudverge_csi.health import DEAD, Health, health_of, keeps_inner_mounts, with_advice
+from cloudverge_csi.othertokens import check_token
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
@@ -83,6 +84,8 @@ class Volume:
         if mount is not None and _is_useless(mount, access):
             programs.cvumount(staging, force=True)
             mount = None
+        if mount is not None and Path(mount.cache_dir).parent.name != _hash(access.token):
+            check_token(mount, access.token)
         if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
             self.unstage(staging)  # the kubelet does not, after this error
             raise Refused(

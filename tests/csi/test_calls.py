@@ -19,7 +19,7 @@ from cloudverge_host.mounts import mounted_at, mounted_below
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
 from tests.csi.kubelet import Calls, call
-from tests.fixtures.cluster import PROGRAMS, detach, kill_process, try_program, wait_until
+from tests.fixtures.cluster import PROGRAMS, detach, kill_process, program, try_program, wait_until
 from tests.fixtures.signups import ensure_account
 
 pytestmark = pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -136,6 +136,26 @@ def test_calls_that_cannot_be_met_get_the_codes_of_the_specification(node):
     assert os.statvfs(node.pod).f_flag & (os.ST_NOSUID | os.ST_NODEV) == os.ST_NOSUID | os.ST_NODEV
     with fails(StatusCode.ALREADY_EXISTS):
         volume.publish(node.pod)
+
+
+def test_a_mounted_volume_is_given_only_to_a_token_for_all_of_it(node):
+    node.volume.stage()
+    (node.volume.staging / "part").mkdir()
+    try_program("cv", "sync", node.volume.staging)
+    outside, caller = node.outside(), node.create("data", "--reuse")
+    renewed = caller.secrets["token"]
+    narrow = [
+        program("cv", "grant", path, "--token", "narrow", *rights).strip()
+        for path, rights in ((outside.path, []), (outside / "part", ["--rw"]))
+    ]
+    for token in ("cvt_wrong", node.create("other", "--size", "10M").secrets["token"], *narrow):
+        caller.secrets["token"] = token
+        with fails(StatusCode.UNAVAILABLE, "mounted with another token"):
+            caller.publish(node.pod)
+        assert not node.pod.exists()
+    caller.secrets["token"] = renewed
+    caller.publish(node.pod)
+    assert (node.pod / "part").is_dir()
 
 
 def test_the_id_of_a_volume_stays_text(node):
