@@ -5,6 +5,8 @@ import subprocess
 from contextlib import suppress
 from pathlib import Path
 
+import pytest
+
 from cloudverge_mount.kernel.mounttable import unmount
 from tests.fixtures.cluster import program
 from tests.offsite.backups import Site
@@ -78,3 +80,26 @@ def test_markers_are_nowhere_on_the_servers_or_in_caches_and_stock_gocryptfs_ope
             assert (stock / SECRET_NAME / "link").read_bytes() == SECRET_TEXT * 10_000
         finally:
             unmount(stock, lazy=True)
+
+
+def memory_of(pid):
+    pieces = []
+    with open(f"/proc/{pid}/mem", "rb", buffering=0) as memory:
+        for line in Path(f"/proc/{pid}/maps").read_text().splitlines():
+            start, end = (int(each, 16) for each in line.split()[0].split("-"))
+            if line.split()[1].startswith("rw"):
+                pieces.append(os.pread(memory.fileno(), end - start, start))
+    return b"".join(pieces)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="reads the memory of the keeper")
+def test_the_keeper_never_has_the_passphrase_and_does_not_start_without_one(cluster, vaults):
+    mount = cluster.mount()
+    vault = vaults.create(mount)
+    refused = vaults.attempt("open", vault, vaults.folder / "plain", secrets=[])
+    assert (refused.returncode, "passphrase" in refused.stderr) == (1, True), refused.stderr
+    plain = vaults.open(mount)
+    memory = memory_of(vaults.record(plain).pid)
+    assert os.fsencode(plain) in memory, "the search finds what the keeper knows"
+    has_passphrase = PASSPHRASE.encode() in memory
+    assert not has_passphrase

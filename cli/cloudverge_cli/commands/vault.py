@@ -157,11 +157,15 @@ def open_vault(
                 "-o fuse=direct, or use --read-only",
             )
         offline = offline or (progress["is_away"] and prompts.confirm(OFFLINE_QUESTION))
-    secret = _secret(recover=recover, from_stdin=from_stdin)
+    secret = gocryptfs.SecretPipe()
     opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
     lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])
     keeper = Keeper(opening, lock, lambda: _progress(mount).get("changed_open_files", []))
-    in_background(lambda announcer: keeper.run(announcer.mounted))
+    in_background(
+        lambda announcer: keeper.run(announcer.mounted),
+        secret.read_fd,
+        lambda: secret.feed(lambda: _secret(recover=recover, from_stdin=from_stdin)),
+    )
     for record in all_vaults():
         if record.folder == str(folder):
             typer.echo(clean(record.in_words()))

@@ -6,6 +6,7 @@ configuration after it was checked. Its messages can contain decrypted names, so
 
 import json
 import os
+import select
 import shutil
 import signal
 import socket
@@ -14,7 +15,7 @@ import tempfile
 import threading
 import time
 from collections import deque
-from collections.abc import Collection, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
@@ -93,10 +94,34 @@ def with_secret(config: bytes, old: str, new: str) -> bytes:
     return _changed(config, ["-passwd"], old, new)
 
 
+class SecretPipe:
+    """Leads a secret from the command to gocryptfs. Make it, fork the keeper, and only then ask for the secret.
+
+    Python cannot wipe a text. So the keeper never reads it, or swap and core dumps could get it while a vault is open.
+    """
+
+    def __init__(self) -> None:
+        self.read_fd, self._write_fd = os.pipe()
+
+    def feed(self, ask: Callable[[], str]) -> None:
+        """For the command. If the keeper has ended, its own answer has the reason."""
+        os.close(self.read_fd)
+        with suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
+            pipe.write(_lines(ask()))
+
+    def is_fed(self) -> bool:
+        """For the keeper. It waits for the secret; False if the command has ended without one."""
+        waiting = select.poll()
+        waiting.register(self.read_fd, select.POLLIN)
+        return any(events & select.POLLIN for _, events in waiting.poll())
+
+
 class Decrypting:
     """A running gocryptfs that shows ``encrypted`` at ``folder``. It dies with the thread that has started it."""
 
-    def __init__(self, encrypted: Path, folder: Path, config: bytes, secret: str, *, read_only: bool) -> None:
+    def __init__(
+        self, encrypted: Path, folder: Path, config: bytes, secret: SecretPipe, *, read_only: bool
+    ) -> None:
         """Returns when the folder is mounted. Raises CloudVergeError."""
         self._folder, self._device = folder, ""
         # No -badname: with that option, gocryptfs looks decrypted names up in the mount, which asks the servers.
@@ -105,13 +130,11 @@ class Decrypting:
             options += ["-ctlsock", control := str(file.with_name("s"))]
             self._process = subprocess.Popen(
                 ["setpriv", "--pdeathsig", "KILL", "gocryptfs", *options, "-config", file, encrypted, folder],
-                stdin=subprocess.PIPE,
+                stdin=secret.read_fd,
                 stdout=subprocess.DEVNULL,
                 stderr=subprocess.PIPE,
             )
-            assert self._process.stdin is not None
-            with suppress(BrokenPipeError), self._process.stdin:
-                self._process.stdin.write(_lines(secret))
+            os.close(secret.read_fd)
             self._await_mount()
             self._control = socket.socket(socket.AF_UNIX)
             self._control.connect(control)

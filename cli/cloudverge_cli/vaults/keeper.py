@@ -10,14 +10,14 @@ import threading
 import time
 from collections.abc import Callable
 from contextlib import suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass
 from enum import Enum, auto
 from pathlib import Path
 from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_cli.vaults.gocryptfs import Decrypting
+from cloudverge_cli.vaults.gocryptfs import Decrypting, SecretPipe
 from cloudverge_cli.vaults.hiddenfiles import HiddenFiles
 from cloudverge_cli.vaults.lock import Finding, Hold, VaultLock
 from cloudverge_host.processes import start_time
@@ -58,7 +58,7 @@ class Opening:
     source: Path
     folder: Path
     config: bytes
-    secret: str = field(repr=False)
+    secret: SecretPipe
     read_only: str | None
     offline: bool
 
@@ -88,6 +88,8 @@ class Keeper:
     def run(self, opened: Callable[[], None]) -> None:
         """Raises CloudVergeError or OSError if the vault cannot be opened."""
         opening = self._opening
+        if not opening.secret.is_fed():  # first, so that no lock is held while the user types
+            return
         busy = os.open(
             opening.vault, os.O_RDONLY | os.O_DIRECTORY
         )  # prevents an unmount until this process ends

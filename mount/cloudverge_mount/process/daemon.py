@@ -36,16 +36,22 @@ class Announcer:
         self.say(code=int(error.code), message=error.message)
 
 
-def in_background(serve: Callable[[Announcer], None]) -> None:
-    """Run ``serve`` in a child process. Returns when it reports success; raises the error that it reports."""
+def in_background(
+    serve: Callable[[Announcer], None], kept_fd: int = -1, meanwhile: Callable[[], None] = lambda: None
+) -> None:
+    """Run ``serve`` in a child process. Returns when it reports success; raises the error that it reports.
+
+    The child keeps the descriptor ``kept_fd``. ``meanwhile`` runs only in the parent, before it waits.
+    """
     read_fd, write_fd = os.pipe()
     sys.stdout.flush()
     sys.stderr.flush()
     if os.fork() == 0:
-        _become_daemon(write_fd)
+        _become_daemon(write_fd, kept_fd)
         _serve_and_exit(serve, Announcer(write_fd))
     os.close(write_fd)
     with open(read_fd, "rb") as pipe:
+        meanwhile()
         said = pipe.read()
     if not said:
         raise Unavailable(
@@ -56,19 +62,19 @@ def in_background(serve: Callable[[Announcer], None]) -> None:
         raise make_error(answer["code"], answer["message"])
 
 
-def _become_daemon(kept_fd: int) -> None:
+def _become_daemon(answer_fd: int, kept_fd: int) -> None:
     os.setsid()
     os.chdir("/")
     null = os.open(os.devnull, os.O_RDWR)
     for fd in (0, 1, 2):
         os.dup2(null, fd)
     for fd in map(int, os.listdir("/proc/self/fd")):
-        if fd > 2 and fd != kept_fd:
+        if fd > 2 and fd not in (answer_fd, kept_fd):
             try:
                 os.close(fd)
             except OSError:
                 pass  # the descriptor of the listing itself
-    os.set_inheritable(kept_fd, False)
+    os.set_inheritable(answer_fd, False)
 
 
 def _serve_and_exit(serve: Callable[[Announcer], None], announcer: Announcer) -> NoReturn:
