@@ -1,5 +1,6 @@
 """Links for uploads by people without an account."""
 
+import os
 import re
 
 import httpx
@@ -82,3 +83,14 @@ def test_any_name_of_a_sender_becomes_one_visible_folder_with_a_mark(typed, name
     link = UploadLink(1, "", "in", "ann", sender_mark="name not verified")
     assert link.folder_of(typed.encode()) == (f"{name}(name not verified)".encode(),)
     assert UploadLink(1, "", "in", "ann").folder_of(typed.encode()) == ()
+
+
+def test_a_visitor_cannot_tell_from_a_fast_upload_what_another_one_has_sent(ann, cluster):
+    ann.upload("inbox/photo.jpg", b"Ann's")
+    page = ann.post(f"{ann.home}/inbox", data={"do": "upload-link"}).text
+    link, content = re.search(r'href="([^"]*/add/[^"]*)"', page)[1], os.urandom(8 * 2**20)
+    for name in ("first", "second"):
+        headers = tus_headers(name, len(content)) | BYTES
+        assert httpx.post(f"{link}/upload", content=content, headers=headers, timeout=60).status_code == 201
+    ((stored,),) = cluster.sql("select sum(committed_end) from meta.chunks where space = $1", int(ann.space))
+    assert stored >= 2 * len(content)

@@ -9,7 +9,7 @@ import time
 from collections import Counter
 from collections.abc import AsyncIterator, Callable, Sequence
 from contextlib import asynccontextmanager, suppress
-from dataclasses import dataclass, field
+from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Final
 
@@ -18,7 +18,7 @@ import trio
 
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.clusteraddress import Endpoints
-from cloudverge_client.account.identity import TicketKeeper
+from cloudverge_client.account.identity import MachineIdentity, TicketKeeper
 from cloudverge_client.api.files import Files
 from cloudverge_client.api.hosting import (
     MIB,
@@ -296,6 +296,8 @@ class Spaces:
 
     async def _serve(self, user: str, place: Place, identity: TicketKeeper, slot: Slot) -> None:
         ticket = await identity.ticket()
+        # All visitors of a link for uploads share its session. A fast upload would tell one what another has sent.
+        use = replace(self._use, reuses=False) if isinstance(identity, MachineIdentity) else self._use
         folder = CacheFolder(self._folder / f"{user}-{place}")
         if not folder.lock():
             raise Unavailable(Code.BUSY, f"another process uses {folder.path}")
@@ -307,7 +309,7 @@ class Spaces:
                 ticket,
                 self._locate,
                 folder,
-                self._use,
+                use,
                 number=place.number,
                 cutoff_of=self._cutoffs.of if self._cutoffs else None,
                 on_lost=slot.end.set,
