@@ -22,7 +22,7 @@ from cloudverge_embedded.ports import settle_ports
 from cloudverge_embedded.settings import Settings, Wish, chunkserver_names
 from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
 from cloudverge_host.datadisks import forget_disk, lacks_disk, missing_in_words, place_of
-from cloudverge_host.drives import drives_of
+from cloudverge_host.drives import drives_of, virtual_warning
 from cloudverge_host.files import read_optional, sync_path, write_atomically, write_json
 from cloudverge_host.locks import holder_of, wait_for_lock
 from cloudverge_host.mounts import filesystem_of
@@ -79,6 +79,8 @@ def add_disk(
         typer.echo(
             f"files that have several copies on one disk get one there {when}: cv nodes shows how full it is"
         )
+        if warning := virtual_warning(disk):
+            typer.echo(warning, err=True)
     if settings.replicas == 1:
         typer.echo("new spaces keep only one copy: for two, run cv up --replicas 2 and cv copies 2")
 

@@ -6,12 +6,17 @@ disk, a loop device and any other file system each count as one drive.
 
 import contextlib
 import os
+import re
 from pathlib import Path
 from typing import Final
 
 from cloudverge_host.mounts import mounted_at
 
 SYSFS: Final = Path("/sys")
+# The drivers of virtio, Xen, images, network block devices, Ceph and ZFS volumes.
+_VIRTUAL_NAME: Final = re.compile(r"x?vd[a-z]+|(loop|nbd|rbd|zd)\d+")
+# A hypervisor that imitates SCSI, SATA or NVMe shows in the vendor or the model.
+_VIRTUAL_MODEL: Final = re.compile(rb"virtual|qemu|vmware|vbox|google|amazon|nvme_card", re.IGNORECASE)
 
 
 def drives_of(path: Path) -> frozenset[str]:
@@ -26,6 +31,24 @@ def drives_of(path: Path) -> frozenset[str]:
     if there is not None and there.kind == "btrfs":  # each subvolume has a number that is no block device
         return _of_btrfs(there.source) or frozenset({there.device})
     return frozenset({number})
+
+
+def virtual_warning(path: Path) -> str:
+    """A warning if a drive of this path is known to be virtual, or "". Nothing shows which real disk holds that."""
+    if not any(map(_is_virtual, drives_of(path))):
+        return ""
+    return (
+        f"warning: {path} is on a virtual disk. It may share one real disk with the cluster's other disks, and is "
+        "then lost with them: check where the host stores it"
+    )
+
+
+def _is_virtual(drive: str) -> bool:
+    for name in ("vendor", "model"):
+        with contextlib.suppress(OSError):
+            if _VIRTUAL_MODEL.search((SYSFS / "block" / drive / "device" / name).read_bytes()):
+                return True
+    return bool(_VIRTUAL_NAME.fullmatch(drive))
 
 
 def _number(device: int) -> str:

@@ -21,6 +21,7 @@ from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_host.clusterfolder import Folder, chosen_folder
+from cloudverge_host.drives import virtual_warning
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite import checking, keeping, wrongbackups
 from cloudverge_offsite.backingup import back_up, writing
@@ -38,7 +39,7 @@ from cloudverge_offsite.flags import (
 from cloudverge_offsite.formats import HEADS, Head
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.record import State, opened
-from cloudverge_offsite.targets import open_target
+from cloudverge_offsite.targets import S3, open_target
 from cloudverge_offsite.vault import RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.typed import parse_percent
@@ -126,6 +127,8 @@ def set_(
             f"warning: {address.location} is on the same disk as the cluster's files, and is lost with them. If it "
             "should be another disk, run cv offsite off, mount that disk, and set it again"
         )
+    elif not address.location.startswith(S3) and (warning := virtual_warning(Path(address.location))):
+        say(warning)
 
 
 def _with_limit(config: Config, text: str) -> Config:

@@ -78,3 +78,25 @@ def test_a_subvolume_or_dataset_is_on_the_drives_of_its_pool(
 def test_file_systems_without_a_block_device_are_apart():
     assert not drives_of(Path("/proc")) & drives_of(Path("/sys"))
     assert drives_of(Path("/proc")) == drives_of(Path("/proc/self"))
+
+
+@pytest.mark.parametrize(
+    ("drive", "vendor", "model", "warns"),
+    [
+        ("vdb", "0x1af4", "", True),
+        ("xvdf", "", "", True),
+        ("loop3", "", "", True),
+        ("sdb", "QEMU    ", "QEMU HARDDISK", True),
+        ("sdb", "Msft    ", "Virtual Disk", True),
+        ("sdb", "ATA     ", "VBOX HARDDISK", True),
+        ("sdb", "ATA     ", "WDC WD40EFRX-68N", False),
+        ("nvme0n1", "", "Samsung SSD 980 1TB", False),
+    ],
+)
+def test_only_a_virtual_disk_gets_a_warning(sysfs, tmp_path, drive, vendor, model, warns):
+    (device := sysfs / "block" / drive / "device").mkdir(parents=True)
+    (device / "vendor").write_text(vendor)
+    (device / "model").write_text(model)
+    number = tmp_path.stat().st_dev
+    link(sysfs / "dev/block", device.parent, f"{os.major(number)}:{os.minor(number)}")
+    assert ("may share one real disk" in drives.virtual_warning(tmp_path)) == warns

@@ -62,6 +62,20 @@ def test_partitions_of_one_disk_run_but_count_as_one_disk():
         expect_holders(cluster, 2, "chunkserver-3")
 
 
+@needs("addpart")
+@pytest.mark.skipif(not os.path.exists("/dev/loop-control"), reason="needs loop devices")
+def test_a_virtual_disk_is_accepted_for_copies_and_backups_with_a_warning():
+    with ExitStack() as stack:
+        cluster = stack.enter_context(closing(Cluster(1, 1)))
+        second, backups = cluster.folder / "second", cluster.folder / "backups"
+        for each in (second, backups):
+            mount_partitions(stack, each.with_suffix(".image"), each)
+        cluster.up()
+        assert "may share one real disk" in said(cluster, "add-disk", second)
+        setting = ("offsite", "set", backups / "cloud", "--key-file", cluster.folder / "key")
+        assert "may share one real disk" in said(cluster, *setting)
+
+
 def test_a_chunkserver_waits_for_the_disk_at_its_folder_until_that_is_back_or_given_up():
     with closing(Cluster(2, 2)) as cluster:
         disk, home = plug(cluster, "disk"), cluster.home / "chunkserver-2"
