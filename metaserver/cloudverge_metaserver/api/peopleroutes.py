@@ -17,6 +17,7 @@ from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_metaserver.database.earlylosses import history_problems
+from cloudverge_metaserver.database.failovers import failover_problem
 from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import LISTED_MAX, TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import FOUND_MAX, PathOut, Paths
@@ -108,7 +109,7 @@ async def _protection(
     """With ``space``, lost history is reported only if it was that of this space."""
     backup = await complete_backups(cluster.database)
     async with cluster.database.connection() as connection:
-        problems = [await rollback_problem(connection)]
+        problems = [await rollback_problem(connection), await failover_problem(connection)]
         history = await history_problems(connection, space)
     problems.append(await differing_problem(cluster.database))
     if not cluster.disk.allows_growth():

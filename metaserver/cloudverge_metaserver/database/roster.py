@@ -20,6 +20,7 @@ from typing import Any, Final
 import asyncpg
 import structlog
 
+from cloudverge_metaserver.database.failovers import NOTE_TIMELINE
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_wire.clusterid import ACCEPT_TIMELINE, TIMELINE
@@ -162,6 +163,7 @@ class Roster:
                 Code.UNAVAILABLE, "the last metaserver of this name has not ended yet: try again"
             )
         await self._ask(_JOIN, self.run, self._name)
+        await self._ask(NOTE_TIMELINE)
         await self._ask(f"notify {_CHANNEL}")
         await self.beat()
 
@@ -194,6 +196,7 @@ class Roster:
             raise Unavailable(Code.UNAVAILABLE, "this metaserver has been replaced: try again")
         if not have_vouched:
             raise Unavailable(Code.UNAVAILABLE, "the other metaservers are checking the database: try again")
+        await connection.execute(NOTE_TIMELINE)
         await connection.execute(ACCEPT_TIMELINE)
 
     async def watch(self) -> None:

@@ -11,6 +11,7 @@ from cloudverge_metaserver.app import prepare_database
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.failovers import NOTE_TIMELINE, failover_problem
 from cloudverge_protocol.errors import Denied, Unavailable
 from cloudverge_protocol.messages import Empty, FrameType, Place
 from cloudverge_wire.marks import Mark, MarkFile, Seen
@@ -98,6 +99,11 @@ async def test_a_failover_begins_a_new_history_only_if_it_has_lost_changes(postg
         server.start()
         await database._pool.expire_connections()
 
+    async def warning():
+        async with database.connection() as connection:
+            await connection.execute(NOTE_TIMELINE)
+            return await failover_problem(connection)
+
     async with AsyncExitStack() as stack:
         stack.callback(server.remove)
         stack.enter_context(patch.dict(SETTINGS, wal_level="replica"))
@@ -107,8 +113,10 @@ async def test_a_failover_begins_a_new_history_only_if_it_has_lost_changes(postg
         await database.open()
         stack.push_async_callback(database.close)
         continuity = await begun(database, ids.history, stop=stop)
+        assert not await warning()
         server.stop()
         await promote()
+        assert "failed over" in await warning()
         continuity.committed(1, 0)
         await continuity.run()
         assert await prepare_database(dsn) == ids

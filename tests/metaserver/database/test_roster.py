@@ -11,6 +11,7 @@ import pytest
 from cloudverge_metaserver.database import roster as module
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.failovers import failover_problem
 from cloudverge_metaserver.database.roster import Member, Roster
 from cloudverge_metaserver.leasing.homes import Homes, wanted_home
 from cloudverge_protocol.errors import Denied, Unavailable
@@ -128,6 +129,21 @@ async def fail_over(world, *servers):
     await world.sql("update meta.metaservers set timeline = 'former' returning 1")
     for server in servers:
         await server.database._pool.expire_connections()
+
+
+async def test_a_failover_is_reported_for_a_day_but_a_first_start_and_a_restored_dump_are_not(start, world):
+    async def problem_after(change):
+        await world.sql(f"update meta.last_failover set {change} returning 1")
+        await server.database._pool.expire_connections()
+        async with server.database.connection() as connection:
+            return await failover_problem(connection)
+
+    server = await start("")
+    assert await problem_after("one = true") == ""
+    assert "lost the last changes of rights" in await problem_after("timeline = 'former'")
+    assert await problem_after("noticed_at = noticed_at - interval '23 hours'")
+    assert await problem_after("noticed_at = noticed_at - interval '2 hours'") == ""
+    assert await problem_after("timeline = 'former', place = 'another'") == ""
 
 
 async def test_after_a_failover_each_metaserver_waits_until_all_have_found_nothing_missing(start, world):
