@@ -180,7 +180,7 @@ async def test_a_program_starts_from_a_private_home_and_sees_only_its_code(
     tmp_path.chmod(0o700)
     copy = shutil.copytree(cloudverge_web.__path__[0], tmp_path / "cloudverge_web")
     monkeypatch.setattr(cloudverge_web.__spec__, "origin", str(copy / "__init__.py"))
-    hidden = f"{tmp_path} {__file__} {sys.prefix}/pyvenv.cfg /whole-proc"
+    hidden = f"{tmp_path} {__file__} {sys.prefix}/pyvenv.cfg /sys"
     sandbox.before = (
         f'for each in {hidden}; do [ -e $each ] && echo $each && exit; done; [ "$(id -u)" != 0 ] || exit'
     )

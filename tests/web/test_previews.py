@@ -9,6 +9,7 @@ from PIL import Image
 
 from cloudverge_web.pages.previews import TEXT_BYTES
 from cloudverge_web.pages.tables import CELLS_MAX, table_of
+from tests.fixtures.needs import needs
 from tests.web.browsing import picture
 
 # 96 by 64 pixels of teal
@@ -48,6 +49,7 @@ def test_a_text_that_is_cut_inside_a_letter_is_still_utf8(ann):
 @pytest.mark.parametrize(
     ("name", "data"), [("a.heic", HEIC), ("a.tiff", picture("TIFF")), ("a.pdf", picture("PDF"))], ids="htp"
 )
+@needs("bwrap")
 def test_heic_tiff_and_pdf_have_thumbnails(ann, name, data):
     ann.upload(name, data)
     made = Image.open(io.BytesIO(ann.get(f"/thumb/{ann.space}/{name}").content)).convert("RGB")

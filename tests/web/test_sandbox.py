@@ -9,7 +9,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from cloudverge_web.sandbox import Limits, NoSandbox, Sandbox
+from cloudverge_web.sandbox import BWRAP, Limits, NoSandbox, Sandbox
 from tests.fixtures.cluster import wait_until
 from tests.fixtures.needs import needs
 
@@ -60,6 +60,27 @@ def test_all_its_processes_end_when_the_time_is_over():
     sleep = f"sleep 60.{os.getpid()}"
     assert run(f"echo half; setsid {sleep} & {sleep}", time_s=3) == b""
     wait_until(lambda: subprocess.run(["pgrep", "-fx", sleep]).returncode == 1, 10, "they have ended")
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_root_shows_a_private_folder_also_where_children_of_bubblewrap_get_no_capabilities(tmp_path):
+    """The wrapper does what Ubuntu's profile bwrap-userns-restrict does."""
+
+    async def output(bwrap):
+        sandbox, shown = Sandbox(Path("/var/lib/cluster"), bwrap), {"/code": str(tmp_path / "code")}
+        process = await sandbox.start("cat /code; id -u", subprocess.DEVNULL, Limits(30), shown)
+        async with process.stdout:
+            said = b"".join([piece async for piece in process.stdout])
+        await process.wait()
+        return said
+
+    tmp_path.chmod(0o700)
+    (tmp_path / "code").write_text("code\n")
+    with tempfile.TemporaryDirectory(dir="/var/tmp") as folder:
+        (wrapper := Path(folder, "bwrap")).write_text(f'#!/bin/sh\nexec {BWRAP} --cap-drop ALL "$@"\n')
+        for each in (wrapper, wrapper.parent):
+            each.chmod(0o755)
+        assert trio.run(output, str(wrapper)) == b"code\n65534\n"
 
 
 def test_without_a_sandbox_nothing_runs_and_there_is_a_reason(tmp_path):

@@ -181,7 +181,7 @@ def _page_routes(
     pages: Pages, devices: Devices, upload_links: UploadLinks, thumbnails: Thumbnails
 ) -> list[APIRouter]:
     texts = Worker("cloudverge_web.textviewer", thumbnails.sandbox)
-    browser, selections = Browser(pages, texts), Selections()
+    browser, selections = Browser(pages, texts, thumbnails), Selections()
     return [
         make_browse_routes(browser, thumbnails),
         make_change_routes(browser, upload_links, selections),

@@ -19,7 +19,11 @@ MODULES: Final = (
     "pypdfium2_raw", "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl",
 )  # fmt: skip
 # Wheels keep compiled libraries beside their package.
-BESIDE: Final = {"PIL": "[Pp]illow.libs", "_pillow_heif": "pillow_heif.libs", "charset_normalizer": "*__mypyc.*.so"}
+BESIDE: Final = {
+    "PIL": "[Pp]illow.libs",
+    "_pillow_heif": "pillow_heif.libs",
+    "charset_normalizer": "*__mypyc.*.so",
+}
 
 
 def script_for(module: str) -> str:

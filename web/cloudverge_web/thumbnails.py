@@ -5,10 +5,11 @@ go through ``converters`` first.
 """
 
 import hashlib
+import importlib.util
 import struct
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final
+from typing import Final, Literal
 
 import trio
 from starlette.responses import Response
@@ -30,10 +31,16 @@ READERS: Final = 3
 LIMIT_S: Final = 10.0
 CONVERSIONS: Final = 2
 TURN_WITHIN_S: Final = 60.0
-TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", "image/heic",
-                "image/heif", "image/avif", "application/pdf")  # fmt: skip
+HEIF_TYPES: Final = ("image/heic", "image/heif")
+TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", *HEIF_TYPES,
+                "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
 EDITION: Final = 2  # raise it when the same file gives another picture, so that no cache keeps the old one
+
+
+def has_heif_decoder() -> bool:
+    """Whether the optional library is installed. This does not load it."""
+    return importlib.util.find_spec("pillow_heif") is not None
 
 
 def has_thumbnail(name: bytes, inode: Inode) -> bool:
@@ -67,6 +74,8 @@ class Thumbnails:
         self.sandbox = Sandbox(folder)
         self.extraction = Extraction(self.sandbox)
         self._worker = Worker("cloudverge_web.thumbnailer", self.sandbox)
+        # A process of the other worker can be older than the decoder or the sandbox, and its failure would be kept.
+        self._heif_worker = Worker("cloudverge_web.thumbnailer", self.sandbox, needs_sandbox=True)
         self._readers = trio.Semaphore(READERS)  # whose pictures are in memory
         self._of_user = Turns(READERS - 1, trio.Semaphore)
         self._converters = converters or Converters(self.sandbox)
@@ -100,6 +109,12 @@ class Thumbnails:
         except NoSandbox:
             return None
 
+    async def missing_for(self, name: bytes) -> Literal["", "sandbox", "decoder"]:
+        """What this server lacks for a HEIF photo; empty for other files. A decoder alone would not help."""
+        if type_of(name) not in HEIF_TYPES:
+            return ""
+        return "sandbox" if await self.extraction.trouble() else "" if has_heif_decoder() else "decoder"
+
     async def _webp(
         self, files: Readable, path: Sequence[bytes], inode: Inode, size: int, page: int
     ) -> bytes:
@@ -115,6 +130,8 @@ class Thumbnails:
         )
         if (made := await self.store.read(kept)) is not None:
             return made
+        if await self.missing_for(name):
+            return b""  # this is not kept, so the photo gets its thumbnail once the server can make it
         if recipe and not await self._convert(recipe, files, inode, converted):
             return b""
         async with self._of_user.of(user_behind(files.payer)), self._readers:
@@ -148,13 +165,20 @@ class Thumbnails:
         self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = "", page: int = 0
     ) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
-        return await self._worker.ask(
-            payer, LIMIT_S, struct.pack("<LHHH", len(picture), png_size, size, page), picture
-        )
+        is_heif = picture[4:8] == b"ftyp" and b"avif" not in picture[8:32]  # AVIF has the same container
+        if is_heif and not has_heif_decoder():
+            return None
+        try:
+            return await (self._heif_worker if is_heif else self._worker).ask(
+                payer, LIMIT_S, struct.pack("<LHHH", len(picture), png_size, size, page), picture
+            )
+        except NoSandbox:
+            return None
 
     async def aclose(self) -> None:
         """End the programs."""
         await self._worker.aclose()
+        await self._heif_worker.aclose()
         await self.extraction.aclose()
 
 

@@ -6,6 +6,7 @@ from starlette.responses import Response
 from cloudverge_web.extraction import Extraction
 from cloudverge_web.pages.forms import form_of, outdated
 from cloudverge_web.pages.rendering import Pages
+from cloudverge_web.thumbnails import has_heif_decoder
 from cloudverge_web.visits import Visit, visit_of
 
 
@@ -25,7 +26,7 @@ def make_admin_index_routes(pages: Pages, extraction: Extraction) -> APIRouter:
         ]
         return await pages.page(
             visit, "adminindex.html", tab="search", note=note, indexing=indexing, unfinished=unfinished,
-            trouble=await extraction.trouble(),
+            trouble=await extraction.trouble(), has_heif_decoder=has_heif_decoder(),
         )  # fmt: skip
 
     @router.get("/admin/search")

@@ -49,8 +49,8 @@ _ABOUT: Final = re.compile(rb"(?:^|&)about=([^&]*)")  # in the raw query, becaus
 class Browser:
     """Makes the pages of folders and files."""
 
-    def __init__(self, pages: Pages, texts: Worker) -> None:
-        self._pages, self._texts = pages, texts
+    def __init__(self, pages: Pages, texts: Worker, thumbnails: Thumbnails) -> None:
+        self._pages, self._texts, self._thumbnails = pages, texts, thumbnails
 
     async def show(
         self,
@@ -135,7 +135,7 @@ class Browser:
             preview = preview._replace(version=f"{preview.version}&item={item}")
         return await self._pages.page(
             visit, "file.html", status, place=place, **common, row=row, raw=raw,
-            thumb=url_of("thumb", place, path), preview=preview,
+            thumb=url_of("thumb", place, path), preview=preview, missing=await self._thumbnails.missing_for(name),
             beside=await _beside(files, place, path) if inode.is_file and not item else (),
         )  # fmt: skip
 

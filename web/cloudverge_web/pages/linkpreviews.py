@@ -31,7 +31,8 @@ class LinkPreviews:
     ) -> dict[str, Any]:
         """For ``linkfile.html``. ``raw``: the address that shows the contents."""
         preview = None if is_limited else await preview_of(self._texts, files, inode, name, raw)
-        return {"row": row_of(name, inode), "raw": raw, "preview": preview, "why_not": LIMITED}
+        values = {"row": row_of(name, inode), "raw": raw, "preview": preview, "why_not": LIMITED}
+        return values | {"missing": await self._thumbnails.missing_for(name)}
 
     async def thumbnail(
         self, request: Request, files: Readable, name: bytes, inode: Inode, *, is_limited: bool
