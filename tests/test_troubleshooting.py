@@ -44,6 +44,7 @@ FEEDS = {
     "session.contact.shortage": "client/servers/contact:shortage",
     "_away(session.contact, pending)": "mount/process/statusreport:_away",
     "await rollback_problem(connection)": "metaserver/database/witnesses:rollback_problem",
+    "await failover_problem(connection)": "metaserver/database/failovers:failover_problem",
     "await differing_problem(cluster.database)": "metaserver/upkeep/comparing:differing_problem",
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
     "history": "metaserver/database/earlylosses:history_problems,AT_RISK,STOPPED",

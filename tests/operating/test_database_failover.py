@@ -18,6 +18,7 @@ from urllib.request import urlopen
 import asyncpg
 import pytest
 
+from cloudverge_cli.commands.localcluster import look_at
 from tests.fixtures.cluster import Mount, kill_process, wait_until
 from tests.fixtures.needs import needs
 from tests.fixtures.postgres import run_async
@@ -200,6 +201,7 @@ def test_mounts_go_on_after_the_death_of_the_primary_database(databases, make_cl
         environment={"CLOUDVERGE_DSN": databases.dsn}, options=("--metaservers", str(metaservers))
     )
     cluster.up()
+    assert "failed over" not in str(look_at(cluster.home))
     mounts = [cluster.mount(user="ann"), cluster.mount(user="ann")]
     writers = [Writer(mount) for mount in mounts]
     for number in range(rounds):
@@ -215,6 +217,7 @@ def test_mounts_go_on_after_the_death_of_the_primary_database(databases, make_cl
         print(f"round {number}: server {killed} killed, synced again after {took_s:.1f} s")
         databases.start(killed)
         databases.wait_for_standby()
+    wait_until(lambda: "failed over" in str(look_at(cluster.home)), 30, "cv status warns")
     for writer in writers:
         writer.is_stopping = True
         writer.join(60)

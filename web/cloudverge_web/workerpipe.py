@@ -18,7 +18,7 @@ RANGE: Final = struct.Struct("<QL")
 WANTS: Final = 0xFFFFFFFF
 RANGE_BYTES_MAX: Final = 1024 * 1024
 IDLE_S: Final = 60.0
-CONFINED: Final = "CLOUDVERGE_CONFINED"  # a variable that only a program in the sandbox has
+CONFINED: Final = "IS_CONFINED"  # a variable that only a program in the sandbox has
 
 
 def requests(header: struct.Struct) -> Iterator[tuple[Any, ...]]:
