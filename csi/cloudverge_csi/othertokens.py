@@ -31,5 +31,6 @@ def check_token(mount: MountRecord, token: str) -> None:
     if ticket.space != mount.space_id or ticket.root not in (None, ROOT_INODE) or ticket.role == "reader":
         raise Denied(
             Code.FORBIDDEN,
-            "the volume is mounted with another token, and this one may not change all of it: correct the Secret",
+            "the volume is mounted with another token, and this one may not change all of it: "
+            "correct the Secret, or stop all pods of this volume on the node",
         )

@@ -17,6 +17,7 @@ NOTE_TIMELINE: Final = f"""
     except select place, timeline from meta.last_failover
     on conflict (one) do update set place = excluded.place, timeline = excluded.timeline,
         noticed_at = case when f.place = excluded.place then pg_catalog.now() end
+    where (f.place, f.timeline) <> (excluded.place, excluded.timeline) -- another metaserver can have been faster
 """  # noqa: S608  # our own text
 _RECENT: Final = """
     select to_char(noticed_at at time zone 'UTC', 'YYYY-MM-DD HH24:MI') from meta.last_failover
