@@ -1,7 +1,7 @@
 """Binds shared files and links to items, which outlast saves and renames (I39). Only the metaserver knows items.
 
 Clients name a file by its inode, and expect its present inode in lists. So auth asks a metaserver in both cases. If
-none answers, lists have the last known inode, and a new right reaches only its inode until a later list binds it.
+none answers, lists have the last known inode, and no right is given: it would end with the next save of its file.
 """
 
 import asyncio
@@ -15,9 +15,11 @@ import msgspec
 import structlog
 from msgspec.structs import replace
 
-from cloudverge_auth.grants import Grant
+from cloudverge_auth.grants import Grant, look_to_give
+from cloudverge_auth.signins import Caller
 from cloudverge_host.caps import cap
-from cloudverge_protocol.ids import GrantId, InodeId
+from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
 from cloudverge_wire.database import connection
 
 BIND_WITHIN_S: Final = 4.0  # for each metaserver
@@ -31,10 +33,13 @@ _FILES: Final = """
 select id, space_id, root, path, item, generation from grants
 where id = any($1::bigint[]) and kind in ('link', 'file') and not is_folder
 """
+_OWN_FILE: Final = """
+select space_id, path from grants where id = $1 and given_by = $2 and kind in ('link', 'file') and not is_folder
+"""
 # The giver may have bound the right to another file meanwhile.
 _STORE: Final = """
 update grants set root = $5, item = $6, generation = $7
-where id = $1 and (root, item, generation) is not distinct from ($2::bigint, $3::bigint, $4::bigint)
+where id = $1 and (root, item) is not distinct from ($2::bigint, $3::bigint) and (item is null or generation = $4)
 """
 
 
@@ -66,11 +71,29 @@ class FileItems:
         self._pool, self._urls, self._join_token, self._ca_pem = pool, urls, join_token, ca_pem
         self._answered = ""  # the metaserver to ask first
 
-    async def bind(self, grant: GrantId) -> None:
-        """Bind a right that was just given, if it is for a file."""
-        for file in (await self._load([grant])).values():
-            if found := await self._ask("/v1/items/bind", file, _File, BIND_WITHIN_S):
-                await self._store({grant: file}, {grant: found})
+    async def item_for(self, caller: Caller, space: SpaceId, ino: InodeId, path: str) -> _File:
+        """The item for a right that the caller is about to give. Raises Unavailable, Refused and Denied."""
+        async with connection(self._pool) as connected:
+            await look_to_give(connected, caller, space)  # the metaserver ends a save of this file
+        file = _File(space, ino, path, None, 0)
+        if not any(self._urls()):
+            return file  # auth runs without a metaserver, and a later list binds the right
+        if found := await self._ask("/v1/items/bind", file, _File, BIND_WITHIN_S, without_items=file):
+            return found
+        raise Unavailable(
+            Code.UNAVAILABLE, "the file cannot be shared now, because no metaserver answers: try again"
+        )
+
+    async def other_item_for(self, caller: Caller, grant: GrantId, ino: InodeId) -> _File | None:
+        """The same for a right that is about to get another file. None: the caller has given no such right."""
+        async with connection(self._pool) as connected:
+            row = await connected.fetchrow(_OWN_FILE, grant, caller.user)
+        return None if row is None else await self.item_for(caller, row["space_id"], ino, row["path"])
+
+    async def bind(self, grant: GrantId, item: _File | None) -> None:
+        """Store the item of a right that was just given. None: it is not for a file."""
+        if item is not None:
+            await self._store({grant: replace(item, item=None)}, {grant: item})
 
     async def current(self, grants: list[Grant]) -> list[Grant]:
         """The same grants. Those for files have their present inodes, or are marked as deleted."""
@@ -106,7 +129,10 @@ class FileItems:
     def _trust(self) -> ssl.SSLContext:
         return ssl.create_default_context(cadata=self._ca_pem or None)
 
-    async def _ask(self, path: str, body: object, reply: type[T], within_s: float) -> T | None:
+    async def _ask(
+        self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None
+    ) -> T | None:
+        """None: no metaserver has answered. ``without_items``: the result from one of a release that has no items."""
         import httpx  # a cluster without shared files does not need its memory
 
         headers = {"authorization": f"Bearer {self._join_token}", "content-type": "application/json"}
@@ -117,6 +143,8 @@ class FileItems:
                     httpx.AsyncClient(verify=self._trust, trust_env=False) as http,
                 ):
                     answer = await http.post(url + path, content=msgspec.json.encode(body), headers=headers)
+                if without_items is not None and answer.status_code == httpx.codes.NOT_FOUND:
+                    return without_items
                 found = msgspec.json.decode(answer.raise_for_status().content, type=reply)
             except (TimeoutError, httpx.HTTPError, msgspec.DecodeError) as error:
                 _log.warning("a metaserver did not answer about shared files", url=url, reason=repr(error))

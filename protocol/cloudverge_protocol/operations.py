@@ -24,6 +24,7 @@ RENAME_NOREPLACE = 1  # as in renameat2(2)
 RENAME_EXCHANGE = 2
 XATTR_CREATE = 1  # as in setxattr(2)
 XATTR_REPLACE = 2
+RESTORE_NAME = b".cv-restore-%d"  # of a restored copy, until it replaces the inode with this number
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, tag_field="op"):
@@ -62,6 +63,7 @@ class Link(Op, frozen=True, tag="link"):
     """Give ``ino`` (not a folder) another name; if it has none it must be an orphan of the session, and is none then.
 
     Which of its orphans may have a name is the mount's to decide: linkat(2) lets files of O_TMPFILE, no others.
+    ``just_written`` as in Rename.
     """
 
     ino: InodeId
@@ -69,12 +71,14 @@ class Link(Op, frozen=True, tag="link"):
     name: bytes
     dentry: DentryId
     now_ns: int
+    just_written: InodeId = InodeId(0)
 
 
 class Unlink(Op, frozen=True, tag="unlink"):
     """Take the name ``name`` of ``ino`` away. ``keep``: it is open here; with its last name it becomes an orphan.
 
-    ``trashed``: the user has moved it to the trash, where it stays even if it was new.
+    ``trashed``: it stays in the trash even if it was new. Mounts also ask for that when a program deletes an old file
+    soon after a save. ``by_user``: the user has moved it to the trash, so this is no step of a save.
     """
 
     parent: InodeId
@@ -83,6 +87,7 @@ class Unlink(Op, frozen=True, tag="unlink"):
     keep: bool
     now_ns: int
     trashed: bool = False
+    by_user: bool = False
 
 
 class Rmdir(Op, frozen=True, tag="rmdir"):
@@ -102,6 +107,9 @@ class Rename(Op, frozen=True, tag="rename"):
     ``target`` is the inode that the new name pointed to (0: none) and is replaced or exchanged. ``dentry``
     becomes the id of a name that is new in its folder; all others keep theirs. ``other`` is not used, and must be an
     id with RENAME_EXCHANGE. ``keep``: a replaced target is open here. ``trashed``: it stays, as in Unlink.
+
+    ``just_written``: ``ino`` or ``target``, if it was open for writing from its creation until the last minute.
+    Such a file is new, however long the writing took.
     """
 
     parent: InodeId
@@ -116,6 +124,7 @@ class Rename(Op, frozen=True, tag="rename"):
     other: DentryId
     now_ns: int
     trashed: bool = False
+    just_written: InodeId = InodeId(0)
 
 
 class Setattr(Op, frozen=True, tag="setattr"):

@@ -80,8 +80,13 @@ def make_right_routes(services: Services) -> APIRouter:
         caller, until = caller_of_request(request), moment_of(body.until)
         wanted = Wanted(SpaceId(body.space), InodeId(body.root), body.path, body.rw, until, body.replaces)
         if body.to is not None:
+            item = (
+                await services.file_items.item_for(caller, wanted.space, wanted.root, wanted.path)
+                if body.is_file
+                else None
+            )
             number = await grants.give(services.pool, caller, wanted, body.to, is_file=body.is_file)
-            await services.file_items.bind(number)
+            await services.file_items.bind(number, item)
             return bodies.GrantMade(id=number)
         if body.team is not None:
             number = await grants.give_to_team(
@@ -169,10 +174,15 @@ def _add_links(router: APIRouter, services: Services) -> None:
         caller, until = caller_of_request(request), moment_of(body.until)
         wanted = Wanted(SpaceId(body.space), InodeId(body.ino), body.path, False, until)
         password = body.password.get_secret_value() if body.password else ""
+        item = (
+            None
+            if body.is_folder
+            else await services.file_items.item_for(caller, wanted.space, wanted.root, wanted.path)
+        )
         number, secret = await services.links.make(
             caller, wanted, password, body.max_downloads, is_folder=body.is_folder
         )
-        await services.file_items.bind(number)
+        await services.file_items.bind(number, item)
         start = f"{services.web_url}/s" if body.is_folder else f"{services.file_links_url}/l"
         return bodies.LinkMade(id=number, url=f"{start}/{secret}")
 
@@ -181,9 +191,8 @@ def _add_links(router: APIRouter, services: Services) -> None:
         """Change the right, the end or the password of a grant or a link that you have given."""
         password = None if body.password is None else body.password.get_secret_value()
         wanted = grants.Change(body.rw, body.until, password, body.ino)
-        await grants.change(
-            services.pool, services.links.passwords, caller_of_request(request), GrantId(grant), wanted
-        )
-        if body.ino:
-            await services.file_items.bind(GrantId(grant))
+        caller, number, items = caller_of_request(request), GrantId(grant), services.file_items
+        item = await items.other_item_for(caller, number, InodeId(body.ino)) if body.ino else None
+        await grants.change(services.pool, services.links.passwords, caller, number, wanted)
+        await items.bind(number, item)
         return Fine()

@@ -15,6 +15,7 @@ from typing import Annotated, Any, Final
 
 import typer
 
+from cloudverge_cli.commands.endedrights import telling_ended_rights
 from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.paths import Located, wish_for
@@ -94,7 +95,8 @@ def _ask_to_change(path: Path, do: str, **arguments: object) -> dict[str, Any]:
 def history(path: AnyPath, as_json: AsJson = False) -> None:
     """List the kept versions of a file, also from before a rename. cv restore --at takes their times.
 
-    Each folder also has a hidden folder .snapshots with its earlier states: cd .snapshots shows them.
+    Other files that had the name are marked. Each folder also has a hidden folder .snapshots with its earlier
+    states: cd .snapshots shows them.
     """
     versions = ask_about(path, "history", keep=True)["versions"]
     times = {} if as_json else _times(path, versions)
@@ -106,7 +108,9 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
     }
     if any(row.get("earlier_path") for row in versions):
         columns["SAVED AS"] = lambda row: row["earlier_path"]
-    columns[""] = _remark
+    columns[""] = lambda row: ", ".join(
+        filter(None, (row.get("is_other_file") and "another file", _remark(row)))
+    )
     show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
 
 
@@ -137,7 +141,8 @@ def restore(
 
     Without --at, this is the last state of a deleted PATH, or the version before the current one. If PATH is a folder,
     files that were deleted from it come back. What was created since stays, unless --at needs its name. What a
-    restore replaces stays in the history.
+    restore replaces stays in the history. If it replaces a file with another one that had its name, the shares and
+    links of the replaced file end.
     """
     arguments = state_arguments(at, "at") if at else {}
     if to is not None:
@@ -147,7 +152,9 @@ def restore(
                 Code.CROSS_SPACE, f"{to} is not in the same mount as {path}: copy it from .snapshots"
             )
         arguments["to"] = located(to)[1]
-    answer = _ask_to_change(path, "restore", **arguments)
+    # Without --at and --to, a restore replaces a file only with a version of its own.
+    with telling_ended_rights(located(path)[0]) if arguments else contextlib.nullcontext():
+        answer = _ask_to_change(path, "restore", **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{answer.get('path_count', len(paths))} files and folders"
     stayed, version = answer.get("stayed", []), _version(path, answer, at)

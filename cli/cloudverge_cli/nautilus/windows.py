@@ -96,6 +96,7 @@ class VersionsWindow:
         who = readable(" on ".join(filter(None, (version["user"], version["device"]))))
         size = GLib.format_size(version["size"])
         size += ", only partly uploaded" if version.get("is_incomplete") else ""
+        size += ", another file" if version.get("is_other_file") else ""
         details = Gtk.Label(label=f"{size}, {who}" if who else size, xalign=0)
         details.set_ellipsize(Pango.EllipsizeMode.END)
         details.add_css_class("dim-label")
@@ -122,7 +123,10 @@ class VersionsWindow:
         )
 
     def _restored(self, version: dict[str, Any]) -> None:
-        self._load(f"The version of {_when(version)} is restored.")
+        ended = (
+            " All shares and links of the replaced file have ended." if version.get("is_other_file") else ""
+        )
+        self._load(f"The version of {_when(version)} is restored.{ended}")
         if self._parent is not None:  # a restore causes no inotify event
             Gtk.Widget.activate_action(self._parent, "win.reload", None)
 

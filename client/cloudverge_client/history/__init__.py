@@ -1,6 +1,6 @@
 """Earlier states of files and folders, and bringing them back.
 
-Reading order: trashpages, pastfiles, purging, trashpurging, comparing, restorejob, restore, restorenotices,
-opendatabases, restoredlogs, deletedlogs; undo with undoparts, undorows, undoplanner, undoplan, undodatabases and
-undosteps; trashpolicy, trashing, trashtexts, trashfolder, trashemptying, realtrash.
+Reading order: trashpages, pastfiles, ownversions, purging, trashpurging, comparing, restorejob, restore,
+restorenotices, opendatabases, restoredlogs, deletedlogs; undo with undoparts, undorows, undoplanner, undoplan,
+undodatabases and undosteps; trashpolicy, trashing, trashtexts, trashfolder, trashemptying, realtrash.
 """

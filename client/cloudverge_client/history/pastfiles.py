@@ -8,6 +8,7 @@ from typing import NamedTuple, Protocol, TypeVar
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.trashpages import TrashPages, only_one_page
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import database_of
@@ -396,8 +397,8 @@ class PastFiles:
         else:
             versions = await self.versions(path)
             found = [version for version in versions if moment_of(version.inode.ino)]
-            if now is not None:  # the file's own versions come before those of other files that had the name
-                found = [each for each in found if _is_earlier_state(each, versions[0])] or found
+            if now is not None and found:
+                found = _of_this_file(path, found, versions)
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
         # A program that saves in place empties the file first, and a moment can lie in between.
@@ -469,6 +470,19 @@ def _last_deleted(versions: Sequence[Version]) -> Version | None:
     if deleted and deleted[0].is_restored and (left := [each for each in deleted if not each.is_restored]):
         return left[0]
     return deleted[0] if versions and versions[0].ended_s else None
+
+
+def _of_this_file(
+    path: Sequence[bytes], earlier: list[Version], versions: Sequence[Version]
+) -> list[Version]:
+    """Only the user may choose another file that had the name, because the present one loses its shares by that."""
+    if own := [each for each in earlier if not is_other_file(each, versions)]:
+        return [each for each in own if _is_earlier_state(each, versions[0])] or own
+    raise Refused(
+        Code.NOT_FOUND,
+        f"there is no earlier version of {shown(path)}, but other files had this name: "
+        "cv history lists them, and cv restore --at TIME brings one back",
+    )
 
 
 def _is_earlier_state(version: Version, current: Version) -> bool:

@@ -4,7 +4,8 @@ Each file is one ordinary operation: a ``Create`` that is ``like`` an inode of t
 the journal see nothing special, and a restore can itself be undone. The history keeps all that is replaced.
 
 An existing file is replaced by a rename. It is rewritten in place if its hard links need that, or if the quota has no
-room for both versions. What does not fit is tried again when the other files have made room.
+room for both versions. But another file is never written into it, because that would get its shares and links (I39).
+What does not fit is tried again when the other files have made room.
 
 The kernel does not know of these changes: ``notices`` tells it. All that grows with the number of files is in
 ``scratch`` maps and lists, so a restore of any size needs little memory.
@@ -24,6 +25,7 @@ from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.comparing import same_attributes, same_contents, same_state
 from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
+from cloudverge_client.history.ownversions import OwnVersions
 from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers
 from cloudverge_client.history.restorenotices import Notices
@@ -57,12 +59,11 @@ from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
-from cloudverge_protocol.operations import Create, Operation, Setattr
+from cloudverge_protocol.operations import RESTORE_NAME, Create, Operation, Setattr
 from cloudverge_protocol.plurals import count_in_words
 
 TURN: Final = 50  # files restored before other tasks can run
 LOADED_AT_ONCE: Final = cap(500, tiny=3)
-OWN_NAME: Final = b".cv-restore-%d"
 MANY_LINKS: Final = (
     "the trash cannot list so many hard links, but --at with a time before the deletion has all"
 )
@@ -115,6 +116,7 @@ class Restoring:
         listing: Listing,
         locking: Locking,
         deleted_logs: DeletedLogs,
+        own_versions: OwnVersions,
         manner: Manner,
         on_begin: Callable[[], None],
     ) -> None:
@@ -123,7 +125,7 @@ class Restoring:
         self._loader, self._attributes, self._preserver = loader, attributes, preserver
         self._copying, self._names, self._listing = copying, names, listing
         self.logs = RestoredLogs(runner, view, deleted_logs, self._there, replaces=manner.replaces)
-        self._manner = manner
+        self._manner, self._own_versions = manner, own_versions
         self.notices = Notices(ledger.subscribers, view, on_begin, is_announced=manner.is_announced)
         self._progress, self._total = Progress(), 0
         self.count = 0
@@ -445,7 +447,7 @@ class Restoring:
         """Put anything of the past but a folder at a name, whatever is there."""
         there = await self._runner.retry(self._there, parent, name)
         twin = self._copies.get(row.ino) or await self._survivor(row, there)
-        if there is not None and (there.ino == twin if twin else await self._reuse(row, there)):
+        if there is not None and (there.ino == twin if twin else await self._reuse(row, parent, name, there)):
             self._copies[row.ino] = there.ino
             self._reused[there.ino] = None
             return
@@ -455,7 +457,7 @@ class Restoring:
         if there is not None and (there.is_dir or not (twin or self._fits(row))):
             await self._clear(row, twin, parent, name, there)
             there = None
-        own = name if there is None else OWN_NAME % there.ino
+        own = name if there is None else RESTORE_NAME % there.ino
         if there is not None and (rest := await self._runner.retry(self._there, parent, own)) is not None:
             await self.remove(parent, own, rest)  # an earlier restore was interrupted
         if twin:
@@ -491,7 +493,7 @@ class Restoring:
             else None
         )
 
-    async def _reuse(self, row: Inode, there: Inode) -> bool:
+    async def _reuse(self, row: Inode, parent: int, name: bytes, there: Inode) -> bool:
         """Make ``there`` equal to ``row``, if that is better than a new file."""
         is_itself = present(row.ino) == there.ino
         if there.ino in self._reused:
@@ -502,10 +504,16 @@ class Restoring:
             return True
         if there.nlink > 1:
             is_better = self._is_rewritten_with_links(row, there)
-        elif row.is_file and there.is_file and self._needs_same_inode(row, there):
+        elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
             is_better = True
         else:
-            is_better = await self._runner.retry(same_contents, self._ledger, self._content, row, there)
+            is_better = row.is_file and there.is_file and self._needs_same_inode(row, there)
+            if is_better and not await self._own_versions.has(parent, name, row):
+                if self._handles.has_writer(there.ino):
+                    raise Refused(
+                        Code.BUSY, f"another file is called {os.fsdecode(name)} now, and a program writes it"
+                    )
+                return False
         if is_better:
             await self.rewrite(row.ino, there.ino)
         return is_better

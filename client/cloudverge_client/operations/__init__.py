@@ -12,5 +12,5 @@ Reading order:
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;
 - file locks: locktable, locking;
-- for files that replace others: inheritance, keeping.
+- for files that replace others: inheritance, keeping, newfiles.
 """

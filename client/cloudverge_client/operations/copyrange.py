@@ -85,6 +85,7 @@ class Copying:
         permissions = without_setid(into.mode, target.keeps_setgid) if target.uid else None
         op = CloneRange(row.ino, at, length, into.ino, to, self._ledger.clock_ns(), permissions)
         self._ledger.accept(op, growth=growth)
+        self._handles.new_files.written(into.ino, op.now_ns)
         if into.ino in self._ledger.pendings:
             self._ledger.writes.settle_if_clean(into.ino)
         return length

@@ -95,6 +95,7 @@ class Files:
         """
         try:
             row = await self._names.make(parent, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
+            self._handles.new_files.created(row.ino, row.btime_ns)
             return self._handle(row, flags, ctx), row
         except Refused as error:
             if error.code != Code.EXISTS or flags & os.O_EXCL:
@@ -124,6 +125,7 @@ class Files:
         """
         row = await self._names.make(parent, b"", stat.S_IFREG | stat.S_IMODE(mode), ctx)
         fh = self._handle(row, flags, ctx)
+        self._handles.new_files.created(row.ino, row.btime_ns)
         self._handles.allow_link(row.ino, not flags & os.O_EXCL)
         self._orphans.pin_nameless(row.ino)
         return fh, row
@@ -182,6 +184,7 @@ class Files:
             await self._locking.unlock_released(fh)
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
         written = handle.ino if handle and handle.writable else 0
+        self._handles.new_files.closed(written or ino, self._ledger.clock_ns())
         if handle and written in self._ledger.pendings and (ino or not self._handles.has_writer(written)):
             self._shipper.closed(written, is_log=handle.append)
         if ino:
@@ -380,7 +383,8 @@ class Files:
         if pending.is_stored_whole is None:
             row = self._ledger.entries.row(ino) if handle.opened_ctime_ns else None
             pending.is_stored_whole = row is not None and row.ctime_ns == handle.opened_ctime_ns
-        pending.touch(self._ledger.clock_ns())
+        pending.touch(now_ns := self._ledger.clock_ns())
+        self._handles.new_files.written(ino, now_ns)
         if handle.uid:
             self._clear_setid(handle, pending)
 

@@ -232,8 +232,14 @@ class Names:
             raise Refused(Code.EXISTS, "the name exists")
         if not self._view.row(ino).nlink and not self._handles.may_link(ino):
             raise Refused(Code.NOT_FOUND, "the file has been removed")
+        dentry, now_ns = DentryId(self._runner.take_id()), self._ledger.clock_ns()
         op = Link(
-            InodeId(ino), InodeId(parent), name, DentryId(self._runner.take_id()), self._ledger.clock_ns()
+            InodeId(ino),
+            InodeId(parent),
+            name,
+            dentry,
+            now_ns,
+            self._handles.new_files.just_written(now_ns, ino),
         )
         self._ledger.accept(op, sources=self._sources(ino))
         self._handles.allow_link(ino, allowed=False)
@@ -266,7 +272,7 @@ class Names:
             self._preserver.check_stored(ino)
         keep = self._orphans.must_outlive_name(ino)
         self._ledger.accept(
-            Unlink(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed or is_saved)
+            Unlink(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed or is_saved, trashed)
         )
         self._orphans.pin_nameless(ino)
 
@@ -401,7 +407,7 @@ class Names:
             self._preserver.check_stored(target)
         self._preserver.renaming(parent, name)
         self._preserver.renaming(new_parent, new_name)
-        exchange = bool(flags & RENAME_EXCHANGE)
+        exchange, now_ns = bool(flags & RENAME_EXCHANGE), self._ledger.clock_ns()
         op = Rename(
             InodeId(parent),
             name,
@@ -413,8 +419,9 @@ class Names:
             bool(target) and self._orphans.must_outlive_name(target),
             DentryId(self._runner.take_id()),
             DentryId(self._runner.take_id() if exchange else 0),
-            self._ledger.clock_ns(),
+            now_ns,
             trashed,
+            self._handles.new_files.just_written(now_ns, ino, target if exchange else 0),
         )
         self._ledger.accept(op, sources=self._sources(ino, target if exchange else 0))
         self._pages.drop(parent)

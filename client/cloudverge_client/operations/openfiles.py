@@ -17,6 +17,7 @@ from typing import Final
 import trio
 from cachetools import LRUCache
 
+from cloudverge_client.operations.newfiles import NewFiles
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import UNITS_MAX
@@ -97,6 +98,7 @@ class Handles:
         self._bypassed: set[int] = set()
         self._mappable = defaultdict[int, int](int)  # inode -> number of handles that can map it for writing
         self._next = 0
+        self.new_files = NewFiles()
         self._exposed: set[int] = set()
         self._moved: dict[int, int] = {}  # handle -> the inode for which the kernel has opened it
         self.on_fenced: Callable[[int], None] = lambda fh: None

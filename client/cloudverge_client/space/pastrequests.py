@@ -15,6 +15,7 @@ from typing import Final, TypeVar
 import trio
 from msgspec.structs import asdict, replace
 
+from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.purging import PurgePlan, Send, purge_in_steps
 from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
@@ -206,6 +207,7 @@ class PastRequests:
                     "is_current": not moment_of(version.inode.ino),
                     "is_incomplete": is_partial(version.inode.upload),
                     "earlier_path": os.fsdecode(version.earlier_path),
+                    "is_other_file": is_other_file(version, versions),
                 }
                 for version in versions
             ]

@@ -123,6 +123,7 @@ class VersionItem(Item):
     is_current: bool
     is_incomplete: bool  # the servers have only a part of this save
     earlier_path: str  # where it was saved; "": at this path
+    is_other_file: bool  # than that of the newest version; it only had the same name
 
 
 class TrashItem(Item):

@@ -11,6 +11,7 @@ import trio
 
 from cloudverge_client.filedata.interface import FileData, Sink, Spilled
 from cloudverge_client.history.deletedlogs import DeletedLogs, LogSource
+from cloudverge_client.history.ownversions import OwnVersions
 from cloudverge_client.history.realtrash import RealTrash
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
 from cloudverge_client.history.trashemptying import TrashEmptying
@@ -376,6 +377,7 @@ class Vfs:
             self.listing,
             self.locking,
             DeletedLogs(self._meta, self.ledger.rights.space, self._root),
+            OwnVersions(self._meta, self.ledger.rights.space),
             manner,
             on_begin,
         )

@@ -5,6 +5,7 @@ of files, links, favourites, versions and the trash refer to the item. When a fi
 fits decides:
 
 1. A name in use keeps its item, as with ``cp``. The item that the arriving file has brought is then *gone*.
+   This does not hold for a restored copy of another item, nor for an exchange in which no file could continue a save.
 2. A file that comes back gets its item back, if that is gone. It is the same inode, or a restored copy.
 3. A new file continues a save, if the same session has just vacated the name. The backup gets a new item.
 4. Otherwise the item follows the file. A further hard link gets an item of its own.
@@ -28,13 +29,14 @@ from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.moments import present
-from cloudverge_protocol.operations import RENAME_EXCHANGE, Create, Link, Rename, Rmdir, Unlink
+from cloudverge_protocol.operations import RENAME_EXCHANGE, RESTORE_NAME, Create, Link, Rename, Rmdir, Unlink
 
 NEW_NS: Final = 60 * 10**9  # the highest age of a file that can continue a save
 DEPARTURES_MAX: Final = 8  # the newest ones of a name count
 
 Arrival = Create | Link | Rename
 NameChange = Arrival | Unlink | Rmdir
+State = tuple[int, int, int]  # the birth, mtime and size of a file, which a restored copy takes over
 
 
 @dataclass(slots=True)
@@ -45,11 +47,18 @@ class Restorable:
     sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
     folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
     named: set[int] = field(default_factory=set)  # those of these items that are not gone
+    # for the names that restored copies replace: the items with this last name that have had each state
+    states: dict[tuple[Name, State], list[int]] = field(default_factory=dict)
 
 
 def place_of(op: Arrival) -> Name:
     """The name that an operation gives."""
     return (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)
+
+
+def is_restore(op: Rename) -> bool:
+    """Whether a restore puts its copy in the place of a file. All releases give the copy the same name."""
+    return op.trashed and op.name == RESTORE_NAME % op.target
 
 
 class Items:
@@ -62,7 +71,7 @@ class Items:
         self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
         # what the batch must write, beside the items of the names that it has changed
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
-        self.vacated_by_others: dict[int, list[Name]] = {}  # by what is no regular file
+        self.vacated_by_others: dict[int, list[Name]] = {}  # without a departure
         self.backups: set[Name] = set()
 
     def settle(self) -> None:
@@ -115,8 +124,24 @@ class Items:
         elif target is None:
             self._move(op, seq, session, inode)
         elif target.ino != inode.ino:
-            replace = self._replace_file if inode.is_file and target.is_file else self._replace_other
-            replace(op, seq, session, inode, target)
+            if self._keeps_items(op, inode, target):
+                self._replace_file(op, seq, session, inode, target)
+            else:
+                self._replace_other(op, seq, session, inode, target)
+
+    def _keeps_items(self, op: Rename, inode: Inode, target: Inode) -> bool:
+        """Whether rule 1 holds. In its exceptions, the user does not mean to share the arriving file."""
+        if not (inode.is_file and target.is_file):
+            return False
+        own, other = self.names[op.parent, op.name], self.names[place_of(op)]
+        if op.flags & RENAME_EXCHANGE:
+            return _is_temporary(own, inode, op) or _is_temporary(other, target, op)
+        return not is_restore(op) or (other.number or target.ino) in self._items_with(op, inode)
+
+    def _items_with(self, op: Rename, copy: Inode) -> list[int]:
+        """The items of which a restored copy is a version."""
+        state = copy.btime_ns, copy.mtime_ns, copy.size
+        return self.restorable.states.get((place_of(op), state), []) if self.restorable else []
 
     def _move(self, op: Rename, seq: Seq, session: SessionId, inode: Inode) -> None:
         old, new = (op.parent, op.name), place_of(op)
@@ -136,17 +161,23 @@ class Items:
             self._depart(old, inode, Departure(seq, session, op.now_ns, op.ino, own, None))
 
     def _replace_other(self, op: Rename, seq: Seq, _session: SessionId, inode: Inode, target: Inode) -> None:
-        """Rule 4, where at most one of the two is a regular file. No program saves in this way."""
+        """Rules 2 and 4, for a name in use. No program saves in this way."""
         old, new, nobody = (op.parent, op.name), place_of(op), SessionId(0)
         own, other = self._take(old, inode), self._take(new, target)
         to = old if op.flags & RENAME_EXCHANGE else None
-        self._put(new, inode, own)
+        self._put(new, inode, self._restored_over(op, seq, inode) or own)
         if to is not None:
             self._put(to, target, other)
-        self._depart(old, inode, Departure(seq, nobody, op.now_ns, op.ino, own.detached(inode), new))
         self._depart(
             new, target, Departure(seq, nobody, op.now_ns, op.target, other.detached(target), to, not to)
         )
+        self._depart(old, inode, Departure(seq, nobody, op.now_ns, op.ino, own.detached(inode), new))
+
+    def _restored_over(self, op: Rename, seq: Seq, copy: Inode) -> Item | None:
+        """Rule 2 for a copy that replaces another item."""
+        named = self.restorable.named if self.restorable else ()
+        gone = [each for each in self._items_with(op, copy) if each not in named]
+        return Item(gone[-1], seq) if gone and is_restore(op) else None
 
     def _arrive(self, op: Arrival, seq: Seq, session: SessionId, inode: Inode, own: Item) -> None:
         """Rules 2 to 4, for a free name."""
@@ -154,9 +185,10 @@ class Items:
         if (departures := self.departures.get(place)) and inode.is_file:
             taken = _returned(departures, op, seq, session, inode)
             if taken is None:
-                is_temporary = _is_new(own, inode, op.now_ns) and not own.is_shared
-                if is_temporary and departures[0].is_prompt(session, op.now_ns):
+                if _is_temporary(own, inode, op) and departures[0].is_prompt(session, op.now_ns):
                     taken = self._continued(departures[0], seq)
+            elif isinstance(op, Rename) and taken.number == (own.number or inode.ino):
+                taken = None  # it is not gone: it has returned since, and left by an exchange
             elif self.restorable and taken.number in self.restorable.named:  # restored under an earlier name
                 taken = Item(-seq, seq, taken.born_ns)
         self._put(place, inode, taken or own)
@@ -192,7 +224,8 @@ class Items:
         return item
 
     def _depart(self, place: Name, inode: Inode, departure: Departure) -> None:
-        if inode.is_file:
+        # The oplog has room for one departure in each row, and an exchange of two files has two.
+        if inode.is_file and departure.seq not in self.vacated:
             departure = msgspec.structs.replace(departure, contents=(inode.size, inode.mtime_ns))
             self.departures[place] = (departure, *self.departures.get(place, ()))[:DEPARTURES_MAX]
             self.vacated[departure.seq] = place, departure
@@ -210,16 +243,25 @@ def _returned(
     last = next(each for each in departures if each.item.number == own.item.number)
     if last.to is not None:
         return None
-    is_restore = last.is_deleted and not last.is_prompt(session, op.now_ns)
+    is_undeleted = last.is_deleted and not last.is_prompt(session, op.now_ns)
     is_changed = own.contents != (inode.size, inode.mtime_ns)
-    return last.item._replace(generation=seq) if is_restore or is_changed else last.item
+    return last.item._replace(generation=seq) if is_undeleted or is_changed else last.item
 
 
 def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:
     return abs(now_ns - item.birth_ns(inode)) <= NEW_NS
 
 
+def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
+    """Whether this can be the temporary file of a save. An old item stays old, also after a slow save."""
+    is_slow = not isinstance(op, Create) and op.just_written == inode.ino
+    is_new = _is_new(item, inode, op.now_ns) or (is_slow and item.birth_ns(inode) == inode.btime_ns)
+    return is_new and not item.is_shared
+
+
 def _is_thrown_away(op: Unlink | Rmdir, item: Item, inode: Inode) -> bool:
-    """Mounts also set ``trashed`` when any program deletes an old file soon after a save, as git checkout does."""
+    """Released mounts do not set ``by_user``, and also set ``trashed`` when git checkout deletes a just saved file."""
+    if isinstance(op, Unlink) and op.by_user:
+        return True
     was_just_saved = op.now_ns - max(inode.mtime_ns, inode.btime_ns) < NEW_NS
     return op.trashed and (_is_new(item, inode, op.now_ns) or not was_just_saved)

@@ -16,8 +16,8 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from cloudverge_metaserver.commit.itemrows import DEPARTURES
-from cloudverge_metaserver.commit.items import Arrival, place_of
-from cloudverge_metaserver.commit.restored import load_restorable
+from cloudverge_metaserver.commit.items import Arrival, is_restore, place_of
+from cloudverge_metaserver.commit.restored import load_restorable, load_states
 from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_metaserver.database.departures import GAP_NS, Item, departures_in
 from cloudverge_metaserver.database.past import enter
@@ -129,8 +129,11 @@ async def load_batch(
         [op for op in arrivals if type(op) is Create and op.like],
         ws.items.returning(arrivals),
     )
-    if copies or returning:
+    replaced = {place_of(op) for op in ops if type(op) is Rename and is_restore(op)} & named.dentries
+    if copies or returning or replaced:
         ws.items.restorable = await load_restorable(connection, space, copies, returning)
+        if replaced:
+            await load_states(connection, space, replaced, ws.inodes.values(), ws.items.restorable)
 
 
 def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) -> Presumed | None:
@@ -152,6 +155,8 @@ def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) 
             names.add((op.parent, op.name))
         elif type(op) is Rename and not op.target:
             names.add((op.new_parent, op.new_name))
+        elif type(op) is Rename and is_restore(op):
+            return None
     made &= missing.inodes
     missing.dentries = {name for name in missing.dentries if name[0] not in made}
     absent = Keys(inodes=made, dentries=missing.dentries & names)

@@ -1,6 +1,6 @@
 """Loads what ``items`` needs to give a restored file or folder its item back."""
 
-from collections.abc import Mapping, Sequence
+from collections.abc import Iterable, Mapping, Sequence
 from typing import Final
 
 import asyncpg
@@ -9,6 +9,8 @@ from cloudverge_metaserver.commit.items import Restorable
 from cloudverge_metaserver.database.places import last_folder_paths
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.keys import Name
 from cloudverge_protocol.moments import present
 from cloudverge_protocol.operations import Create
 
@@ -23,6 +25,23 @@ _NAMED: Final = """
     where exists (select from meta.dentries d where space * 1 = $1 and d.item + 0 = k.item offset 0)
 """
 _FOLDERS: Final = "select ino, meta.item_of($1, ino) from unnest($2::bigint[]) k(ino)"
+# A state belongs to the item that its name had at the time, as in the list of versions.
+_STATES: Final = """
+    select distinct k.parent, k.name, i.btime_ns, i.mtime_ns, i.size, here.item, last.is_now, last.until
+    from unnest($2::bigint[], $3::bytea[]) k(parent, name)
+    cross join lateral (
+        select distinct item from meta.names where space = $1 and parent = k.parent and name = k.name
+    ) here
+    cross join lateral meta.last_name($1, here.item) last
+    cross join lateral meta.names_of_item($1, here.item) n
+    cross join lateral (
+        select btime_ns, mtime_ns, size from meta.inodes where space = $1 and ino = n.ino and n.is_now
+        union all
+        select btime_ns, mtime_ns, size from meta.past_inodes
+        where space = $1 and ino = n.ino and version >= n.version and version < n.until offset 0
+    ) i
+    where last.parent = k.parent and last.name = k.name and i.btime_ns = any($4::bigint[]) order by last.until
+"""
 
 
 async def load_restorable(
@@ -42,6 +61,20 @@ async def load_restorable(
         folders,
         {row["item"] for row in rows if row["is_now"]}.union(row["item"] for row in named),
     )
+
+
+async def load_states(
+    connection: Connection, space: SpaceId, names: set[Name], inodes: Iterable[Inode], known: Restorable
+) -> None:
+    """Add the states of the files at these names, which restored copies replace. ``inodes`` has their sources, or them.
+
+    A copy does not tell its source, because an earlier batch may have made it, or it is a hard link of another copy.
+    """
+    births = list({inode.btime_ns for inode in inodes})
+    for row in await connection.fetch(_STATES, space, *zip(*names, strict=True), births):
+        known.states.setdefault((row[:2], row[2:5]), []).append(row["item"])
+        if row["is_now"]:
+            known.named.add(row["item"])
 
 
 async def _made_anew(

@@ -138,10 +138,10 @@ class Model:
         self._copied.add(save)
         holders = self._holders(save)
         own = [entry for entry in self._trash if entry.path == path and [entry.file] == holders]
-        if file := self.present.get(path):
-            if holders != [file]:
-                self._restored_from_another_file(file, holders)
+        if (file := self.present.get(path)) and holders == [file]:
             self.saved(path, save, keeps_the_old=True)
+        elif file:
+            self._replaced_by_another_file(path, save, holders)
         elif own:
             self._trash.remove(own[0])
             self._put(path, own[0].file, save)
@@ -265,11 +265,25 @@ class Model:
         return entries[: certain + 1]
 
     def _restored_from_another_file(self, file, holders):
-        """The manual says neither whether the links of ``file`` go on, nor whether the source leaves the trash."""
+        """The model does not know which of ``holders`` was the source. The links of ``file`` end unless it was."""
+        if file not in holders:
+            self._end_links(file)
         for link in self.links:
             link.may_end |= link.file is file
         for entry in self._trash:
             entry.is_certain &= entry.file not in holders
+
+    def _replaced_by_another_file(self, path, save, holders):
+        """The present file is deleted, unless it was the source. Its successor may be any of ``holders``, or new."""
+        file = self.present[path]
+        self._record(path)
+        self._restored_from_another_file(file, holders)
+        self._trash.append(Deleted(path, file, file.save, is_certain=False))
+        self._copy_of_unknown_file(path, save)
+        self._join(file, self.present[path])
+        for link in self.links:
+            if link.file is file:
+                link.file = self.present[path]
 
     def _copy_of_unknown_file(self, path, save):
         """The result is a new file, or one of those that have had this save."""

@@ -16,7 +16,16 @@ from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.memoryset import MemorySet
 from cloudverge_protocol.moments import DELETED, at_moment
-from cloudverge_protocol.operations import RENAME_EXCHANGE, Create, Link, Rename, Rmdir, Truncate, Unlink
+from cloudverge_protocol.operations import (
+    RENAME_EXCHANGE,
+    RESTORE_NAME,
+    Create,
+    Link,
+    Rename,
+    Rmdir,
+    Truncate,
+    Unlink,
+)
 
 SECOND = 10**9
 START = "new f; new s; mkdir d; new d/x; write d/x; mkdir d/e; sleep; share f"
@@ -39,6 +48,7 @@ STEPS = [
         "mv d g",
         "mv g d",
     ),
+    *("slow g", "discard f", "discard s", "revert f", "revert s", "reclaim f", "reclaim s"),
     *("rm d", "rm d/e", "mkdir d", "restore d", "restore d/e", "wait", "sleep", "ann", "bob", "guest"),
 ]
 
@@ -88,6 +98,8 @@ class Model:
         self.docs, self.folders = {}, {1: Doc(0, True)}  # by place, and by inode
         self.leavers = {}  # for each place: the inodes and docs that have left it, in order
         self.rights, self.changes, self.backups = [], [], set()
+        self.closed = {}  # for each slowly written inode: the device, and when it has closed the file
+        self.states = []  # all that files have been, in order: the place, the inode and the doc
 
     # --- looking ---
 
@@ -131,7 +143,7 @@ class Model:
             self.now_ns += (3 if verb == "wait" else 61) * SECOND
         else:
             getattr(self, f"_{verb}")(*map(self.allowed, paths))
-        self._watch_rights()
+        self._watch()
 
     def share(self, place):
         if self.existing(place).is_dir:
@@ -139,7 +151,7 @@ class Model:
         doc = self.docs[place]
         doc.saver, doc.is_shared = "", True
         self.rights.append(Right(doc, doc.life, {place}))
-        self._watch_rights()
+        self._watch()
         return self.rights[-1]
 
     def restore(self, place, source, doc, folder, *, has_its_path=False):
@@ -155,6 +167,35 @@ class Model:
         doc.life, doc.born_ns, doc.saver, doc.is_shared = doc.life + 1, source.btime_ns, "", False
         doc.is_restored = True
         self._put(place, doc, inode)
+        self._watch()
+
+    def restore_over(self, place, source, doc, *, may_return):
+        """Replace a file with ``source``, an inode of the past that ``doc`` had. ``may_return``: it was last here."""
+        target, now = self.existing(place), self.docs[place]
+        holders = {each for _, inode, each in self.states if inode.size == source.size}
+        if not target.is_file or len(holders & {each for at, _, each in self.states if at == place}) > 1:
+            raise Impossible  # the contents were those of several files with this name
+        own = place[0], RESTORE_NAME % target.ino
+        self.rows.put_inode(source)
+        self._apply(Create(*own, self._id(), self._id(), source.mode, 0, 0, self.now_ns, like=source.ino))
+        inode, _ = self._rename(own, place, 0, is_trashed=True)
+        if doc is now:
+            self._keep(place, inode)
+        else:
+            self._leave(place, target, was_deleted=True).saver = ""
+            doc = doc if may_return and not doc.place else Doc(0, False)
+            doc.life, doc.born_ns, doc.saver, doc.is_shared = doc.life + 1, source.btime_ns, "", False
+            doc.is_restored = True
+            self._put(place, doc, inode)
+        self._watch()
+
+    def _slow(self, place):
+        """A program creates a file, and writes it for more than a minute."""
+        self._new(place)
+        self._watch()
+        self.now_ns += 61 * SECOND
+        self._write(place)
+        self.closed[self.at(place).ino] = self.device, self.now_ns
 
     def _new(self, place, kind=stat.S_IFREG):
         inode = self._apply(Create(*place, self._id(), self._id(), kind | 0o755, 0, 0, self.now_ns))
@@ -168,22 +209,28 @@ class Model:
     def _write(self, place):
         self._apply(Truncate(self.existing(place).ino, next(self.texts), self.now_ns))
 
-    def _rm(self, place, is_trashed=False):
+    def _rm(self, place, is_trashed=False, by_user=False):
         inode = self.existing(place)
         for inner in [each for each in self.docs if each[0] == inode.ino]:
             self._rm(inner, is_trashed)
-        self._apply((Rmdir if inode.is_dir else Unlink)(*place, inode.ino, False, self.now_ns, is_trashed))
+        fields = *place, inode.ino, False, self.now_ns, is_trashed
+        self._apply(Rmdir(*fields) if inode.is_dir else Unlink(*fields, by_user))
         doc = self._leave(place, inode, was_deleted=True)
-        # A mount sends the same operation for rm, if an old file was just saved.
+        # A released mount sends the same operation for rm, if an old file was just saved.
         may_be_rm = not self._is_new(doc.born_ns) and self._is_new(max(inode.mtime_ns, inode.btime_ns))
-        if is_trashed and not may_be_rm:
+        if by_user or (is_trashed and not may_be_rm):
             doc.saver = ""
 
     def _trash(self, place):
         self._rm(place, is_trashed=True)
 
+    def _discard(self, place):
+        """As ``trash``, by a client that tells that the user has done it."""
+        self._rm(place, is_trashed=True, by_user=True)
+
     def _ln(self, old, new):
-        inode = self._apply(Link(self.existing(old).ino, *new, self._id(), self.now_ns))
+        inode = self.existing(old)
+        inode = self._apply(Link(inode.ino, *new, self._id(), self.now_ns, self._just_written(inode)))
         self._arrive(new, Doc(inode.btime_ns, False), inode)
 
     def _mv(self, old, new):
@@ -199,7 +246,8 @@ class Model:
 
     def _swap(self, one, other):
         inode, target = self._rename(one, other, RENAME_EXCHANGE)
-        if inode.is_file and target.is_file:
+        is_save = self._is_temporary(self.docs[one], inode) or self._is_temporary(self.docs[other], target)
+        if inode.is_file and target.is_file and is_save:
             self._keep(one, target)
             self._keep(other, inode)
         else:
@@ -223,13 +271,7 @@ class Model:
             own.life += then.size != inode.size or (own.was_deleted and not self._is_saving(own))
         elif former and former.left == place and former.is_restored:
             own = Doc(former.born_ns, False)
-        elif (
-            last
-            and last.left == place
-            and self._is_saving(last)
-            and self._is_new(own.born_ns)
-            and not own.is_shared
-        ):
+        elif last and last.left == place and self._is_saving(last) and self._is_temporary(own, inode):
             if last.place:
                 self.backups.add((last.place, self.at(last.place).ino))
                 self._put(last.place, Doc(last.born_ns, False), self.at(last.place))
@@ -239,6 +281,17 @@ class Model:
     def _is_saving(self, doc):
         may_reach = self.device != "guest" or not doc.place or self.is_granted(doc.place[0])
         return doc.saver == self.device and self.now_ns - doc.left_ns <= 2 * SECOND and may_reach
+
+    def _is_temporary(self, doc, inode):
+        is_slow = inode.ino == getattr(self.changes[-1].op, "just_written", 0)
+        return not doc.is_shared and (
+            self._is_new(doc.born_ns) or (is_slow and doc.born_ns >= inode.btime_ns)
+        )
+
+    def _just_written(self, *inodes):
+        """What the mount of this device knows."""
+        known = ((each.ino, *self.closed[each.ino]) for each in inodes if each and each.ino in self.closed)
+        return next((ino for ino, device, at_ns in known if device == self.device and self._is_new(at_ns)), 0)
 
     def _is_new(self, born_ns):
         return self.now_ns - born_ns <= 60 * SECOND
@@ -256,6 +309,10 @@ class Model:
         if inode.is_dir:
             self.folders[inode.ino] = doc
 
+    def _watch(self):
+        self.states += [(place, self.at(place), doc) for place, doc in self.docs.items() if not doc.is_folder]
+        self._watch_rights()
+
     def _watch_rights(self):
         """Note what each right may give. It gains a place only by a move of contents that it could give already."""
         for right in self.rights:
@@ -270,15 +327,13 @@ class Model:
     def _id(self):
         return next(self.ids[self.device])
 
-    def _rename(self, old, new, flags):
+    def _rename(self, old, new, flags, is_trashed=False):
         inode, target = self.existing(old), self.at(new)
         if target and target.ino == inode.ino:
             raise Impossible
-        ids = self._id(), self._id()
-        self._apply(
-            Rename(*old, *new, inode.ino, target.ino if target else 0, flags, False, *ids, self.now_ns),
-            target,
-        )
+        files = inode.ino, target.ino if target else 0
+        rest = self._id(), self._id(), self.now_ns, is_trashed, self._just_written(inode, flags and target)
+        self._apply(Rename(*old, *new, *files, flags, False, *rest), target)
         return inode, target
 
     def _apply(self, op, target=None):

@@ -3,15 +3,20 @@
 import itertools
 
 import pytest
+from msgspec.structs import replace
 
 from cloudverge_metaserver.commit import items
 from cloudverge_metaserver.commit.items import Items, NameChange, Restorable
 from cloudverge_metaserver.database import departures
 from cloudverge_metaserver.database.departures import Item
+from cloudverge_protocol.moments import at_moment
 from tests.metaserver.conftest import NOW_NS
 from tests.metaserver.identity.model import START, STEPS, Impossible, Model, Numbering, check_right
 
 SESSIONS = {"ann": 1, "bob": 2, "guest": 3}
+REUSED = (
+    "mv s g; wait; new s; rm s; wait; new s; share s"  # two other files have had the name of a shared one
+)
 
 
 class Run:
@@ -31,6 +36,8 @@ class Run:
         before = {place: (model.at(place), doc) for place, doc in model.docs.items()}
         if verb in ("restore", "undo"):
             self._restore(model.allowed(*paths))
+        elif verb in ("revert", "reclaim"):
+            self._restore_over(model.allowed(*paths), is_own=verb == "revert")
         elif verb != "share":
             model.do(verb, *paths)
         self._commit()
@@ -54,6 +61,21 @@ class Run:
                     {numbers[doc]} if doc.place else set(),
                 )
                 return self.model.restore(place, inode, doc, folder)
+        raise Impossible
+
+    def _restore_over(self, place, is_own):
+        """Bring back the last earlier contents of this name: those of its present file, or of another one."""
+        model, numbers, now = self.model, self.numbering.items, self.model.existing(place)
+        for at, inode, doc in reversed(model.states):
+            if at == place and inode.size != now.size and (doc is model.docs[place]) == is_own:
+                is_last_here = (doc.place or doc.left) == place
+                states = {(place, (inode.btime_ns, inode.mtime_ns, inode.size)): [numbers[doc]]}
+                named = {numbers[each] for each in model.docs.values()}
+                model.restore_over(
+                    place, replace(inode, ino=at_moment(inode.ino, 1)), doc, may_return=is_last_here
+                )
+                self.items.restorable = Restorable(named=named, states=states if is_last_here else {})
+                return
         raise Impossible
 
     def _commit(self):
@@ -101,6 +123,10 @@ def test_all_short_sequences_agree_with_the_model(depth, least):
     assert count > least
 
 
+def test_short_sequences_agree_with_the_model_if_other_files_had_the_name():
+    assert explore(2, lines=REUSED.split("; ")) > 1_000
+
+
 def ignores_sharing(self, last, seq, original=Items._continued):
     if last.to in self.names:
         self.names[last.to] = self.names[last.to]._replace(moved_seq=last.seq)
@@ -136,6 +162,54 @@ def test_the_model_finds_a_fault_if_a_rule_is_taken_out(monkeypatch, rule):
         explore(3, ["mv f g", "share g", "new f", "wait", "mv s f", "mv f s", "trash f", "restore f"])
 
 
+def is_new_if_edited(_item, inode, now_ns):
+    return now_ns - inode.mtime_ns <= items.NEW_NS
+
+
+def ignores(field, original):
+    return lambda *rest: original(
+        *(replace(each, **{field: 0}) if hasattr(each, field) else each for each in rest)
+    )
+
+
+def takes_each_exchange_for_a_save(self, op, inode, target, original=Items._keeps_items):
+    return original(self, replace(op, flags=0), inode, target)
+
+
+def trusts_each_slow_file(item, inode, op, original=items._is_temporary):
+    return original(item._replace(born_ns=None) if getattr(op, "just_written", 0) else item, inode, op)
+
+
+# The rule, its replacement, and the commands before the last two.
+WITHOUT_AFTER = {
+    "1, not for a copy of another file": (items, "is_restore", lambda _: False, REUSED),
+    "1, for a copy of the same file": (Items, "_items_with", lambda *_: [], "write f"),
+    "1, not for an exchange of old files": (Items, "_keeps_items", takes_each_exchange_for_a_save, "wait"),
+    "2, a copy that replaces another file": (Items, "_restored_over", lambda *_: None, REUSED),
+    "3, a slow save": (items, "_is_temporary", ignores("just_written", items._is_temporary), "slow t"),
+    "3, no old file after a slow save": (items, "_is_temporary", trusts_each_slow_file, "slow t; mv t s"),
+    "3, no edited old file": (items, "_is_new", is_new_if_edited, "write s"),
+    "3, not after the user's deletion": (
+        items,
+        "_is_thrown_away",
+        ignores("by_user", items._is_thrown_away),
+        "write f",
+    ),
+}
+
+
+@pytest.mark.parametrize("rule", WITHOUT_AFTER)
+def test_the_model_finds_a_fault_if_a_rule_for_restores_exchanges_or_new_files_is_taken_out(
+    monkeypatch, rule
+):
+    *change, before = WITHOUT_AFTER[rule]
+    steps = ["mv f u", "mv t f", "mv s f", "swap f s", "discard f", "new f", "revert f", "reclaim s"]
+    explore(2, steps, before.split("; "))
+    monkeypatch.setattr(*change)
+    with pytest.raises(AssertionError, match=", after: "):
+        explore(2, steps, before.split("; "))
+
+
 @pytest.mark.parametrize(
     ("lines", "shared"),
     [
@@ -147,6 +221,15 @@ def test_the_model_finds_a_fault_if_a_rule_is_taken_out(monkeypatch, rule):
         ("write f; trash f; new f", "f"),
         ("new t; swap t f; rm t", "f"),
         ("mv f f~; new f; rm f; mv f~ f", "f"),
+        ("slow t; swap f t; rm t", "f"),
+        ("slow t; mv f u; mv t f; rm u", "f"),
+        ("write f; revert f", "f"),
+        ("swap f s", "s"),
+        ("write s; swap f s", "s"),
+        ("slow t; sleep; mv f g; mv t f", "g"),
+        ("write s; mv f g; mv s f", "g"),
+        ("mv f g; wait; new f; mv f h; wait; mv g f; reclaim f", None),
+        ("write f; discard f; new f", None),
         ("mv f g; wait; new f", "g"),
         ("mv f g; bob; new f", "g"),
         ("mv f g; share g; new f", "g"),

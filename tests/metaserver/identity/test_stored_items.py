@@ -34,6 +34,7 @@ LONGER = [
     *(f"new d/t; mv d/t {path}" for path in ("f", "g", "d/x")),
     *(f"trash {path}; restore {path}" for path in ("f", "g", "d/e")),
     *(f"trash {path}; erase {path}" for path in ("f", "g", "d/e/y", "d/e")),
+    *(f"rm {path}; wait; new {path}; share {path}; reclaim {path}" for path in ("f", "s")),
     "guest; mv d/x d/z; new d/x; ann",
     "rm d; restore d; restore d/x",
 ]
@@ -94,24 +95,16 @@ class Run:
     async def _do(self, verb, *paths):
         own = getattr(self, f"do_{verb}", None)
         if (
-            own or verb in self.mounts or verb == "trash"
+            own or verb in self.mounts or verb in ("trash", "discard")
         ):  # the server ends a batch before it preserves a state
             await self.commit()
         await own(*paths) if own else self.model.do(verb, *paths)
 
     async def commit(self):
-        model, mount = self.model, self.mounts[self.model.device]
+        model = self.model
         if not model.changes:
             return
-        self.lines.append("|")
-        if self.chance.random() < 0.2:
-            self.world.kept = KeptSpaces()  # as after a restart
-        entries = mount.entries(self._as_sent(change.op, mount.who.root) for change in model.changes)
-        while entries:
-            reply = await mount.send(entries)
-            assert not reply.refused_code, reply.refused_message
-            entries = entries[len(reply.seqs) :]
-            assert not entries or preserved_by(entries[0].op)
+        await self._send(model.changes)
         model.changes.clear()
         self._note()
         query = "select parent, name, coalesce(item, ino) from meta.dentries where space = $1"
@@ -119,6 +112,18 @@ class Run:
         found = await self.holders.find([right.bound for right in model.rights])
         for right, file in zip(model.rights, found, strict=True):
             check_right(model, right, None if file.is_gone else file.ino)
+
+    async def _send(self, changes):
+        mount = self.mounts[self.model.device]
+        self.lines.append("|")
+        if self.chance.random() < 0.2:
+            self.world.kept = KeptSpaces()  # as after a restart
+        entries = mount.entries(self._as_sent(change.op, mount.who.root) for change in changes)
+        while entries:
+            reply = await mount.send(entries)
+            assert not reply.refused_code, reply.refused_message
+            entries = entries[len(reply.seqs) :]
+            assert not entries or preserved_by(entries[0].op)
 
     @staticmethod
     def _as_sent(op, root):
@@ -184,6 +189,29 @@ class Run:
         self.model.restore(
             place, replace(source, ino=present(source.ino)), doc, names[0][0], has_its_path=True
         )
+
+    async def do_revert(self, path, is_own=True):
+        """Replace a file with the last earlier version of its own, in one batch or in two."""
+        model, place = self.model, self.model.place(path)
+        now, listed = model.existing(place), await self.versions(place, follows=True)
+        for each in listed.versions if model.device != "guest" else ():
+            ino = present(each.inode.ino)
+            doc = (place, ino) in self.had and not each.earlier_path and self.doc_of(place, ino)
+            if (
+                doc
+                and each.inode.is_file
+                and each.inode.size != now.size
+                and (doc is model.docs[place]) == is_own
+            ):
+                model.restore_over(place, each.inode, doc, may_return=each.item in listed.followed)
+                if self.chance.random() < self.cuts:
+                    await self._send([model.changes.pop(0)])
+                return await self.commit()
+        raise Impossible
+
+    async def do_reclaim(self, path):
+        """The same with a version of another file that had the name."""
+        await self.do_revert(path, is_own=False)
 
     async def do_undo(self, path):
         await self.do_restore(path)
@@ -335,6 +363,9 @@ async def test_hard_links_leave_in_any_order(world, seeds):
     "lines",
     [
         "mv f g; share g; new f",
+        "mv f g; wait; new f; share f; write f; ann; write f; revert f; reclaim f; share f; reclaim f",
+        "new t; mv t f; ann; rm f; wait; new f; share f; reclaim f; revert f; reclaim f",
+        "mv f s; ann; mv s f; new g; sleep; swap f g; mv f s; write g; mv g f",
         "mv f g; new f; ann; rm g; ann; rm f; erase g; erase f",
         "ln f d/e/y; ann; rm d/e; rm f; erase f",
         "new t; mv t f; ln f d/e/y; ann; rm f; ann; rm d/e",

@@ -10,6 +10,7 @@ from starlette.responses import RedirectResponse, Response
 from cloudverge_client.api.files import Files, Path, checked_name, names_in, text_of, unless_gone
 from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.moments import present
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.browse import Browser
 from cloudverge_web.pages.forms import Form, form_of, outdated
@@ -156,7 +157,14 @@ async def _copy(asked: Asked) -> str:
 
 async def _restore(asked: Asked) -> str:
     await asked.visit.check_unlocked(asked.files, asked.path)
-    await asked.files.past.restore(path=text_of(asked.path), item=item_number(asked.form.text("item") or "0"))
+    files, path, before = asked.files, text_of(asked.path), None
+    with unless_gone():
+        before = await files.find(asked.path)
+    await files.past.restore(path=path, item=item_number(asked.form.text("item") or "0"))
+    if before is not None and before.is_file and (await files.find(asked.path)).ino != before.ino:
+        versions = await files.past.versions(path)
+        if next((each["is_other_file"] for each in versions if present(each["item"]) == before.ino), False):
+            return asked.url(asked.path, "restored-other")
     return asked.url(asked.path, "restored")
 
 

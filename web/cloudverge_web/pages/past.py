@@ -71,6 +71,7 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
             "earlier_path": shown(os.fsencode(str(each.get("earlier_path", "")))),
             "is_current": each["is_current"],
             "is_incomplete": each["is_incomplete"],
+            "is_other_file": each["is_other_file"],
         }
         for each in found
     ]

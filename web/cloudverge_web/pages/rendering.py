@@ -47,6 +47,9 @@ NOTES: Final = {
     "deleted": N_("Moved to the trash."),
     "already-gone": N_("Nothing was done: the selected items were moved or deleted in the meantime."),
     "restored": N_("Restored."),
+    "restored-other": N_(
+        "Restored. This is another file than the one that it replaces, so all shares and links of that one have ended."
+    ),
     "unshared": N_(
         "Restored, but some shares, links or machine tokens have ended. Those who made them can share again."
     ),

@@ -1,0 +1,36 @@
+"""Tells the versions of a file from those of other files that have had its name (I39)."""
+
+from collections.abc import Sequence
+
+from cloudverge_client.history.deletedlogs import LogSource
+from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.messages import Version, Versions
+
+
+def is_other_file(version: Version, versions: Sequence[Version]) -> bool:
+    """Whether it belongs to another file than the newest one of ``versions``. Pure.
+
+    Only regular files keep their item when they are replaced, so all that had the name of a symlink is its history.
+    """
+    return versions[0].inode.is_file and version.item != versions[0].item
+
+
+class OwnVersions:
+    """For restores in place. The metaserver takes them for edits, which keep the shares and links of a file."""
+
+    def __init__(self, meta: LogSource, space: SpaceId) -> None:
+        self._meta, self._space = meta, space
+
+    async def has(self, parent: int, name: bytes, state: Inode) -> bool:
+        """Whether the file with this name has had this state. ``commit/items`` compares copies in the same way."""
+        versions = (
+            await self._meta.versions(Versions(self._space, InodeId(parent), name, follows=True))
+        ).versions
+        return any(
+            _state(each.inode) == _state(state) and not is_other_file(each, versions) for each in versions
+        )
+
+
+def _state(inode: Inode) -> tuple[int, int, int]:
+    return inode.btime_ns, inode.mtime_ns, inode.size
