@@ -14,7 +14,7 @@ FORMATS = "operating/test_upgrade releases/"
 
 AREAS = {
     "auth/": "auth/ faults/test_revocation faults/test_rights_table faults/test_access_http web/test_signin",
-    "auth/fileitems": "releases/test_saving_programs",
+    "auth/fileitems": "releases/test_saving_programs releases/test_identity",
     "auth/mail/": "auth/test_mail web/test_mail",
     "auth/schema/": FORMATS,
     "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts budgets/test_flush",
@@ -30,6 +30,8 @@ AREAS = {
     "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
     "client/filedata/download/": "faults/test_cached_files faults/test_damage budgets/test_disk",
     "client/history/": HISTORY,
+    "client/history/ownversions": "releases/test_identity",
+    "client/operations/newfiles": "releases/test_identity",
     "client/scratch": "history/test_many_files",
     "client/journal/": "simulation/test_world_fsyncs "
     "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",

@@ -30,7 +30,7 @@ async def visit(auth, secret, *, count=False, address="10.0.0.1", **more):
 
 
 async def test_a_link_gives_access_to_one_file(start_auth):
-    auth = await start_auth(metaserver_url="https://127.0.0.1:9", links_url="https://files.example/")
+    auth = await start_auth(links_url="https://files.example/")
     ann = await auth.sign_up("ann")
     until = int(time.time()) + 500
     body = {"space": await ann.space(), "ino": 9, "path": "photos/b c.jpg", "until": until}
@@ -44,6 +44,22 @@ async def test_a_link_gives_access_to_one_file(start_auth):
         "id": made["id"], "space": await ann.space(), "ino": 9, "name": "b c.jpg", "until": until,
         "is_folder": False, "is_limited": False, "by": "ann", "by_name": "", "item": None, "generation": 0,
     }  # fmt: skip
+
+
+async def test_no_file_is_shared_while_no_metaserver_answers(start_auth, auth, ann):
+    given, _ = await make(ann)
+    cut_off = await start_auth(metaserver_url="https://127.0.0.1:9")
+    await auth.sign_up("bob")
+    ann, file = await cut_off.log_in("ann", "desktop"), {"space": await ann.space(), "path": "a"}
+    before = await ann.get("/v1/grants")
+    for answer in (
+        await ann.ask("POST", "/v1/links", ino=9, **file),
+        await ann.ask("POST", "/v1/grants", root=9, to="bob", is_file=True, **file),
+        await ann.ask("PATCH", f"/v1/grants/{given}", ino=77),
+    ):
+        assert (answer.status_code, "try again" in answer.text) == (503, True)
+    assert await ann.get("/v1/grants") == before
+    await ann.do("POST", "/v1/links", ino=9, is_folder=True, **file)
 
 
 async def test_a_link_opens_the_file_that_took_the_place_of_the_first_one(auth, ann):
