@@ -133,10 +133,11 @@ def test_a_restore_prefers_the_version_of_the_file_to_another_file_that_had_its_
     assert (mount / "b").read_text() == "1"
 
 
-def test_a_restore_does_not_prefer_the_empty_beginning_of_a_file(mount):
+def test_a_restore_chooses_neither_the_empty_beginning_of_a_file_nor_another_file(mount):
     do(mount, f"printf old > f; mv f {TRASH}/files; touch f; printf new >> f")
-    ask(mount, "restore", path="f")
-    assert (mount / "f").read_text() == "old"
+    with pytest.raises(Refused, match="other files had this name"):
+        ask(mount, "restore", path="f")
+    assert (mount / "f").read_text() == "new"
 
 
 def test_deleting_a_hard_link_for_good_leaves_its_file_in_a_deleted_folder(mount):

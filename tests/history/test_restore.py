@@ -140,8 +140,8 @@ def test_earlier_versions_of_a_file_are_listed_and_come_back(mount: Mount) -> No
 def test_a_file_comes_back_although_the_last_restore_of_it_was_interrupted(mount: Mount) -> None:
     file = mount / "file"
     for text in ("one", "second"):
-        (mount / "new").write_text(text)
-        (mount / "new").rename(file)
+        (mount / text).write_text(text)
+        (mount / text).rename(file)
         mount.sync()
     (mount / f".cv-restore-{file.stat().st_ino}").write_text("one")
     cv("restore", file)

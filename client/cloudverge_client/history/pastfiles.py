@@ -476,8 +476,12 @@ def _of_this_file(
     path: Sequence[bytes], earlier: list[Version], versions: Sequence[Version]
 ) -> list[Version]:
     """Only the user may choose another file that had the name, because the present one loses its shares by that."""
-    if own := [each for each in earlier if not is_other_file(each, versions)]:
-        return [each for each in own if _is_earlier_state(each, versions[0])] or own
+    if own := [each for each in earlier if _is_earlier_state(each, versions[0])]:
+        return own
+    if not any(is_other_file(each, versions) for each in earlier):
+        return earlier
+    if folders := [each for each in earlier if each.inode.is_dir]:
+        return folders  # without a time, a folder replaces nothing
     raise Refused(
         Code.NOT_FOUND,
         f"there is no earlier version of {shown(path)}, but other files had this name: "
