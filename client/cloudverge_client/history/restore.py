@@ -511,7 +511,7 @@ class Restoring:
             if is_better and not await self._own_versions.has(parent, name, row):
                 if self._handles.has_writer(there.ino):
                     raise Refused(
-                        Code.BUSY, f"another file is called {os.fsdecode(name)} now, and a program writes it"
+                        Code.STALE, f"another file is called {os.fsdecode(name)} now, and a program writes it"
                     )
                 return False
         if is_better:
