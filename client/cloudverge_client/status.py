@@ -20,6 +20,7 @@ class ProblemKind(StrEnum):
     FAILURE = "failure"  # the mount accepts no more changes
     NOT_SENT = "not-sent"  # changes are in the recovery folder
     UNREADABLE = "unreadable"
+    SHARE_ENDED = "share-ended"  # its item is back from the trash without it
     OTHER = "other"
 
 

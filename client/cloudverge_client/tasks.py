@@ -58,6 +58,7 @@ class Task(Enum):
     STARTING_ROOM = "returning to the local disk", OnFailure.RESTART
     LISTINGS = "listings", OnFailure.RESTART
     TRASH_POLICY = "following the trash", OnFailure.RESTART
+    RETURNED_SHARES = "returning shares", OnFailure.RESTART
     PINS = "pins", OnFailure.RESTART
     PINNED_BYTES = "pinned bytes", OnFailure.RESTART
     NOTIFICATIONS = "notifications", OnFailure.RESTART

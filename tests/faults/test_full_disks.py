@@ -140,7 +140,7 @@ def test_history_gives_way_on_disks_that_lack_the_space_for_one_chunk(small_disk
 
 
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["purge", "empty the trash"])
+@pytest.mark.parametrize("way", ["purge", "cv trash", "desktop"])
 def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_for_good(small_disks, way):
     cluster = small_disks(DISK_BYTES, DISK_BYTES, DISK_BYTES)
     assert "keep the trash" in program("cv", "full-disk", "keep-history", "--dir", cluster.home)
@@ -152,7 +152,8 @@ def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_fo
     for path in whole:
         path.rename(trash / path.name)
     mount.sync(within_s=90)
-    mount = cluster.remount_cold(mount)
+    mount.umount()
+    mount = cluster.mount_again(mount, cold=way != "desktop")  # a desktop erases only with its cache folder
     trash = mount / trash.parent.name / "files"
     cluster.sql(
         """insert into meta.backups (name, automatic, keeps_until, finished_at)
@@ -166,6 +167,8 @@ def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_fo
     if way == "purge":
         for path in whole:
             program("cv", "purge", "--yes", mount / path.name)
+    elif way == "cv trash":
+        program("cv", "trash", "--empty", "--yes", mount.path)
     else:
         subprocess.run(["find", trash, "-mindepth", "1", "-delete"], check=True)
     wait_until(lambda: _free_bytes(mount.path) > CHUNK_BYTES, 2 * FREED_WITHIN_S, "df shows free space")

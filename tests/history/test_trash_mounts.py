@@ -46,10 +46,11 @@ def test_a_guest_moves_a_file_to_the_owners_trash_and_back_but_cannot_delete_it_
     gio_trash(guest / "0.txt", guest / TRASH)
     assert (os.listdir(owner / "given"), in_trash(owner)) == (["1.txt"], ["/given/0.txt"])
     assert "Path=0.txt\n" in (guest / TRASH / "info/0.txt.trashinfo").read_text()
-    with pytest.raises(PermissionError):
-        (guest / TRASH / "files/0.txt").unlink()
     move(guest / TRASH / "files/0.txt", guest / "0.txt")
     assert (owner / "given/0.txt").read_text() == "given 0"
+    gio_trash(guest / "1.txt", guest / TRASH)
+    (guest / TRASH / "files/1.txt").unlink()
+    assert (os.listdir(guest / TRASH / "files"), in_trash(owner)) == ([], ["/given/1.txt"])
 
 
 def test_a_machine_moves_a_file_to_the_owners_trash_and_sees_nothing_there(cluster, ann, owner, tmp_path):
@@ -111,15 +112,17 @@ def test_a_real_trash_keeps_its_files_and_gets_no_new_ones(ann, owner):
     assert (guest / TRASH / "files/old").read_text() == "old"
 
 
-def test_a_folder_that_an_editor_fails_to_delete_for_good_shows_its_files_again(cluster, ann):
-    bob = Sharer(cluster, "bob")
-    mount = bob.mount("--space", ann.team(editor=bob))
+@pytest.mark.faults
+def test_a_folder_that_cannot_be_deleted_offline_shows_its_files_again(cluster):
+    mount = cluster.mount()
     (mount / "top").mkdir()
     fill(mount / "top/one", 2)
     gio_trash(mount / "top", mount / TRASH)
     item = mount / TRASH / "files/top"
-    with pytest.raises(PermissionError):
-        shutil.rmtree(item)
+    shutil.rmtree(item / "one")
+    go_offline(cluster, mount)
+    assert subprocess.run(["rmdir", item], check=False, timeout=120).returncode
+    come_back(cluster, mount)
     wait_until(lambda: len(list(item.rglob("*.txt"))) == 2, what="the files are listed")
 
 

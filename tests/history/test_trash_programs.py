@@ -118,5 +118,6 @@ def test_removing_or_mirroring_a_whole_mount_leaves_the_trash(cluster, mount, tr
     subprocess.run(["rsync", "-r", "--delete", f"{disk}/", other.path], check=False, capture_output=True)
     subprocess.run(["rm", "-rf", other.path], check=False)
     assert in_trash(mount) == ["/.letter", "/folder"]
+    assert sorted(os.listdir(other / TRASH / "files")) == [".letter", "folder"]
     (other / TRASH / "files/.letter").unlink()
-    assert in_trash(mount) == ["/folder"]
+    assert os.listdir(other / TRASH / "files") == ["folder"]

@@ -87,7 +87,8 @@ def _ask_to_change(path: Path, do: str, **arguments: object) -> dict[str, Any]:
     try:
         return ask_about(path, do, **arguments)
     except KeyboardInterrupt:
-        say(f"if the {do} has begun to change files, the mount completes it. Otherwise nothing is changed")
+        what = "purge" if do == "empty-trash" else do
+        say(f"if the {what} has begun to change files, the mount completes it. Otherwise nothing is changed")
         raise
 
 
@@ -188,10 +189,24 @@ def trash(
         Path | None, typer.Argument(metavar="PATH", readable=False, help="Only below this folder.")
     ] = None,
     as_json: AsJson = False,
+    empty: Annotated[
+        bool, typer.Option("--empty", help="Delete the whole trash for good, for all users. Only for owners.")
+    ] = False,
+    yes: Yes = False,
 ) -> None:
     """List deleted files and folders, and until when cv restore can bring them back."""
     place = path or _only_mount()
-    answer = ask_about(place, "trash")
+    if not empty:
+        _show_trash(place, as_json=as_json)
+    elif as_json:
+        raise Refused(Code.INVALID, "--empty prints no list: leave out --json")
+    else:
+        _empty_trash(place, yes=yes)
+
+
+def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) -> tuple[int, int]:
+    """Returns the number of entries, and the seq at which the list began."""
+    first = answer = ask_about(place, "trash")
     deleted = answer["deleted"]
     while answer.get("next"):
         answer = ask_about(place, "trash", before=answer["next"])
@@ -204,9 +219,37 @@ def trash(
         "PATH": lambda row: row["path"] + ("/" if row["kind"] == "folder" else ""),
     }
     none = "nothing is in the trash" if answer["is_complete"] else "nothing is among the last deletions"
-    show(deleted, columns, as_json=as_json, none=none)
+    show(deleted[:most], columns, as_json=as_json, none=none)
+    if most and len(deleted) > most:
+        typer.echo(f"and {len(deleted) - most} more")
     if not answer["is_complete"]:
         say("there are more, which this mount or its servers cannot list: upgrade them, or give a PATH")
+    return len(deleted), first.get("seq", 0)
+
+
+def _empty_trash(place: Path, *, yes: bool) -> None:
+    """What is deleted while the question waits stays in the trash."""
+    mount, below = located(place)
+    space, until = clean(mount.mountpoint), 0
+    if Path(below).parts:  # the user would expect that only this folder is meant
+        raise Refused(
+            Code.INVALID, f"--empty deletes the whole trash of a space: name its top folder, {space}"
+        )
+    if not yes:
+        count, until = _show_trash(place, most=SHOWN)
+        if not count:
+            return
+        say("their versions go, too, and so do older deleted files of the same names")
+        typer.confirm(
+            f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
+        )
+    try:
+        _ask_to_change(place, "empty-trash", until=until)
+    except ProtocolFault as error:
+        if "unknown request" not in error.message:
+            raise
+        raise Refused(Code.NOT_SUPPORTED, "this mount is of an earlier release: mount again first") from None
+    typer.echo(f"the trash of {space} is emptied; named snapshots keep their files")
 
 
 def _only_mount() -> Path:

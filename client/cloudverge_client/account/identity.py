@@ -9,7 +9,7 @@ import re
 import time
 from abc import ABC, abstractmethod
 from collections.abc import Callable
-from typing import Final
+from typing import TYPE_CHECKING, Final
 
 import trio
 
@@ -24,6 +24,10 @@ from cloudverge_protocol.errors import (
     Refused,
     Unavailable,
 )
+
+if TYPE_CHECKING:
+    from cloudverge_client.account.clusteraddress import Endpoints
+    from cloudverge_client.account.serverapi import People
 
 TICKET_AGE_MAX_S: Final = 10.0
 TICKET_LIFE_MIN_S: Final = 3.0
@@ -183,6 +187,12 @@ class Identity(TicketKeeper):
             except CloudVergeError:
                 spaces = []
         return next((each.name for each in spaces if each.id == ticket.space), str(ticket.space))
+
+    def people(self, endpoints: "Endpoints") -> "People":
+        """A client for grants and links, with the same sign-in."""
+        from cloudverge_client.account.serverapi import People  # most mounts never need it
+
+        return People(self._auth, self._sign_in, endpoints)
 
     async def places(self) -> dict[str, tuple[int, int]]:
         """The space and the grant for each name that the user can open. One of the two numbers is 0."""

@@ -3,7 +3,7 @@
 Reading order:
 
 - for both: hosting, files, past, upload, overwrite, transfer, contenttags, treeversions, largefolders, treecopy,
-  nameforms;
+  nameforms, resuming;
 - for async programs: opening, asyncspace, streams, paths, calls, programfolder, librarylog;
 - for blocking ones: blocking, blockingfiles, moves, processspaces, loopthread.
 """

@@ -2,5 +2,5 @@
 
 Reading order: trashpages, pastfiles, purging, trashpurging, comparing, restorejob, restore, restorenotices,
 opendatabases, restoredlogs, deletedlogs; undo with undoparts, undorows, undoplanner, undoplan, undodatabases and
-undosteps; trashpolicy, trashing, trashtexts, trashfolder, trashemptying, realtrash.
+undosteps; trashpolicy, trashing, trashreturns, trashtexts, trashfolder, trashemptying, realtrash.
 """

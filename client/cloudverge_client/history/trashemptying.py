@@ -1,7 +1,7 @@
-"""Deletes items of ``.Trash-UID/files`` for good, for programs that use unlink and rmdir.
+"""Deletes items of ``.Trash-UID/files``, for programs that use unlink and rmdir.
 
 An item goes only as a whole. What a program deletes in a folder is hidden in this mount, and the rmdir of the item
-purges it all. A purge of each file would be slow, and would take its hard links out of other items.
+deletes it all. A purge of each file would be slow, and would take its hard links out of other items.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,7 +21,7 @@ from cloudverge_protocol.moments import DELETED, PRESENT_END, moment_of
 
 
 class TrashEmptying(Layer):
-    """``erase`` deletes the item with a name for good."""
+    """``erase``: see ``TrashFolder``."""
 
     def __init__(
         self,

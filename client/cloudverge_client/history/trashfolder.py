@@ -3,7 +3,8 @@
 File managers follow the specification of freedesktop.org. To delete a file, they write a description to ``info``, and
 move the file to ``files``. Here the file is deleted like by ``rm``, and stays in the history of the space. So both
 ways share one trash. To restore a file, they move it from ``files`` to another folder. To delete it for good, they
-unlink it or move it to ``expunged``, which removes it from the history, except from snapshots with a name.
+unlink it or move it to ``expunged``. That takes it off the list of this device, and erases it only if this device has
+deleted it: desktops empty their trash without showing it, for example at an eject.
 """
 
 import stat
@@ -15,6 +16,7 @@ from cachetools import LRUCache
 
 from cloudverge_client.history.restore import Manner, Restoring
 from cloudverge_client.history.trashing import Trashing
+from cloudverge_client.history.trashreturns import Return, TrashReturns
 from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.merging.programfiles import logs_of
 from cloudverge_client.metadata.virtualfolders import (
@@ -32,7 +34,7 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, make_error
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
-from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
+from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START, present
 from cloudverge_protocol.operations import RENAME_EXCHANGE
 
 FAILED_MAX: Final = 64
@@ -40,7 +42,7 @@ SETTLED_S: Final = 0.02  # then the kernel has got the answer, and can forget it
 
 
 class TrashFolder(Layer):
-    """The moves to and from ``.Trash-UID``. ``purge`` removes an entry from the history."""
+    """The moves to and from ``.Trash-UID``. ``purge`` removes an entry from the history, if this device may."""
 
     def __init__(
         self,
@@ -48,12 +50,14 @@ class TrashFolder(Layer):
         view: InodeView,
         folders: VirtualFolders,
         trashing: Trashing,
+        returns: TrashReturns,
         purge: Callable[[Deleted], Awaitable[None]],
         restoring: Callable[[Manner], Restoring],
     ) -> None:
         super().__init__(files)
         self._files, self._view, self._folders = files, view, folders
         self._trashing, self._purge, self._restoring = trashing, purge, restoring
+        self._returns = returns
         # Restores that have failed halfway, by their item and the folder that they have made for it.
         self._failed: LRUCache[tuple[int, int], tuple[Code, str]] = LRUCache(FAILED_MAX)
         self.setattr, self.rename = self._setattr, self._rename
@@ -94,7 +98,7 @@ class TrashFolder(Layer):
         self._moved((parent, name), (new_parent, new_name), deleted=inode.ino)
 
     async def erase(self, name: bytes) -> None:
-        """Delete an item for good."""
+        """Take an item off the list, and delete it for good if this device may."""
         item = await self._item(name)
         await self._purge(item)
         self._folders.drop(name, item)
@@ -133,6 +137,8 @@ class TrashFolder(Layer):
         if failure := self._failed.get((item.inode.ino, parent)):
             raise make_error(failure[0], f"{failure[1]}: cv restore brings back the rest of the folder")
         restoring = self._restoring(Manner(is_announced=False))
+        is_copy = (parent, new_name) != (item.parent, item.name)
+        undone = () if is_copy else self._returns.undone_by(present(item.inode.ino))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             try:
                 await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
@@ -144,5 +150,7 @@ class TrashFolder(Layer):
                 self._folders.outdated(FILES, INFO)
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise
+            finally:
+                self._returns.returned(Return(restoring.made, undone))
         self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
-        self._folders.taken_out.add((item.parent, item.name, item.at_s))
+        self._folders.unlisted.add(item)

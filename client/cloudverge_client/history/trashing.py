@@ -11,6 +11,7 @@ from typing import Final
 import trio
 
 from cloudverge_client.history.trashpolicy import TrashPolicy
+from cloudverge_client.history.trashreturns import TrashReturns
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.journal.sender import Shipper
@@ -19,6 +20,7 @@ from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.removal import Removal
 from cloudverge_client.pacing import Pace
+from cloudverge_client.scratch import ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 
@@ -36,13 +38,14 @@ class Trashing:
         names: Names,
         listing: Listing,
         policy: TrashPolicy,
+        returns: TrashReturns,
     ) -> None:
         self._ledger, self._barriers, self._shipper = ledger, barriers, shipper
-        self._names, self._listing, self._policy = names, listing, policy
+        self._names, self._listing, self._policy, self._returns = names, listing, policy, returns
 
     async def run(self, parent: int, name: bytes, inode: Inode) -> None:
         """Delete this name of ``inode``, with all that is in it."""
-        contact = self._ledger.rights.contact
+        contact, deleted = self._ledger.rights.contact, ScratchMap[int, None]()
         await self._policy.check()
         if not inode.is_dir:
             await self._barriers.fsync(inode.ino)
@@ -50,8 +53,15 @@ class Trashing:
             await self._barriers.sync(await self._uploads_outside(inode.ino))
         if contact.is_away:
             await self._check_tree(inode)
+        self._returns.trashed(inode.ino, deleted)
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
-            await Removal(self._names, self._listing, trashed=True, check=self._check_sent).run(parent, name)
+            await Removal(
+                self._names,
+                self._listing,
+                trashed=True,
+                check=self._check_sent,
+                on_deleted=deleted.setdefault,
+            ).run(parent, name)
         with trio.move_on_after(LISTED_S), contact.limited(0), contextlib.suppress(CloudVergeError):
             await self._shipper.barrier()
 

@@ -6,6 +6,7 @@ from pathlib import Path
 from typing import Final, Protocol
 
 import trio
+from msgspec.structs import replace
 
 from cloudverge_client.history.purging import PurgeSource, purge_in_steps
 from cloudverge_client.history.trashpages import TrashPages
@@ -14,17 +15,19 @@ from cloudverge_client.metadata.virtualfolders import FRESH_S
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_host.caps import cap
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import (
     Deleted,
     Purge,
+    PurgePreview,
     PurgeStep,
     Retention,
     RetentionReply,
     Trash,
     TrashReply,
 )
+from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.retention import retention_of
 
 NOTE: Final = "keeps-no-trash"  # an empty file in the cache folder, for a start without servers
@@ -36,6 +39,7 @@ class TrashSource(PurgeSource, Protocol):
     """The part of the metaserver's client that is needed here."""
 
     async def trash(self, request: Trash) -> TrashReply: ...
+    async def purge_preview(self, request: Purge) -> PurgePreview: ...
     async def retention(self, request: Retention) -> RetentionReply: ...
 
 
@@ -99,17 +103,34 @@ class TrashPolicy:
             return TrashReply((), True)
         return TrashReply(tuple(deleted), pages.reply.is_complete, tuple(folders.items()))
 
-    async def purge(self, entry: Deleted) -> None:
-        """Delete an item for good."""
+    async def purge_if_own(self, entry: Deleted) -> None:
+        """Delete an item for good, if the user owns the space, and this device has deleted all that would go."""
         if self._rights.read_only:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
-        if self._rights.confined:  # the metaserver would say NOT_FOUND, which programs take for success
-            raise Denied(Code.FORBIDDEN, "only an owner of the space can remove files from its past")
-        form = Purge(self._rights.space, self._rights.session, (), snapshots=False)
+        request = entries_named(Purge(self._rights.space, self._rights.session, (), snapshots=False), [entry])
+        if self._rights.confined or not await self._is_own(request):
+            return
         try:
-            await purge_in_steps(self._meta, entries_named(form, [entry]), self._count_step)
+            await purge_in_steps(self._meta, request, self._count_step)
         finally:
             self._purged.set()
+
+    async def _is_own(self, request: Purge) -> bool:
+        """All parts of a folder are checked before the first one is purged, so that it stays whole."""
+        after: Cursor | None = START
+        while after is not None:
+            try:
+                preview = await self._meta.purge_preview(replace(request, after=after))
+            except ProtocolFault:  # the metaserver is of an earlier release, or the folder is too large
+                return False
+            except Denied as error:
+                if error.code != Code.FORBIDDEN:
+                    raise
+                return False  # the user is no owner
+            if not preview.is_own:
+                return False
+            after, self.steps = preview.last, self.steps + 1
+        return True
 
     def _count_step(self, _: PurgeStep) -> None:
         self.steps += 1

@@ -1,5 +1,5 @@
 """The local copy of names and attributes, in memory and SQLite. The metaserver supplies missing rows.
 
 Reading order: changes, database, databasewriter, cache, workingset, treerows, loader, manyrows,
-prefetch, momentnames, virtualfolders, placeholders, folderpages, knownpaths.
+prefetch, momentnames, unlisted, virtualfolders, placeholders, folderpages, knownpaths.
 """

@@ -27,6 +27,7 @@ from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import LISTED
 from cloudverge_client.metadata.momentnames import names_of, short_name
+from cloudverge_client.metadata.unlisted import Unlisted
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, DentryId, InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.messages import Deleted, Moment, Moments, MomentsReply, Trash, TrashReply
@@ -46,7 +47,7 @@ INFO_SUFFIX: Final = b".trashinfo"
 MORE: Final = b"Older files are in the trash, too.txt"
 MORE_TEXT: Final = (
     "This folder shows only the files that were deleted last. "
-    "cv trash and the trash on the web page list all of them, and the page can empty the whole trash."
+    "cv trash and the trash on the web page list all of them, and both can empty the whole trash."
 )
 _TRASH_FOLDERS: Final = {b"files": FILES, b"info": INFO, b"expunged": EXPUNGED}
 _INFO_START: Final = 1 << 43  # no other inode has such a number
@@ -96,9 +97,7 @@ class VirtualFolders:
         self._read_at: dict[int, float] = {}
         self.items: dict[bytes, Deleted] = {}
         self.texts: dict[int, bytes] = {}
-        self.taken_out: set[tuple[int, bytes, float]] = (
-            set()
-        )  # from the trash by this mount: parent, name, time
+        self.unlisted = Unlisted()
         self.info_numbers: dict[bytes, InodeId] = {}
         self._trash_names: dict[
             tuple[int, bytes, float], bytes
@@ -155,21 +154,25 @@ class VirtualFolders:
 
     async def _load_trash(self) -> None:
         began_at = trio.current_time()
-        reply = self._last = await self.ask_trash() or self._last
+        if fresh := await self.ask_trash():
+            self.unlisted.keep_only(fresh.deleted)
+        reply = self._last = fresh or self._last
         deleted, folders = reply.deleted, dict(reply.folders)
-        keys = {(each.parent, each.name, each.at_s): each for each in reversed(deleted)}
+        keys = {
+            (each.parent, each.name, each.at_s): each
+            for each in reversed(deleted)
+            if each not in self.unlisted
+        }
         if len(self._trash_names) > TRASH_NAMES_MAX:
             self._trash_names = {key: name for key, name in self._trash_names.items() if key in keys}
-        self.taken_out &= keys.keys()  # an entry that has left the list can return, and must be shown then
         self._give_chosen_names(keys)
         taken = {MORE, *self._trash_names.values()}
         self.items = {}
         for key, each in keys.items():
-            if key not in self.taken_out:
-                if key not in self._trash_names:
-                    self._trash_names[key] = self._free_name(each.name, taken)
-                    taken.add(self._trash_names[key])
-                self.items[self._trash_names[key]] = each
+            if key not in self._trash_names:
+                self._trash_names[key] = self._free_name(each.name, taken)
+                taken.add(self._trash_names[key])
+            self.items[self._trash_names[key]] = each
         newest_s = deleted[0].at_s if deleted else 0.0
         infos = {}
         for name, each in self.items.items():
@@ -205,8 +208,8 @@ class VirtualFolders:
                 self._trash_names[key], keys[name] = name, key
 
     def drop(self, name: bytes, item: Deleted) -> None:
-        """This item has left the trash. Reading the list again for each one would make emptying it slow."""
-        self.taken_out.add((item.parent, item.name, item.at_s))
+        """Take this item off the list. Reading the list again for each one would make emptying it slow."""
+        self.unlisted.add(item)
         self.items.pop(name, None)
         self._rows.drop_name(FILES, name)
         self._rows.drop_name(INFO, name + INFO_SUFFIX)

@@ -32,12 +32,21 @@ class _Level:
 
 
 class Removal:
-    """One deletion. ``trashed``: the trash keeps even new files. ``check`` can refuse a file as it is deleted."""
+    """One deletion. ``trashed``: the trash keeps even new files. ``check`` can refuse a file as it is deleted.
+
+    ``on_deleted`` gets the inode of each deleted name.
+    """
 
     def __init__(
-        self, names: Names, listing: Listing, *, trashed: bool, check: Callable[[int], None] = lambda _: None
+        self,
+        names: Names,
+        listing: Listing,
+        *,
+        trashed: bool,
+        check: Callable[[int], None] = lambda _: None,
+        on_deleted: Callable[[int], None] = lambda _: None,
     ) -> None:
-        self._check = check
+        self._check, self._on_deleted = check, on_deleted
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
 
@@ -70,7 +79,7 @@ class Removal:
             self._names.emptying[self].add(inode.ino)
             return
         await self._names.remove(parent, name, lambda: self._check_file(parent, name), trashed=self._trashed)
-        await self._forget(inode.ino)
+        await self._deleted(inode.ino)
 
     async def _go_on(self, level: _Level) -> None:
         """List more names, or delete the emptied folder."""
@@ -88,7 +97,7 @@ class Removal:
             del self._levels[depth:]
             raise
         del self._levels[depth:]
-        await self._forget(level.ino)
+        await self._deleted(level.ino)
 
     def _check_file(self, parent: int, name: bytes) -> None:
         self._check_way()
@@ -100,6 +109,7 @@ class Removal:
                 del self._levels[depth:]
                 raise Refused(Code.NOT_FOUND, "the folder has been moved")
 
-    async def _forget(self, ino: int) -> None:
+    async def _deleted(self, ino: int) -> None:
+        self._on_deleted(ino)
         if self._levels:  # the kernel may never have known what is below the first name
             await self._names.forget([(ino, 1)])

@@ -38,6 +38,7 @@ from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.abandonment import check_still_wanted
 from cloudverge_client.space.requests import (
     Answer,
+    EmptyTrashRequest,
     Handler,
     HistoryAnswer,
     HistoryRequest,
@@ -115,6 +116,7 @@ class PastRequests:
             "restore": handler(RestoreRequest, self.restore),
             "state": handler(ListedStateRequest, self._state),
             "trash": handler(TrashRequest, self.trash),
+            "empty-trash": handler(EmptyTrashRequest, self._empty_trash),
             "undo": handler(UndoRequest, self._undo_or_preview),
             "snapshot": handler(SnapshotRequest, self._snapshot),
             "retention": handler(RetentionRequest, self._retention),
@@ -555,6 +557,11 @@ class PastRequests:
             return await self._purge(request, self._purge_in_steps())
         finally:
             await self._vfs.changes.forget_past()
+
+    @_explained
+    async def _empty_trash(self, request: EmptyTrashRequest) -> Answer:
+        await self.empty_trash(request.until)
+        return {"done": True}
 
     async def empty_trash(self, until: int) -> None:
         """Purge all entries that were deleted up to this seq; with 0, up to now."""

@@ -40,6 +40,12 @@ class TrashRequest(PathRequest, frozen=True):
     count: int = cap(10_000, tiny=3)
 
 
+class EmptyTrashRequest(PathRequest, frozen=True):
+    """``until``: the ``seq`` of the list that the user has confirmed; 0: all that the trash has now."""
+
+    until: int = 0
+
+
 class StateRequest(PathRequest, frozen=True):
     """``name``: of a state in ``.snapshots``. ``no_time``: why this name is no time."""
 

@@ -17,6 +17,7 @@ from cloudverge_client.history.trashemptying import TrashEmptying
 from cloudverge_client.history.trashfolder import TrashFolder
 from cloudverge_client.history.trashing import Trashing
 from cloudverge_client.history.trashpolicy import TrashPolicy, TrashSource
+from cloudverge_client.history.trashreturns import TrashReturns
 from cloudverge_client.history.trashtexts import TrashTexts
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.conflictlist import SHOWN_MAX, ConflictList
@@ -32,6 +33,7 @@ from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.folderpages import FolderPages
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.loader import Loader, TreeSource
+from cloudverge_client.metadata.unlisted import UNLISTED, Unlisted
 from cloudverge_client.operations.aclupdates import AccessLists
 from cloudverge_client.operations.appends import Appends
 from cloudverge_client.operations.attributes import Attributes
@@ -347,11 +349,14 @@ class Vfs:
         policy = self._trash_policy = TrashPolicy(
             self.ledger.rights, setup.meta, setup.folder, self.changes.forget_past
         )
-        folders.ask_trash = policy.listed
-        trashing = Trashing(self.ledger, self.barriers, self.shipper, self.names, self.listing, policy)
+        folders.ask_trash, folders.unlisted = policy.listed, Unlisted(setup.folder / UNLISTED)
+        returns = self.trash_returns = TrashReturns()
+        trashing = Trashing(
+            self.ledger, self.barriers, self.shipper, self.names, self.listing, policy, returns
+        )
         self._plain = Layer(self)
         texts = TrashTexts(self._plain, self.ledger.rows, view, self.handles, folders)
-        trash = TrashFolder(texts, view, folders, trashing, policy.purge, self.restoring)
+        trash = TrashFolder(texts, view, folders, trashing, returns, policy.purge_if_own, self.restoring)
         emptying = TrashEmptying(trash, view, self.handles, self.listing, trash.erase)
         self._with_trash = RealTrash(emptying, view, trash.throw_away)
         if self.behaviour.shows_past:

@@ -12,6 +12,7 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.past import WAS_LAST
 from cloudverge_metaserver.database.places import names_above
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.paths import check_epoch, name_text
@@ -36,6 +37,12 @@ _NAMES: Final = f"""
         select * from meta.dentries where space + 0 = k.space and ino + 0 = k.ino limit {HARD_LINKS_MAX}
     ) d order by d.dentry
 """  # noqa: S608  # our own number
+# The inode with which the item $2 of the generation $3 went to the trash. Auth may know only an earlier save.
+_TRASHED: Final = f"""
+    select d.ino from (
+        select * from meta.names_of_item($1, $2) where generation = $3 order by until desc limit 1
+    ) d where {WAS_LAST.format("d")}
+"""  # noqa: S608  # our own text
 _SHARE: Final = """
     update meta.dentries set moved_seq = null, is_shared = true where space = $1 and parent = $2 and name = $3
 """
@@ -58,6 +65,7 @@ class SharedFile(pydantic.BaseModel):
     """What auth stores about the file of a share or a link. ``item`` null: the right is not bound yet.
 
     In an answer, ``ino`` is the present inode. If the file ``is_gone``, it is an inode without a name, or 0.
+    For a bound right, that is the inode with which its file went to the trash, so that an undo finds the right.
     """
 
     space: Number
@@ -91,7 +99,7 @@ class ItemHolders:
             if lost := [index for index, file in enumerate(found) if file.is_gone]:
                 again = await _without_item(connection, [found[index] for index in lost])
                 for index, file in zip(lost, again, strict=True):
-                    found[index] = file
+                    found[index] = await _in_trash(connection, file) if file.is_gone else file
         return found
 
     async def items(self, identity: Identity, inos: Sequence[int]) -> dict[int, int]:
@@ -142,6 +150,13 @@ async def _without_item(connection: Connection, files: list[SharedFile]) -> list
         else:  # lists must not show the right at a file that has only the inode
             found.append(file.model_copy(update={"ino": 0}) if own else file)
     return found
+
+
+async def _in_trash(connection: Connection, file: SharedFile) -> SharedFile:
+    if file.item is None:
+        return file
+    ino = await connection.fetchval(_TRASHED, file.space, file.item, file.generation)
+    return file.model_copy(update={"ino": ino or 0})
 
 
 async def _at_path(

@@ -174,6 +174,10 @@ class Reach:
     names: int = 0  # of files, that this step has taken
     last: Cursor | None = None  # the last of these, if another step must follow
 
+    def takes(self, parent: InodeId, item: int, ino: InodeId) -> bool:
+        """Whether this name of an inode of ``whole`` or ``partly`` loses its past."""
+        return ino in self.whole or parent in self.whole or item in self.partly[ino]
+
     def divide(self, ino: InodeId, items: Iterable[int], standing: Collection[int]) -> None:
         """Let an inode of ``whole`` keep its time with the ``standing`` items."""
         if standing:

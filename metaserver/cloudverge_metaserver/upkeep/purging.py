@@ -15,7 +15,7 @@ from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.places import last_paths
-from cloudverge_metaserver.database.rows import pack_operation
+from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
 from cloudverge_metaserver.upkeep.purgereach import Reach, Reaching
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
@@ -24,7 +24,7 @@ from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Empty, Purge, PurgePreview, PurgeStep
 from cloudverge_protocol.messages.past import START
-from cloudverge_protocol.moments import PURGED
+from cloudverge_protocol.moments import PURGED, present
 from cloudverge_protocol.operations import Forget, Operation
 
 AT_ONCE: Final = 1_000
@@ -61,6 +61,18 @@ _WITH_A_PAST: Final = """
     select n.parent, n.name, n.item, n.ino from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n where not n.is_now or n.kind <> 16384 and exists (
         select from meta.past_inodes where space = $1 and ino = k.ino and until > n.version offset 0
+    )
+"""
+# The names of these inodes whose items the session $4 is not known to have deleted. The roots $3 also count if their
+# item has been restored since, because the caller may have chosen them from an old list.
+_DELETED_BY_OTHERS: Final = """
+    select n.parent, n.item, n.ino from unnest($2::bigint[]) k(ino)
+    cross join lateral meta.names_of_inode($1, k.ino) n cross join lateral meta.last_name($1, n.item) last
+    cross join lateral (
+        select last.until where not last.is_now
+        union select n.until where n.deleted and n.ino = any($3::bigint[])
+    ) ended(seq) where not exists (
+        select from meta.oplog o where o.space = $1 and o.seq = ended.seq and o.session = $4 offset 0
     )
 """
 _FILE_NAMES: Final = """
@@ -118,16 +130,17 @@ class Purging:
         """The paths whose past ``purge`` would remove, with the same refusals."""
         reach, names = await self._reach(identity, message), set[Name]()
         async with self._database.connection() as connection:
+            is_own = not reach.snapshots and await _is_own(connection, message, reach)
             for part in _parts(reach.whole.union(reach.partly) - reach.staying):
                 names.update(
                     (parent, name)
                     for parent, name, item, ino in await connection.fetch(_WITH_A_PAST, message.space, part)
-                    if ino in reach.whole or parent in reach.whole or item in reach.partly[ino]
+                    if reach.takes(parent, item, ino)
                 )
             # Users expect what is in a purged folder, so other names must not be the ones that are cut off.
             shown = sorted(names, key=lambda name: (name[0] in reach.whole, name))[:SHOWN_MAX]
             paths = await last_paths(connection, message.space, shown)
-        return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last)
+        return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last, is_own)
 
     async def _reach(self, identity: Identity, message: Purge) -> Reach:
         check_past(identity, message.space, "file")
@@ -149,6 +162,19 @@ class Purging:
         async with self._database.on_space(space) as connection:
             seq = await connection.fetchval(_LOG, space, session, operations)
         self._logged(space, seq)
+
+
+async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:
+    """Whether the caller's session, which belongs to one cache folder, has deleted all that this step takes.
+
+    The device in a ticket cannot tell that: two machines of a user are one device if they have the same name.
+    """
+    roots = list(map(present, message.inodes))
+    for part in _parts(reach.whole.union(reach.partly)):
+        rows = await connection.fetch(_DELETED_BY_OTHERS, message.space, part, roots, message.session)
+        if any(reach.takes(*row) for row in rows):
+            return False
+    return True
 
 
 def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:

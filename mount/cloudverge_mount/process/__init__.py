@@ -5,6 +5,7 @@ Reading order:
 - start and end: config, identify, takefolder, servedspace, mountprocess, daemon, logs;
 - team spaces and shared folders: the sub-package shares;
 - vaults, which end before their mount: openvaults;
+- shares and links of items that return from the trash: returnedshares;
 - the folders: statefolders, migration;
 - status: runningmounts, controlsocket, controlclient, statusreport (collects all problems), notifications;
 - events for programs that watch files: inotifyreplay, eventscenes, eventcalls, workingfolders.

@@ -1,4 +1,4 @@
-"""Desktop notifications about conflicts and stopped uploads.
+"""Desktop notifications about conflicts, stopped uploads, and shares that have ended in the trash.
 
 ``Teller`` decides from the status of the mount, and is pure. ``Notifier`` sends with ``gdbus``, a program of GLib.
 """
@@ -99,9 +99,12 @@ class Teller:
         self._failing_since: float | None = None
 
     def look(self, status: MountStatus, now: float) -> list[Notice]:
-        """At most one notice about stops, and one about conflicts."""
+        """At most one notice about stops, one about conflicts, and one about shares."""
         stops, conflicts = _stops(status), _conflicts(status)
-        self._forget_ended(stops.keys() | conflicts.keys(), now, is_away=status["is_away"])
+        shares = {
+            _key(kind, text): text for kind, text in problems_in(status) if kind == ProblemKind.SHARE_ENDED
+        }
+        self._forget_ended({*stops, *conflicts, *shares}, now, is_away=status["is_away"])
         if UPLOAD not in stops:
             self._failing_since = None
         elif self._failing_since is None:
@@ -117,6 +120,9 @@ class Teller:
             summary = summary if len(new) == 1 else f"{len(new)} conflicts with other devices"
             body = _body(status, [*new.values()], "cv conflicts lists all conflicts.")
             notices.append(Notice(summary, body, frozenset(new)))
+        if new := {key: text for key, text in shares.items() if key not in self.told}:
+            body = _body(status, [*new.values()], "cv status tells more.")
+            notices.append(Notice("Restored files are no longer shared", body, frozenset(new)))
         return notices
 
     def _forget_ended(self, current: set[str], now: float, *, is_away: bool) -> None:

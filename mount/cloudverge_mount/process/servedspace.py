@@ -10,6 +10,7 @@ import trio
 
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.clusteraddress import data_folders_on_disk_of, stores_on_disk_of
+from cloudverge_client.account.identity import Identity
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.cachefolder import CacheFolder
 from cloudverge_client.space.entering import Entry, continued, enter, loss_of
@@ -36,6 +37,7 @@ from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.identify import locate
 from cloudverge_mount.process.inotifyreplay import InotifyReplay
 from cloudverge_mount.process.notifications import Notifier
+from cloudverge_mount.process.returnedshares import ReturnedShares
 from cloudverge_mount.process.statefolders import unsafe_place, used_folders
 from cloudverge_mount.process.statusreport import ServerList, describe
 from cloudverge_mount.process.takefolder import take_folder_of
@@ -90,6 +92,7 @@ class ServedSpace:
         self._fuse: dict[str, object] = {}  # the binding, the reason for it, missing features of the kernel
         self._kernel_cache: KernelCache | None = None
         self._life: trio.Nursery | None = None
+        self._returned: ReturnedShares | None = None
 
     @classmethod
     async def enter(cls, config: MountConfig, auth: AuthClient, taken: Taken) -> Self:
@@ -164,6 +167,9 @@ class ServedSpace:
                 nursery.start_soon(space.keep, Task.INOTIFY, replay.run)
                 nursery.start_soon(self._await_eviction, kernel, cache_of_kernel)
                 Task.NOTIFICATIONS.start(nursery, Notifier(self.progress, space.folder.path).run)
+                if isinstance(identity := space.identity, Identity) and not space.session.confined:
+                    self._returned = ReturnedShares(space, lambda: identity.people(space.endpoints))
+                    Task.RETURNED_SHARES.start(nursery, self._returned.run)
                 self._life = nursery
                 yield cache_of_kernel
         finally:
@@ -263,6 +269,7 @@ class ServedSpace:
             *problems(ProblemKind.OTHER, *(space.on_device.troubles() if space.on_device else ())),
             *problems(ProblemKind.NOT_SENT, *saved_instead(space.folder.path)),
             *self._inner_mount_problems(),
+            *(self._returned.problems() if self._returned else ()),
         ]
 
     def _missing_names(self, devices: list[str]) -> list[Problem]:

@@ -312,8 +312,12 @@ class PurgeStep(Message, frozen=True):
 
 
 class PurgePreview(Message, frozen=True):
-    """The paths that would lose earlier versions, and how many ``more`` there are. ``last``: as in ``PurgeStep``."""
+    """The paths that would lose earlier versions, and how many ``more`` there are. ``last``: as in ``PurgeStep``.
+
+    ``is_own``: this part takes from the trash only what the caller's session is known to have deleted.
+    """
 
     paths: tuple[bytes, ...]
     more: int = 0
     last: Cursor | None = None
+    is_own: bool = False

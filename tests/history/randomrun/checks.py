@@ -27,8 +27,13 @@ def saves_of(trash):
     return {path: row["size"] if row["kind"] == "file" else None for path, row in trash.items()}
 
 
-def wait_for_the_trash_folder(computer, listed):
+def wait_for_the_trash_folder(computer):
     """A mount may show an older list in ``.Trash-UID`` for some seconds."""
+
+    def listed():
+        with contextlib.suppress(FileNotFoundError):
+            return saves_of(computer.listed_trash())
+        return "a list that is changing"
 
     def found():
         with contextlib.suppress(FileNotFoundError):
@@ -38,8 +43,8 @@ def wait_for_the_trash_folder(computer, listed):
             }
 
     with contextlib.suppress(AssertionError):
-        return wait_until(lambda: found() == listed, 20, "the lists are equal")
-    raise AssertionError(f"the trash folder of {computer.name} has {found()}, and cv trash {listed}")
+        return wait_until(lambda: found() == listed(), 20, "the lists are equal")
+    raise AssertionError(f"the trash folder of {computer.name} has {found()}, and cv trash {listed()}")
 
 
 class Checks:
@@ -86,7 +91,7 @@ class Checks:
             assert found == listed.keys(), (
                 f"the {type(user).__name__} lists {[*found]}, and cv trash {listed}"
             )
-        wait_for_the_trash_folder(computer, listed)
+        wait_for_the_trash_folder(computer)
 
     def _restore_from_the_trash(self, computer, path, row):
         for options in [("--at", row["version"])] + [()] * (path not in self._model.present):

@@ -119,6 +119,7 @@ class Steps:
     def undelete(self):
         computer, path, row = self._an_entry_of_the_trash()
         way = self.draw(("cv", "cv --at", "page", "app", "move"))
+        way = "cv" if way == "move" and path not in computer.listed_trash() else way
         print(f"  {way} ({computer.name}): undelete {path}")
         if way.startswith("cv"):
             computer.cv("restore", computer / path, *(("--at", row["version"]) if "--at" in way else ()))
@@ -180,19 +181,17 @@ class Steps:
     def erase(self):
         computer, path, row = self._an_entry_of_the_trash()
         print(f"  {(way := self.draw(('rm', 'page', 'app')))} ({computer.name}): delete {path} for good")
-        if way == "rm":
-            remove(self._in_the_trash_folder(computer, path))
-        else:
+        if way != "rm":
             getattr(self._world, way).erase(path)
+        elif not self._erase_in_the_trash_folder(computer, path, row):
+            return
         self._model.erased(path, row["size"]) if row["kind"] == "file" else self._model.purged_folder(path)
 
     def empty_the_trash(self):
         computer, *_ = self._an_entry_of_the_trash()
-        print(f"  {(way := self.draw(('page', 'app', 'rm')))} ({computer.name}): empty the trash")
-        if way == "rm":
-            while paths := computer.trash():  # each round can reveal older files of the same names
-                for path in paths:
-                    remove(self._in_the_trash_folder(computer, path))
+        print(f"  {(way := self.draw(('page', 'app', 'cv')))} ({computer.name}): empty the trash")
+        if way == "cv":
+            computer.cv("trash", "--empty", "--yes", computer.mountpoint)
         else:
             getattr(self._world, way).empty()
         assert not (left := saves_of(computer.trash())), f"the emptied trash has {left}"
@@ -243,5 +242,17 @@ class Steps:
         return computer, path, computer.trash()[path]
 
     def _in_the_trash_folder(self, computer, path):
-        wait_for_the_trash_folder(computer, saves_of(computer.trash()))
+        wait_for_the_trash_folder(computer)
         return computer.trash_folder()[path]
+
+    def _erase_in_the_trash_folder(self, computer, path, row):
+        """Returns whether the entry was erased. Otherwise this computer no longer lists it."""
+        if path not in computer.listed_trash():
+            return False
+        remove(self._in_the_trash_folder(computer, path))
+        if computer.trash().get(path, {}).get("item") == row["item"]:
+            assert row["kind"] == "folder" or row["device"] != computer.name, f"its own {path} has stayed"
+            computer.unlisted.add((path, row["item"]))
+            return False
+        assert row["device"] == computer.name, f"{computer.name} has erased what {row['device']} deleted"
+        return True

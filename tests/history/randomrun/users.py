@@ -29,6 +29,10 @@ CLOSING = {"connection": "close"}  # advancing the clock ends idle connections
 class Computer(Device):
     """A device with a mount."""
 
+    def __init__(self, *arguments):
+        super().__init__(*arguments)
+        self.unlisted = set()  # the entries of the trash that its trash folder no longer shows
+
     def __truediv__(self, path):
         return self.mountpoint / path.lstrip("/")
 
@@ -58,6 +62,17 @@ class Computer(Device):
 
     def trash(self):
         return {row["path"]: row for row in self.quickly("trash", self.mountpoint, "--json")}
+
+    def listed_trash(self):
+        """The part of the trash that ``.Trash-UID`` must show."""
+        trash, shown = self.trash(), self.trash_folder()
+        # An unlisted entry is shown again if it has left the trash for a while, and the mount has seen that.
+        self.unlisted = {
+            (path, item)
+            for path, item in self.unlisted
+            if path not in shown or trash.get(path, {}).get("item") != item
+        }
+        return {path: row for path, row in trash.items() if (path, row["item"]) not in self.unlisted}
 
     def trash_folder(self):
         """What a file manager finds in ``.Trash-UID`` for each deleted path."""

@@ -9,10 +9,9 @@ from contextlib import suppress
 from msgspec.structs import replace
 
 from cloudverge_client.account.answers import Grant
-from cloudverge_client.account.serverapi import Body
 from cloudverge_client.api.files import Files, Path, names_in, text_of
+from cloudverge_client.api.resuming import replacement, resume
 from cloudverge_client.words.reach import UPLOADS
-from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, at_moment
@@ -87,31 +86,21 @@ async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[
 
 
 async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: Path, grant: Grant) -> bool:
-    """A link keeps its address. A share is made again, because the mounts of its guest cannot change their root."""
+    """Only this server can resume a link for uploads, because it keeps the token behind the link."""
     people, inode = visit.device.people, await _at(files, path)
     if inode is None or grant.by != visit.who.user:
         return False
-    body: Body = {"space": grant.space, "path": path_for_auth(path), "root": inode.ino, "replaces": grant.id}
     with suppress(CloudVergeError):
         now = next((each for each in await people.grants() if each.id == grant.id), None)
         if now is None:  # it was revoked, or has run out
             return True
-        body |= {"rw": now.rw} | ({"until": int(seconds_of(now.until) or 0)} if now.until else {})
         url = (await visit.remembered.of(visit.who.key)).links.get(grant.id, "")
-        if grant.kind in ("link", "file"):
-            await people.change_grant(grant.id, {"ino": inode.ino})
-            return True
-        if now.to_deleted:  # it cannot be made again, and a restore of its receiver would not revive it
-            await people.revoke(grant.id)
-            return False
-        if grant.to:
-            await people.grant(body | ({"team": grant.team} if grant.team else {"to": grant.to}))
-        elif grant.label == UPLOADS and url:
-            code = url.rpartition("/")[2]
-            old, made = await upload_links.find(code), await people.grant(body | {"label": UPLOADS})
-            await upload_links.add(replace(old, grant=made.id, token=made.token or ""), code)
-            await visit.remembered.add_link(visit.who.key, made.id, url)
-        else:
-            return False
+        if not (now.kind == "token" and now.label == UPLOADS and url):
+            return await resume(people, now, inode.ino, path_for_auth(path))
+        code = url.rpartition("/")[2]
+        old = await upload_links.find(code)
+        made = await people.grant(replacement(now, inode.ino, path_for_auth(path)) | {"label": UPLOADS})
+        await upload_links.add(replace(old, grant=made.id, token=made.token or ""), code)
+        await visit.remembered.add_link(visit.who.key, made.id, url)
         return True
     return False

@@ -1,0 +1,65 @@
+"""Tells an undo in a file manager from other restores out of ``.Trash-UID``, because only an undo keeps shares.
+
+An undo brings an item back to its own place, through the mount that moved it to the trash, within ``UNDO_S``. It covers
+only the inodes that this move deleted: a folder also comes back with the files that were deleted in it shortly before.
+"""
+
+from collections.abc import Callable, Container, Mapping
+from typing import Final, NamedTuple
+
+import trio
+
+from cloudverge_client.scratch import ScratchMap
+from cloudverge_client.servers.lease import boottime
+from cloudverge_protocol.inodes import Inode
+
+UNDO_S: Final = 600.0
+
+
+class Return(NamedTuple):
+    """One restore. ``made``: the source of each new inode. ``undone``: the deleted inodes whose rights may return."""
+
+    made: ScratchMap[int, Inode]
+    undone: Container[int]
+
+
+class TrashReturns:
+    """``waiting``: the restores whose rights nobody has looked at, the oldest first. ``arrived`` is set for each.
+
+    The ``clock`` must run while the machine sleeps, or a restore on the next morning would count as an undo.
+    """
+
+    def __init__(self, clock: Callable[[], float] = boottime) -> None:
+        self._clock = clock
+        self._moves: dict[
+            int, tuple[float, Mapping[int, None]]
+        ] = {}  # by the inode of the item, the oldest first
+        self.waiting: list[Return] = []
+        self.arrived: trio.Event | None = None  # None: nobody would take them
+
+    def trashed(self, item: int, deleted: Mapping[int, None]) -> None:
+        """A move to the trash begins. It adds each inode to ``deleted`` as it goes."""
+        self._expire()
+        self._moves.pop(item, None)
+        if self.arrived is not None:
+            self._moves[item] = self._clock(), deleted
+
+    def may_be_undone(self, ino: int) -> bool:
+        """Whether a move that can still be undone has deleted this inode."""
+        self._expire()
+        return any(ino in deleted for _, deleted in self._moves.values())
+
+    def undone_by(self, item: int) -> Container[int]:
+        """The inodes that a restore of this item to its own place undoes, if it begins now."""
+        self._expire()
+        return self._moves.get(item, (0.0, {}))[1]
+
+    def returned(self, restore: Return) -> None:
+        """An item has been restored, perhaps only in part."""
+        if self.arrived is not None:
+            self.waiting.append(restore)
+            self.arrived.set()
+
+    def _expire(self) -> None:
+        while self._moves and self._moves[item := next(iter(self._moves))][0] + UNDO_S < self._clock():
+            del self._moves[item]

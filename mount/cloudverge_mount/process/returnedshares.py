@@ -1,0 +1,137 @@
+"""Gives shares and links back to the items that a file manager has restored, or tells the user that they have ended.
+
+``trashreturns`` decides what an undo is. The work is done in the background, because a file manager restores a
+selection file by file, and one list of grants then serves many files.
+"""
+
+from collections.abc import Callable, Sequence
+from contextlib import AbstractAsyncContextManager
+from typing import TYPE_CHECKING, Final, NamedTuple
+
+import structlog
+import trio
+from cachetools import TTLCache
+
+from cloudverge_client.history.trashreturns import Return, TrashReturns
+from cloudverge_client.pacing import paced
+from cloudverge_client.status import Problem, ProblemKind, problems
+from cloudverge_client.waiting import RetryPolicy
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused
+from cloudverge_protocol.moments import present
+
+if TYPE_CHECKING:
+    from cloudverge_client.account.answers import Grant
+    from cloudverge_client.account.serverapi import People
+    from cloudverge_client.space.openspace import OpenSpace
+
+TOLD_S: Final = 3600.0  # for so long, cv status names a right that has ended
+TOLD_MAX: Final = 100
+RETRIES: Final = RetryPolicy(1.0, 60.0)
+
+_log = structlog.get_logger()
+
+
+class Heir(NamedTuple):
+    """The inode that a restore has made for a shared one. ``is_undo``: so was each restore on the way."""
+
+    ino: int
+    is_undo: bool
+
+
+class ReturnedShares:
+    """For a member of the space. ``people`` makes a client that is signed in as the user of the mount."""
+
+    def __init__(
+        self, space: "OpenSpace", people: Callable[[], AbstractAsyncContextManager["People"]]
+    ) -> None:
+        self._space, self._people = space, people
+        self._heirs: dict[int, Heir] = {}  # by the root of the grants, until these are dealt with
+        self._ended: TTLCache[int, str] = TTLCache(TOLD_MAX, TOLD_S, trio.current_time)
+        self._trouble = ""
+
+    def problems(self) -> list[Problem]:
+        """For the status."""
+        return problems(ProblemKind.SHARE_ENDED, *self._ended.values()) + problems(
+            ProblemKind.OTHER, self._trouble
+        )
+
+    async def run(self) -> None:
+        """Until cancelled."""
+        returns, failures = self._space.vfs.trash_returns, 0
+        while True:
+            returns.arrived = trio.Event()
+            if not returns.waiting:
+                await returns.arrived.wait()
+            try:
+                async with self._people() as people:
+                    await self._settle(people, returns)
+                self._trouble, failures = "", 0
+            except CloudVergeError as error:
+                self._trouble = (
+                    f"the shares and links of restored files cannot be checked yet: {error.message}"
+                )
+                failures += 1
+                await RETRIES.pause(failures)
+
+    async def _settle(self, people: "People", returns: TrashReturns) -> None:
+        restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
+        grants = [
+            each for each in await people.grants() if (each.space, each.direction) == (rights.space, "given")
+        ]
+        await self._follow({each.root for each in grants}, restores)
+        if due := [each for each in grants if each.root in self._heirs]:
+            paths = await self._paths_of_heirs(people, returns)
+            # An heir that is in the trash again waits, because the next undo leads from it to another one.
+            later = {
+                root: heir
+                for root, heir in self._heirs.items()
+                if heir.ino not in paths and returns.may_be_undone(heir.ino)
+            }
+            for grant in due:
+                if grant.root not in later:
+                    heir = self._heirs[grant.root]
+                    await self._hand_over(people, grant, heir, paths.get(heir.ino))
+            self._heirs = later
+        del returns.waiting[: len(restores)]
+
+    async def _paths_of_heirs(self, people: "People", returns: TrashReturns) -> dict[int, str]:
+        """As the metaserver has them. This waits for uploads only if a restore may be queued behind one."""
+        vfs, inos = self._space.vfs, [heir.ino for heir in self._heirs.values()]
+        for commit in (vfs.shipper.barrier, vfs.sync):
+            await commit()
+            paths = await people.places(await self._space.identity.ticket(), inos)
+            if all(ino in paths or returns.may_be_undone(ino) for ino in inos):
+                break
+        return paths
+
+    async def _follow(self, roots: set[int], restores: Sequence[Return]) -> None:
+        """An item can have gone to the trash and back several times since its grants were moved last."""
+        heirs = {root: self._heirs.get(root, Heir(root, True)) for root in roots}
+        root_of = {heir.ino: root for root, heir in heirs.items()}
+        for restore in restores if roots else ():
+            async for ino, source in paced(restore.made.between()):
+                if (root := root_of.pop(old := present(source.ino), None)) is not None:
+                    heirs[root], root_of[ino] = Heir(ino, heirs[root].is_undo and old in restore.undone), root
+        self._heirs = {root: heir for root, heir in heirs.items() if heir.ino != root}
+
+    async def _hand_over(self, people: "People", grant: "Grant", heir: Heir, path: str | None) -> None:
+        from cloudverge_client.api.resuming import resume  # most mounts never need the client for people
+        from cloudverge_client.words.loglines import shared_path
+
+        if path is not None and heir.is_undo and grant.by == self._space.identity.user:
+            try:
+                if await resume(people, grant, heir.ino, shared_path(path.strip("/"))):
+                    return
+            except (Refused, Denied, NoRoom) as error:
+                if error.code == Code.BUSY:
+                    raise
+        text = _ended(grant, f"/{(path or grant.path).strip('/')}", self._space.identity.user)
+        self._ended[grant.id] = text
+        _log.warning("a right has ended in the trash", grant=grant.id, reason=text)
+
+
+def _ended(grant: "Grant", path: str, user: str) -> str:
+    what = f"its share with {grant.to}" if grant.to else "its link"
+    what = f'its token "{grant.label}"' if grant.kind == "token" else what
+    advice = "share it again" if grant.by == user else f"ask {grant.by} to share it again"
+    return f"{path} is back from the trash, but {what} has ended: {advice}"

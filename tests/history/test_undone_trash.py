@@ -1,0 +1,123 @@
+"""Delete and Ctrl+Z in a file manager keep shares and links. After other restores, the mount names what has ended."""
+
+import httpx
+import pytest
+
+from cloudverge_client.history.trashreturns import UNDO_S, TrashReturns
+from tests.fixtures.sharing import Sharer
+from tests.fixtures.waiting import wait_until
+from tests.history.test_desktop_trash import throw_away
+from tests.history.test_trash import TRASH, fill, move
+
+
+@pytest.fixture
+def ann(cluster):
+    return Sharer(cluster, "ann")
+
+
+@pytest.fixture
+def owner(ann):
+    mount = ann.mount()
+    fill(mount / "top", 3)
+    mount.sync()
+    return mount
+
+
+def link(user, mount, path, space=0):
+    ino = (mount / path).stat().st_ino
+    return user.ask("POST", "/v1/links", space=space or user.space, ino=ino, path=path)
+
+
+def behind(made):
+    answer = httpx.get(made["url"] + "/file", trust_env=False, timeout=20)
+    return answer.text if answer.is_success else None
+
+
+def undo(mount, path):
+    move(mount / TRASH / "files" / path.rpartition("/")[2], mount / path)
+
+
+def told(mount):
+    wait_until(lambda: mount.status()["degraded"], what="the mount names what has ended")
+    return mount.status()["degraded"]
+
+
+def test_an_undo_keeps_the_link_of_a_file_that_was_saved_by_a_rename(ann, owner):
+    made = link(ann, owner, "top/0.txt")
+    (owner / "top/new").write_text("saved")
+    (owner / "top/new").rename(owner / "top/0.txt")
+    throw_away(owner, "top/0.txt")
+    assert behind(made) is None
+    for _ in range(3):  # faster than the link follows
+        undo(owner, "top/0.txt")
+        move(owner / "top/0.txt", owner / TRASH / "files/0.txt")
+    undo(owner, "top/0.txt")
+    wait_until(lambda: behind(made) == "saved", what="the link works")
+    assert owner.status()["degraded"] == []
+
+
+def test_an_undo_of_a_folder_keeps_its_rights_but_none_that_was_revoked_or_had_ended(cluster, ann, owner):
+    bob, eve = Sharer(cluster, "bob"), Sharer(cluster, "eve")
+    kept, revoked, ended = (link(ann, owner, f"top/{number}.txt") for number in range(3))
+    ann.give(owner, "top", bob, rw=True)
+    for_eve = ann.give(owner, "top", eve)
+    throw_away(owner, "top/2.txt")
+    throw_away(owner, "top")
+    ann.end(f"/v1/grants/{revoked['id']}")
+    ann.end(f"/v1/grants/{for_eve}")
+    undo(owner, "top")
+    assert told(owner) == ["/top/2.txt is back from the trash, but its link has ended: share it again"]
+    root = (owner / "top").stat().st_ino
+    wait_until(
+        lambda: [(each["root"], each["rw"]) for each in bob.ask("GET", "/v1/grants")] == [(root, True)]
+    )
+    wait_until(lambda: behind(kept) == "top 0", what="the link works")
+    assert (behind(revoked), behind(ended), eve.ask("GET", "/v1/grants")) == (None, None, [])
+
+
+@pytest.mark.parametrize("way", ["to another path", "by another mount"])
+def test_another_restore_names_the_link_that_has_ended(ann, owner, way):
+    made = link(ann, owner, "top/0.txt")
+    throw_away(owner, "top/0.txt")
+    mount, path = (owner, "top/copy") if way == "to another path" else (ann.mount(), "top/0.txt")
+    move(mount / TRASH / "files/0.txt", mount / path)
+    assert told(mount) == [f"/{path} is back from the trash, but its link has ended: share it again"]
+    assert behind(made) is None
+
+
+def test_an_undo_names_the_link_of_another_member(cluster, ann):
+    bob = Sharer(cluster, "bob")
+    space = ann.team(editor=bob)
+    mount = ann.mount("--space", space)
+    (mount / "plan").write_text("plan")
+    mount.sync()
+    link(bob, mount, "plan", space)
+    throw_away(mount, "plan")
+    undo(mount, "plan")
+    assert told(mount) == [
+        f"/plan is back from the trash, but its link has ended: ask {bob.name} to share it again"
+    ]
+
+
+def test_an_undo_does_not_give_the_link_of_a_deleted_file_to_its_backup(ann, owner):
+    made, other = link(ann, owner, "top/0.txt"), link(ann, owner, "top/1.txt")
+    (owner / "top/0.txt").rename(owner / "top/0.txt~")
+    (owner / "top/0.txt").write_text("saved")
+    owner.sync()
+    for name in ("0.txt", "0.txt~", "1.txt"):
+        throw_away(owner, f"top/{name}")
+    for name in ("0.txt~", "1.txt"):
+        undo(owner, f"top/{name}")
+    wait_until(lambda: behind(other), what="the mount has looked at both restores")
+    assert behind(made) is None
+
+
+def test_a_restore_after_ten_minutes_is_no_undo():
+    now = [0.0]
+    returns = TrashReturns(lambda: now[0])
+    returns.arrived = object()
+    returns.trashed(5, dict.fromkeys([5, 6]))
+    now[0] = UNDO_S - 1
+    assert 6 in returns.undone_by(5)
+    now[0] = 11 * 60
+    assert 6 not in returns.undone_by(5)
