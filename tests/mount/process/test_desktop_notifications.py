@@ -129,3 +129,12 @@ async def test_a_name_arrives_as_text_when_a_desktop_appears_and_not_after_a_rem
             first, second = (json.loads(desktop.stdout.readline())[1].split("\n")[:-1] for _ in range(2))
     assert first == [f"-{shown} 'ü\\n\"\ufffd\ufffd"]
     assert second == ["/second"]
+
+
+def test_a_share_that_has_ended_in_the_trash_is_told_once():
+    teller, status = (
+        Teller(),
+        {"degraded": ["/a is back, but its link has ended"], "degraded_kinds": ["share-ended"]},
+    )
+    assert tell(teller, **status)[0].startswith("Restored files are no longer shared\n/a is back")
+    assert not tell(teller, 1000, **status)
