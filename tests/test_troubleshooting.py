@@ -40,6 +40,8 @@ FEEDS = {
     "space.room.trouble if space.room else ''": "client/space/startingroom:trouble",
     "*saved": "client/space/salvage:saved_instead",
     "*(why for _, why in self._waiting.values())": "mount/process/shares/allshares:why",
+    "*self._ended.values()": "mount/process/returnedshares:_ended",
+    "self._trouble": "mount/process/returnedshares:_trouble",
     "session.trouble": "client/servers/session:trouble",
     "session.contact.shortage": "client/servers/contact:shortage",
     "_away(session.contact, pending)": "mount/process/statusreport:_away",
