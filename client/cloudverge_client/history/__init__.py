@@ -2,5 +2,5 @@
 
 Reading order: trashpages, pastfiles, ownversions, purging, trashpurging, comparing, restorejob, restore,
 restorenotices, opendatabases, restoredlogs, deletedlogs; undo with undoparts, undorows, undoplanner, undoplan,
-undodatabases and undosteps; trashpolicy, trashing, trashtexts, trashfolder, trashemptying, realtrash.
+undodatabases and undosteps; trashpolicy, trashing, trashreturns, trashtexts, trashfolder, trashemptying, realtrash.
 """
