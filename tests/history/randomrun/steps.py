@@ -140,7 +140,9 @@ class Steps:
     def restore_a_version(self, path=None):
         way, computer = self.draw(("cv", "cv --at", "page", "app")), self.computer()
         path = path or (self._chance.choice(PATHS) if way == "cv --at" else self._a_file())
-        while not (rows := self._earlier_versions(computer, path)):
+        while not (rows := self._earlier_versions(computer, path)) or (
+            way == "cv" and all(row["is_other_file"] for row in rows)
+        ):
             self.save(path)
         row, file = self._chance.choice(rows), self._model.present.get(path)
         save = row["size"]
