@@ -11,8 +11,9 @@ from typing import Any, Final
 from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
-from cloudverge_client.account.answers import Grant, Member
+from cloudverge_client.account.answers import Grant, Member, Space
 from cloudverge_client.account.everywhere import ask_each
+from cloudverge_client.account.serverapi import People
 from cloudverge_client.api.files import Path, names_in, unless_gone
 from cloudverge_client.words.placenames import strongest
 from cloudverge_client.words.units import seconds_of
@@ -55,11 +56,7 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
             for each in grants
         ]
         values: dict[str, Any] = notice_in(request) | {"rows": rows, "before": before, "older": older}
-        members = [] if before else await own_members(visit.device.people, await visit.device.people.spaces())
-        values |= {
-            "own_space": members and members[0][0],
-            "members": [_member(each) for _space, each in members],
-        }
+        values |= {"members": []} if before else await _members_of_own_space(visit.device.people)
         return await pages.page(visit, "sharedbyme.html", section="by-me", **values)
 
     @router.get("/shared/with-me")
@@ -74,8 +71,7 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
         grants, older = _page_of(sorted(best.values(), key=lambda each: -each.id), before)
         gone = await ask_each(grants, partial(_is_deleted, request, file_links))
         rows = [_received(each) for each, is_gone in zip(grants, gone, strict=True) if not is_gone]
-        spaces = [] if before else await visit.device.people.spaces()
-        personal = [each for each in spaces if each.kind == "personal" and not is_own_personal(each)]
+        personal = [] if before else await _personal_spaces_of_others(visit.device.people)
         return await pages.page(
             visit,
             "sharedwithme.html",
@@ -86,16 +82,31 @@ def make_share_list_routes(pages: Pages, file_links: FileLinks | None) -> APIRou
             **notice_in(request),
         )
 
-    @router.post("/shared/by-me")
-    @router.post("/shared/with-me")
-    async def end(request: Request) -> Response:
-        """End a share or a link."""
-        visit = visit_of(request)
-        await visit.device.people.revoke((await form_of(request)).number("grant"))
-        visit.forget_places()
-        return RedirectResponse(notice_url(request.url.path, "share-end"), 303)
-
+    router.post("/shared/by-me")(_end)
+    router.post("/shared/with-me")(_end)
     return router
+
+
+async def _end(request: Request) -> Response:
+    """End a share or a link."""
+    visit = visit_of(request)
+    await visit.device.people.revoke((await form_of(request)).number("grant"))
+    visit.forget_places()
+    return RedirectResponse(notice_url(request.url.path, "share-end"), 303)
+
+
+async def _members_of_own_space(people: People) -> dict[str, Any]:
+    """The values for the first row of "Shared by me"."""
+    found = await own_members(people, await people.spaces())
+    return (
+        {"own_space": found[0][0], "members": [_member(pair[1]) for pair in found]}
+        if found
+        else {"members": []}
+    )
+
+
+async def _personal_spaces_of_others(people: People) -> list[Space]:
+    return [each for each in await people.spaces() if each.kind == "personal" and not is_own_personal(each)]
 
 
 def _by_item(grants: Sequence[Grant], user: str) -> dict[tuple[int, int], list[Grant]]:
