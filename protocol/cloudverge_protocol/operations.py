@@ -63,7 +63,7 @@ class Link(Op, frozen=True, tag="link"):
     """Give ``ino`` (not a folder) another name; if it has none it must be an orphan of the session, and is none then.
 
     Which of its orphans may have a name is the mount's to decide: linkat(2) lets files of O_TMPFILE, no others.
-    ``just_written`` as in Rename.
+    ``just_written`` and ``by_user`` as in Rename.
     """
 
     ino: InodeId
@@ -72,6 +72,7 @@ class Link(Op, frozen=True, tag="link"):
     dentry: DentryId
     now_ns: int
     just_written: InodeId = InodeId(0)
+    by_user: bool = False
 
 
 class Unlink(Op, frozen=True, tag="unlink"):
@@ -110,6 +111,8 @@ class Rename(Op, frozen=True, tag="rename"):
 
     ``just_written``: ``ino`` or ``target``, if it was open for writing from its creation until the last minute.
     Such a file is new, however long the writing took.
+
+    ``by_user``: this is no step of a save, but of an undo, for example.
     """
 
     parent: InodeId
@@ -125,6 +128,7 @@ class Rename(Op, frozen=True, tag="rename"):
     now_ns: int
     trashed: bool = False
     just_written: InodeId = InodeId(0)
+    by_user: bool = False
 
 
 class Setattr(Op, frozen=True, tag="setattr"):

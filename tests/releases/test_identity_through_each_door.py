@@ -211,3 +211,50 @@ def test_a_released_mount_restores_another_file_without_the_link(ann, tmp_path_f
         assert ann.behind(link) == "menu"
         device.cv("restore", (cloud / path[1:]).parent, "--at", "earlier")
         assert ((cloud / path[1:]).read_text(), ann.behind(link)) == ("passport", None)
+
+
+def snapshot_of(ann, here):
+    ann.device.cv("sync", ann.cloud)
+    ann.device.cv("snapshot", here, name := f"before-{next(FOLDERS)[1:]}")
+    return name
+
+
+def texts_in(here):
+    return {each.name: each.read_text() for each in here.iterdir()}
+
+
+@pytest.mark.parametrize("is_old", [False, True])
+def test_an_undo_of_a_save_with_a_backup_keeps_the_link(ann, is_old):
+    folder = ann.folder_with("f")
+    link, here = ann.link(f"{folder}/f"), ann.cloud / folder[1:]
+    since = snapshot_of(ann, here)
+    (here / "f").rename(here / "f~")
+    (here / "f").write_text("new")
+    assert ann.behind(link) == "new"
+    if is_old:
+        os.utime(here / "f", (1, 1))
+        ann.age(folder)
+    ann.device.cv("undo", here, "--since", since, "--yes")
+    assert (texts_in(here), ann.behind(link)) == ({"f": "f"}, "f")
+
+
+def test_the_renames_of_an_undo_are_no_save(ann):
+    folder = ann.folder_with("menu")
+    link, here = ann.link(f"{folder}/menu"), ann.cloud / folder[1:]
+    (here / "scan").write_text("passport")
+    since = snapshot_of(ann, here)
+    (here / "scan").rename(here / "passport")
+    ann.device.cv("sync", ann.cloud)
+    Page(ann.other).move(f"{folder}/menu", f"{folder}/scan")
+    ann.device.cv("undo", here, "--since", since, "--yes")
+    assert (texts_in(here), ann.behind(link)) == ({"menu": "menu", "scan": "passport"}, "menu")
+
+
+def test_an_undo_names_the_links_that_it_ends(ann):
+    folder = ann.folder_with()
+    here = ann.cloud / folder[1:]
+    since = snapshot_of(ann, here)
+    Page(ann.other).write(f"{folder}/f", b"new")
+    ann.link(f"{folder}/f")
+    told = ann.device.attempt("cv", "undo", here, "--since", since, "--yes").stderr
+    assert f"to {folder[1:]}/f has ended" in told

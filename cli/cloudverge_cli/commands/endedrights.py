@@ -1,4 +1,4 @@
-"""Tells the user which shares and links a restore has ended, by replacing their file with another one."""
+"""Tells the user which shares and links a restore or an undo has ended."""
 
 from collections.abc import Iterator
 from contextlib import contextmanager, suppress
@@ -14,18 +14,20 @@ from cloudverge_protocol.errors import CloudVergeError
 
 
 @contextmanager
-def telling_ended_rights(mount: MountRecord) -> Iterator[None]:
+def telling_ended_rights(
+    mount: MountRecord, why: str = "the restore has replaced its file with another one"
+) -> Iterator[None]:
     """Also after an error, because an incomplete restore has replaced files, too."""
     working = {each.id for each in _rights_to_files(mount) if not each.deleted}
     try:
         yield
     except CloudVergeError:
-        _tell(mount, working)
+        _tell(mount, working, why)
         raise
-    _tell(mount, working)
+    _tell(mount, working, why)
 
 
-def _tell(mount: MountRecord, working: set[int]) -> None:
+def _tell(mount: MountRecord, working: set[int], why: str) -> None:
     for each in _rights_to_files(mount) if working else ():
         if each.deleted and each.id in working:
             what = (
@@ -33,7 +35,7 @@ def _tell(mount: MountRecord, working: set[int]) -> None:
                 if each.kind == "link"
                 else f"share of {each.path} with {each.to}"
             )
-            say(f"the {what} has ended, because the restore has replaced its file with another one")
+            say(f"the {what} has ended, because {why}")
 
 
 def _rights_to_files(mount: MountRecord) -> list[Grant]:

@@ -305,7 +305,8 @@ def undo(
         then = show_when(plan["moment_at"])
         typer.confirm(f"Return {items_in_words(plan['count'])} to the state of {then}?", abort=True)
     before = exact_time(time.time())
-    answer = _ask_to_change(place, "undo", since=plan["moment_at"], device=device, go=True)
+    with telling_ended_rights(located(place)[0], "the undo has removed or replaced its file"):
+        answer = _ask_to_change(place, "undo", since=plan["moment_at"], device=device, go=True)
     again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
     again += ["--device", answer["caller"]] if answer.get("caller") else []
     typer.echo(

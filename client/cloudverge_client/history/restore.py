@@ -572,10 +572,10 @@ class Restoring:
         self.notices.inodes.add(ino)
         await self._names.forget([(ino, 1)])
 
-    async def link(self, ino: int, parent: int, name: bytes) -> None:
+    async def link(self, ino: int, parent: int, name: bytes, *, by_user: bool = False) -> None:
         """Give an existing file another name."""
         self.note(parent, name)
-        await self._names.link(ino, parent, name)
+        await self._names.link(ino, parent, name, by_user=by_user)
         self.notices.inodes.add(ino)
         self.count += 1
 

@@ -28,7 +28,6 @@ from cloudverge_client.progress import Progress
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
-from cloudverge_protocol.operations import RENAME_NOREPLACE
 
 LEFT_ALONE: Final = (
     Code.NOT_EMPTY,
@@ -143,7 +142,10 @@ class Stepping:
             assert now is not None
             if now.ino in self._plan.to_rewrite and now.ino not in self._plan.rewritten and kind != "remove":
                 raise Refused(Code.STALE, "it keeps this name, because its contents are not back")
-            await (self._restoring.link(now.ino, *place) if kind == "link" else self._take_away(step, place))
+            if kind == "link":
+                await self._restoring.link(now.ino, *place, by_user=True)
+            else:
+                await self._take_away(step, place)
         elif kind == "rewrite":
             assert now is not None
             if now.is_dir:
@@ -211,7 +213,7 @@ class Stepping:
     async def _rename(self, place: Place, to: Place) -> None:
         self._restoring.note(*place)
         self._restoring.note(*to)
-        await self._names.rename(*place, *to, RENAME_NOREPLACE)
+        await self._names.move_back(*place, *to)
 
     def _check(self, now: Inode) -> None:
         """Take the lease of this file. Raise Refused if it has changed since the plan was made."""

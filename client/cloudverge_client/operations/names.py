@@ -2,6 +2,7 @@
 
 import stat
 from collections.abc import Callable, Sequence
+from functools import partial
 from typing import Final
 
 from cloudverge_client.filedata.interface import FileData
@@ -222,11 +223,11 @@ class Names:
                 mode &= OWNER_ONLY
             return mode & ~umask, None
 
-    async def link(self, ino: int, new_parent: int, new_name: bytes) -> Inode:
-        """Give a file another name."""
-        return await self._runner.change(self._link, ino, new_parent, new_name)
+    async def link(self, ino: int, new_parent: int, new_name: bytes, *, by_user: bool = False) -> Inode:
+        """Give a file another name. ``by_user``: see ``operations.Rename``."""
+        return await self._runner.change(self._link, ino, new_parent, new_name, by_user)
 
-    def _link(self, ino: int, parent: int, name: bytes) -> Inode:
+    def _link(self, ino: int, parent: int, name: bytes, by_user: bool = False) -> Inode:
         self._guard.check_writable(parent, ino)
         if self._entry_or_none(parent, name) is not None:
             raise Refused(Code.EXISTS, "the name exists")
@@ -240,6 +241,7 @@ class Names:
             dentry,
             now_ns,
             self._handles.new_files.just_written(now_ns, ino),
+            by_user,
         )
         self._ledger.accept(op, sources=self._sources(ino))
         self._handles.allow_link(ino, allowed=False)
@@ -327,6 +329,11 @@ class Names:
         """Move a name; flags as in renameat2(2). ``trashed``: the history keeps a file that this replaces."""
         return await self._runner.change(self._rename, parent, name, new_parent, new_name, flags, trashed)
 
+    async def move_back(self, parent: int, name: bytes, new_parent: int, new_name: bytes) -> None:
+        """Move to a free name for an undo. The metaserver must not take that for a step of a save."""
+        rename = partial(self._rename, by_user=True)
+        return await self._runner.change(rename, parent, name, new_parent, new_name, RENAME_NOREPLACE)
+
     async def rename_with_whiteout(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
     ) -> None:
@@ -385,7 +392,15 @@ class Names:
             place = self._view.row(place).parent
 
     def _rename(
-        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, trashed: bool = False
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        trashed: bool = False,
+        *,
+        by_user: bool = False,
     ) -> None:
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name), (new_parent, new_name))
@@ -422,6 +437,7 @@ class Names:
             now_ns,
             trashed,
             self._handles.new_files.just_written(now_ns, ino, target if exchange else 0),
+            by_user,
         )
         self._ledger.accept(op, sources=self._sources(ino, target if exchange else 0))
         self._pages.drop(parent)

@@ -15,6 +15,9 @@ Rules 1 and 3 hold only between regular files. Two more rules protect rights:
 5. Sharing an item ends the save that may be under way, and a shared file continues none (``namespace/itemholders``).
 6. An item that comes back after a deletion, or changed, has a new generation, which earlier rights do not reach.
 
+An undo marks its operations (``by_user``). They are no steps of a save. If it deletes a file, and at once puts an
+earlier inode of the same item there, the item was not deleted in the sense of rule 6.
+
 All times are those of the operations, so a late batch and an offline journal get the same result as a prompt one.
 """
 
@@ -118,9 +121,8 @@ class Items:
         elif not isinstance(op, Rename):
             item = self._take((op.parent, op.name), inode).detached(inode)
             saver = SessionId(0) if _is_thrown_away(op, item, inode) else session
-            self._depart(
-                (op.parent, op.name), inode, Departure(seq, saver, op.now_ns, op.ino, item, None, True)
-            )
+            departure = Departure(seq, saver, op.now_ns, op.ino, item, None, True, deleted_by=session)
+            self._depart((op.parent, op.name), inode, departure)
         elif target is None:
             self._move(op, seq, session, inode)
         elif target.ino != inode.ino:
@@ -148,7 +150,8 @@ class Items:
         own = self._take(old, inode)._replace(moved_seq=seq)
         self._arrive(op, seq, session, inode, own)
         to = new if self.names[new] is own else None
-        self._depart(old, inode, Departure(seq, session, op.now_ns, op.ino, own.detached(inode), to))
+        saver = SessionId(0) if op.by_user else session
+        self._depart(old, inode, Departure(seq, saver, op.now_ns, op.ino, own.detached(inode), to))
 
     def _replace_file(self, op: Rename, seq: Seq, session: SessionId, inode: Inode, target: Inode) -> None:
         """Rule 1."""
@@ -243,7 +246,8 @@ def _returned(
     last = next(each for each in departures if each.item.number == own.item.number)
     if last.to is not None:
         return None
-    is_undeleted = last.is_deleted and not last.is_prompt(session, op.now_ns)
+    is_same_step = last.is_just_deleted if op.by_user else last.is_prompt
+    is_undeleted = last.is_deleted and not is_same_step(session, op.now_ns)
     is_changed = own.contents != (inode.size, inode.mtime_ns)
     return last.item._replace(generation=seq) if is_undeleted or is_changed else last.item
 
@@ -254,6 +258,8 @@ def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:
 
 def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
     """Whether this can be the temporary file of a save. An old item stays old, also after a slow save."""
+    if not isinstance(op, Create) and op.by_user:
+        return False
     is_slow = not isinstance(op, Create) and op.just_written == inode.ino
     is_new = _is_new(item, inode, op.now_ns) or (is_slow and item.birth_ns(inode) == inode.btime_ns)
     return is_new and not item.is_shared

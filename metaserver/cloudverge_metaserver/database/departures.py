@@ -41,10 +41,15 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
     to: Name | None  # None: the item is gone
     is_deleted: bool = False
     contents: tuple[int, int] = (0, 0)  # the size and mtime of the inode
+    deleted_by: SessionId = SessionId(0)  # also if no save continues it
 
     def is_prompt(self, session: SessionId, now_ns: int) -> bool:
         """Whether an operation can belong to the same save."""
         return self.session == session and 0 <= now_ns - self.at_ns <= GAP_NS
+
+    def is_just_deleted(self, session: SessionId, now_ns: int) -> bool:
+        """Whether an operation can belong to the same undo as this deletion."""
+        return self.deleted_by == session and 0 <= now_ns - self.at_ns <= GAP_NS
 
 
 _decode: Final = msgspec.msgpack.Decoder(Departure).decode

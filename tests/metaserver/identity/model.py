@@ -49,6 +49,7 @@ STEPS = [
         "mv g d",
     ),
     *("slow g", "discard f", "discard s", "revert f", "revert s", "reclaim f", "reclaim s"),
+    *("back f g", "back g f", "back s f"),
     *("rm d", "rm d/e", "mkdir d", "restore d", "restore d/e", "wait", "sleep", "ann", "bob", "guest"),
 ]
 
@@ -65,6 +66,7 @@ class Doc:
     life: int = 0  # grows with each return from the trash
     left: tuple | None = None  # the place that it has left last
     saver: str = ""  # who may continue a save there
+    mover: str = ""  # who has taken it from there
     left_ns: int = 0
     was_deleted: bool = False
     is_shared: bool = False
@@ -244,6 +246,15 @@ class Model:
             self._leave(new, target)
             self._put(new, doc, inode)
 
+    def _back(self, old, new):
+        """A rename of an undo."""
+        if self.at(new):
+            raise Impossible
+        inode, _ = self._rename(old, new, 0, by_user=True)
+        doc = self._leave(old, inode)
+        doc.saver = ""
+        self._arrive(new, doc, inode, is_undo=True)
+
     def _swap(self, one, other):
         inode, target = self._rename(one, other, RENAME_EXCHANGE)
         is_save = self._is_temporary(self.docs[one], inode) or self._is_temporary(self.docs[other], target)
@@ -262,25 +273,32 @@ class Model:
         self.docs[place].saver = ""
         self._put(place, self.docs[place], inode)
 
-    def _arrive(self, place, own, inode):
+    def _arrive(self, place, own, inode, is_undo=False):
         leavers = self.leavers.get(place, []) if inode.is_file else []
         then, former = next((each for each in reversed(leavers) if each[0].ino == inode.ino), (None, None))
         last = leavers[-1][1] if leavers else None
         if former and former.left == place and not former.place:
             own = former
-            own.life += then.size != inode.size or (own.was_deleted and not self._is_saving(own))
+            is_one_step = self._is_saving(own, own.mover if is_undo else own.saver)
+            own.life += then.size != inode.size or (own.was_deleted and not is_one_step)
         elif former and former.left == place and former.is_restored:
             own = Doc(former.born_ns, False)
-        elif last and last.left == place and self._is_saving(last) and self._is_temporary(own, inode):
+        elif (
+            not is_undo
+            and last
+            and last.left == place
+            and self._is_saving(last, last.saver)
+            and self._is_temporary(own, inode)
+        ):
             if last.place:
                 self.backups.add((last.place, self.at(last.place).ino))
                 self._put(last.place, Doc(last.born_ns, False), self.at(last.place))
             own = last
         self._put(place, own, inode)
 
-    def _is_saving(self, doc):
+    def _is_saving(self, doc, device):
         may_reach = self.device != "guest" or not doc.place or self.is_granted(doc.place[0])
-        return doc.saver == self.device and self.now_ns - doc.left_ns <= 2 * SECOND and may_reach
+        return device == self.device and self.now_ns - doc.left_ns <= 2 * SECOND and may_reach
 
     def _is_temporary(self, doc, inode):
         is_slow = inode.ino == getattr(self.changes[-1].op, "just_written", 0)
@@ -298,7 +316,7 @@ class Model:
 
     def _leave(self, place, inode, was_deleted=False):
         doc = self.docs.pop(place)
-        doc.place, doc.left, doc.was_deleted = None, place, was_deleted
+        doc.place, doc.left, doc.was_deleted, doc.mover = None, place, was_deleted, self.device
         doc.saver, doc.left_ns, doc.is_restored = self.device, self.now_ns, False
         if inode.is_file:
             self.leavers[place] = [*self.leavers.get(place, ()), (inode, doc)][-8:]
@@ -327,13 +345,13 @@ class Model:
     def _id(self):
         return next(self.ids[self.device])
 
-    def _rename(self, old, new, flags, is_trashed=False):
+    def _rename(self, old, new, flags, is_trashed=False, by_user=False):
         inode, target = self.existing(old), self.at(new)
         if target and target.ino == inode.ino:
             raise Impossible
         files = inode.ino, target.ino if target else 0
         rest = self._id(), self._id(), self.now_ns, is_trashed, self._just_written(inode, flags and target)
-        self._apply(Rename(*old, *new, *files, flags, False, *rest), target)
+        self._apply(Rename(*old, *new, *files, flags, False, *rest, by_user), target)
         return inode, target
 
     def _apply(self, op, target=None):
