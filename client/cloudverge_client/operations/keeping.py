@@ -8,6 +8,7 @@ from cachetools import LRUCache
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS, YOUNG_NS
 from cloudverge_client.journal.merging.programfiles import INDEX, JOURNAL, LOGS, PAGE_BYTES_MIN, database_of
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.operations.context import NotStored
@@ -19,8 +20,6 @@ from cloudverge_protocol.ids import BATCH_ENTRIES_MAX, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Setattr
 
-YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash
-SAVE_GAP_NS: Final = 2 * 10**9  # between the steps of a save
 WAITS_MAX: Final = (
     2  # for one name; a program that makes and deletes a lock file in a loop must not wait each time
 )

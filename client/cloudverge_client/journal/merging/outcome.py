@@ -5,6 +5,7 @@ Each operation names the inodes that it expects. So the first one on a name tell
 
 from collections import defaultdict
 from collections.abc import Iterable
+from typing import Final
 
 from cloudverge_client.journal.reconcile import Place, content_changed
 from cloudverge_protocol.operations import (
@@ -23,6 +24,9 @@ from cloudverge_protocol.operations import (
 )
 from cloudverge_protocol.touched import inodes_met
 
+YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash, and can continue a save
+SAVE_GAP_NS: Final = 2 * 10**9  # between the steps of a save
+
 NameChange = Create | Link | Rename | Unlink | Rmdir | Reap
 AttributeChange = Setattr | Setxattr | Removexattr
 
@@ -40,7 +44,10 @@ def effects(op: Operation) -> tuple[tuple[Place, int, int], ...]:
 
 
 class Outcome:
-    """``before`` and ``after``: the inodes of all names that the operations meet. ``dirty``: files with new bytes."""
+    """``before`` and ``after``: the inodes of all names that the operations meet. ``dirty``: files with new bytes.
+
+    ``reused``: the names that were vacated, and that another file has got later, but not by a save (I39).
+    """
 
     def __init__(self, ops: Iterable[Operation], dirty: Iterable[int]) -> None:
         self.before: dict[Place, int] = {}
@@ -52,6 +59,8 @@ class Outcome:
         self.attribute_changes = defaultdict[int, list[AttributeChange]](list)
         self.clones: list[CloneRange] = []
         self.mtimes: dict[int, int] = {}  # that were set; of a folder, after the last change of a name in it
+        self.reused: set[Place] = set()
+        self._vacated: dict[Place, Operation] = {}
         for op in ops:
             self._add(op)
         self.lost = defaultdict[int, list[Place]](list)  # the names that each inode does not have any more
@@ -67,6 +76,12 @@ class Outcome:
         for place, before, after in effects(op):
             self.before.setdefault(place, before)
             self.after[place] = after
+            if not after:
+                self._vacated[place] = op
+            elif after == self.before[place]:
+                self.reused.discard(place)
+            elif not before and place in self._vacated and not self._is_save(self._vacated[place], op):
+                self.reused.add(place)
             self.mtimes.pop(place[0], None)
         if isinstance(op, NameChange):
             self.name_changes.append(op)
@@ -78,3 +93,17 @@ class Outcome:
             self.clones.append(op)
         elif isinstance(op, Setattr) and op.mtime_ns is not None:
             self.mtimes[op.ino] = op.mtime_ns
+
+    def _is_save(self, left: Operation, came: Operation) -> bool:
+        """Rule 3 of the metaserver's ``commit/items``. A file that these operations have not made counts as old."""
+        if not isinstance(left, Unlink | Rename) or left.by_user:
+            return False
+        if isinstance(came, Create):
+            is_new = not came.like
+        elif isinstance(came, Link | Rename) and not came.by_user:
+            made = self.created.get(came.ino)
+            is_young = made is not None and not made.like and came.now_ns - made.now_ns <= YOUNG_NS
+            is_new = is_young or came.just_written == came.ino
+        else:
+            return False
+        return is_new and 0 <= came.now_ns - left.now_ns <= SAVE_GAP_NS

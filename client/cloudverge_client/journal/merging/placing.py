@@ -289,27 +289,33 @@ class Placing:
         self.ops.append(op)
 
     def _put(self, ino: int, place: Place) -> None:
+        """A file that was no save must not look like one: it would get the shares and links of its predecessor."""
         draft, source = self._draft, next(iter(self._leaving[ino]), None)
+        by_user, now_ns = place in self._mine.reused, self._facts.now_ns
         if there := draft.at(place):
             was = self._leaving[there].pop(place)
             if source is None or there in self._wanted or draft.is_folder(there) or draft.is_folder(ino):
                 parked = place[0], PARKED % self._facts.new_id()
                 self._move(there, place, parked)
                 self._leaving[there][parked] = was
+            elif by_user:
+                is_open = self._facts.is_open(there)
+                self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, now_ns, True, True))
         if source is not None:
             del self._leaving[ino][source]
-            self._move(ino, source, place)
+            self._move(ino, source, place, by_user=by_user)
         elif self._survey.is_gone(ino):
             self._revive(ino, place)
         else:
             dentry = DentryId(self._facts.new_id())
-            self.do(Link(InodeId(ino), InodeId(place[0]), place[1], dentry, self._facts.now_ns))
+            self.do(Link(InodeId(ino), InodeId(place[0]), place[1], dentry, now_ns, by_user=by_user))
 
-    def _move(self, ino: int, source: Place, place: Place) -> None:
+    def _move(self, ino: int, source: Place, place: Place, *, by_user: bool = False) -> None:
         facts, target = self._facts, InodeId(self._draft.at(place))
         op = Rename(
             InodeId(source[0]), source[1], InodeId(place[0]), place[1], InodeId(ino), target, 0,
             facts.is_open(target), DentryId(facts.new_id()), DentryId(0), facts.now_ns, trashed=bool(target),
+            by_user=by_user,
         )  # fmt: skip
         self.do(op)
         self._places[ino] = place
