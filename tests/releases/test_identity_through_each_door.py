@@ -258,3 +258,44 @@ def test_an_undo_names_the_links_that_it_ends(ann):
     ann.link(f"{folder}/f")
     told = ann.device.attempt("cv", "undo", here, "--since", since, "--yes").stderr
     assert f"to {folder[1:]}/f has ended" in told
+
+
+@pytest.mark.parametrize("scope", ["both", "public"])
+def test_an_undo_writes_no_earlier_state_into_a_file_that_has_another_link_by_now(ann, scope):
+    private, public = ann.folder_with("draft"), ann.folder_with("pub")
+    link, draft = ann.link(f"{public}/pub"), ann.cloud / private[1:] / "draft"
+    own, since = ann.link(f"{private}/draft"), snapshot_of(ann, ann.cloud)
+    draft.write_text("redacted")
+    pub = draft.replace(ann.cloud / public[1:] / "pub")
+    assert ann.behind(link) == "redacted"
+    done = ann.device.attempt(
+        "cv", "undo", ann.cloud if scope == "both" else pub.parent, "--since", since, "--yes"
+    )
+    if scope == "both":
+        assert (done.returncode, draft.read_text(), pub.read_text()) == (0, "draft", "pub")
+        assert (ann.behind(own), ann.behind(link)) == ("draft", None)
+    else:
+        assert ann.behind(link) == "redacted"
+        assert "pub: it has become another file" in done.stdout + done.stderr
+
+
+def test_an_undo_gives_no_earlier_state_to_a_hard_link_that_was_made_since(ann):
+    private, public = ann.folder_with("draft"), ann.folder_with()
+    draft, since = ann.cloud / private[1:] / "draft", snapshot_of(ann, ann.cloud)
+    draft.write_text("redacted")
+    os.link(draft, ann.cloud / public[1:] / "pub")
+    ann.device.cv("sync", ann.cloud)
+    link = ann.link(f"{public}/pub")
+    ann.device.cv("undo", draft.parent, "--since", since, "--yes")
+    assert (draft.read_text(), ann.behind(link)) == ("draft", "redacted")
+
+
+def test_a_restore_writes_no_earlier_state_into_a_hard_link_that_has_replaced_another_file(ann):
+    folder = ann.folder_with("secret", "pub")
+    link, here = ann.link(f"{folder}/pub"), ann.cloud / folder[1:]
+    os.link(here / "secret", here / "x")
+    since = snapshot_of(ann, here)
+    (here / "secret").write_text("redacted")
+    (here / "secret").replace(here / "pub")
+    ann.device.cv("restore", here / "x", "--at", since)
+    assert ((here / "x").read_text(), ann.behind(link)) == ("secret", "redacted")

@@ -3,7 +3,7 @@
 from collections.abc import Sequence
 
 from cloudverge_client.history.deletedlogs import LogSource
-from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Version, Versions
 
@@ -30,6 +30,12 @@ class OwnVersions:
         return any(
             _state(each.inode) == _state(state) and not is_other_file(each, versions) for each in versions
         )
+
+    async def has_other_item(self, state: Inode) -> bool:
+        """Whether the inode of this earlier state is another file by now, under any of its names."""
+        return (
+            await self._meta.versions(Versions(self._space, ROOT_INODE, b"", state=state.ino))
+        ).has_other_item
 
 
 def _state(inode: Inode) -> tuple[int, int, int]:

@@ -427,7 +427,7 @@ class Restoring:
         there = await self._runner.retry(self._there, job.parent, job.name)
         if there is None or there.ino != ino or (is_tight and self._ledger.holding.before(job.parent)):
             raise Refused(Code.BUSY, f"the folder of the database {os.fsdecode(job.name)} is being changed")
-        is_freed = there.nlink == 1 or self._is_rewritten_with_links(row, there)
+        is_freed = there.nlink == 1 or await self._is_rewritten_with_links(row, there)
         growth = _stored(row) - (_stored(there) if is_freed else 0)
         logs = await self.databases.present_logs(job.parent, job.name)
         in_logs = sum(_stored(log) for log in logs.values() if log.nlink == 1)
@@ -503,7 +503,7 @@ class Restoring:
         ):
             return True
         if there.nlink > 1:
-            is_better = self._is_rewritten_with_links(row, there)
+            is_better = await self._is_rewritten_with_links(row, there)
         elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
             is_better = True
         else:
@@ -518,9 +518,15 @@ class Restoring:
             await self.rewrite(row.ino, there.ino)
         return is_better
 
-    def _is_rewritten_with_links(self, row: Inode, there: Inode) -> bool:
+    async def _is_rewritten_with_links(self, row: Inode, there: Inode) -> bool:
         # Its other names change, too, which is wrong for links that were made since.
-        return present(row.ino) == there.ino and there.nlink <= row.nlink and self._manner.relinks
+        is_wanted = present(row.ino) == there.ino and there.nlink <= row.nlink and self._manner.relinks
+        return is_wanted and not await self._own_versions.has_other_item(row)
+
+    async def has_other_item(self, state: Inode, folder: int) -> bool:
+        """See ``OwnVersions``. The metaserver first gets the renames and removals in ``folder``."""
+        await self._barriers.fsync_folder(folder)
+        return await self._own_versions.has_other_item(state)
 
     def _needs_same_inode(self, row: Inode, there: Inode) -> bool:
         # After a rename, a program that has the file open would save into one without a name.

@@ -98,7 +98,7 @@ class Undo:
 
     async def plan(self, parts: UndoParts, scope: Scope) -> Summary:
         """Plan the steps that lead back."""
-        planner, frame = partial(self._planner, parts.places, scope), await parts.part(FRAME)
+        planner, frame = partial(self._planner, parts.places, parts.doubtful, scope), await parts.part(FRAME)
         own = Folders(needed=parts.groups.undone_in if parts.others else ())
         folders = await planner(frame, own).folders() if parts.others else Folders()
         self._summary.names_top = any(each[:2] == scope.top for each in frame.before)
@@ -121,7 +121,9 @@ class Undo:
         for number in parts.others:
             changed = await parts.part(number)
             self._summary.names_top |= any(each[:2] == scope.top for each in changed.before)
-            self._others[number], names = await self._planner(parts.places, scope, changed, folders).plan()
+            self._others[number], names = await self._planner(
+                parts.places, parts.doubtful, scope, changed, folders
+            ).plan()
             emptied.update(names.emptied())
             progress.done += 1
         return emptied

@@ -27,7 +27,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import ChangedBy, ChangedByReply
 from cloudverge_protocol.messages.past import PLACES_AT_ONCE
-from cloudverge_protocol.operations import Create, Operation
+from cloudverge_protocol.operations import Create, Link, Operation
 from cloudverge_protocol.undolog import NONE, Name, UndoLog, changed_names, edited_by
 
 PART_GROUPS: Final = cap(2_000, tiny=2)
@@ -113,7 +113,8 @@ class Groups:
 class UndoParts:
     """After ``read``, ``part`` gives the changes of the frame and of each of ``others``.
 
-    ``head`` has the fields of a reply that are about the whole undo.
+    ``head`` has the fields of a reply that are about the whole undo. ``doubtful``: see ``_Replay``; ``part`` adds
+    those of its part.
     """
 
     def __init__(self, meta: ChangeSource, request: ChangedBy) -> None:
@@ -121,6 +122,7 @@ class UndoParts:
         self.head = ChangedByReply(0, 0.0, (), (), ())
         self.others: list[int] = []  # in the order of their first changes
         self.groups = Groups()
+        self.doubtful: set[int] = set()
         self._frame = _Replay()
         self._blocks = ScratchMap[int, list[Logged]](BLOCKS_IN_MEMORY)  # by ``_block_key``
 
@@ -178,6 +180,7 @@ class UndoParts:
                 replay.add(each)
             for folder in self.groups.folders.intersection(replay.log.mtimes):
                 del replay.log.mtimes[folder]  # only the frame has seen all their changes
+        self.doubtful |= replay.doubtful
         if self.groups.count >= PART_GROUPS:
             replay.drop_temporary_names()
         return replay.log.told_in(self.head, self.head.moments)
@@ -198,17 +201,26 @@ class UndoParts:
 
 
 class _Replay:
-    """The log of one part."""
+    """The log of one part. ``doubtful``: the inodes that may have got another item after an edit that is undone.
+
+    That takes a new hard link, a name that another file has had, or a successor at its own former name (I39).
+    """
 
     def __init__(self) -> None:
         self.log = UndoLog()
-        self._free: set[Name] = set()
+        self.doubtful: set[int] = set()
+        self._free: dict[Name, InodeId] = {}  # each with the inode that has left it
 
     def add(self, logged: Logged) -> None:
         op = _decode(logged.packed)
         self.log.add(op, logged.seq, is_undone=logged.is_undone)
-        for name, (_, new) in changed_names(op).items():
-            (self._free.discard if new else self._free.add)(name)
+        for name, (old, new) in changed_names(op).items():
+            if not new:
+                self._free[name] = old
+            elif (last := self._free.pop(name, old)) or isinstance(op, Link):
+                self.doubtful.update(
+                    ino for ino in (last, new) if ino in self.log.spans and self.log.is_edited(ino)
+                )
 
     def drop_temporary_names(self) -> None:
         """Another part may have a later use of such a name, whose file this part must leave alone."""

@@ -62,7 +62,10 @@ class Plan:
     old_places: dict[int, Place] = field(default_factory=dict)
     paths: dict[InodeId, bytes] = field(default_factory=dict)  # from before the undo
     mtimes: dict[int, int] = field(default_factory=dict)  # that folders get in the end
-    to_rewrite: set[int] = field(default_factory=set)  # files
+    to_rewrite: set[int] = field(default_factory=set)  # files, before they get their names back
+    doubtful: set[int] = field(
+        default_factory=set
+    )  # files that are rewritten afterwards, if their item allows it
     rewritten: set[int] = field(default_factory=set)
     aside: dict[Place, bytes] = field(default_factory=dict)
     staying: list[Place] = field(default_factory=list)  # because of others; an inode alone has an empty name
@@ -77,7 +80,10 @@ class Plan:
 
 
 class Planner:
-    """For one part. ``places`` asks the metaserver for paths. ``emptied``: see ``NamePlan``."""
+    """For one part. ``places`` asks the metaserver for paths. ``emptied``: see ``NamePlan``.
+
+    ``doubtful``: see ``UndoParts``.
+    """
 
     def __init__(
         self,
@@ -86,12 +92,13 @@ class Planner:
         same_state: Compare,
         same_contents: Compare,
         places: Callable[[Iterable[InodeId]], Awaitable[dict[InodeId, bytes]]],
+        doubtful: Collection[int],
         scope: Scope,
         changed: ChangedByReply,
         folders: Folders,
         emptied: Mapping[int, int] | None = None,
     ) -> None:
-        self._rows, self._loader, self._places = rows, loader, places
+        self._rows, self._loader, self._places, self._doubtful = rows, loader, places, doubtful
         self._same_state, self._same_contents = same_state, same_contents
         self._scope, self._changed, self._folders, self._emptied = scope, changed, folders, emptied
         self._states: dict[int, tuple[int, bool]] = {
@@ -125,9 +132,19 @@ class Planner:
         rewrites = [
             step async for ino in paced(edited) if ino not in theirs and (step := await self._rewrite(ino))
         ]
-        plan.to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
+        late = {
+            step: step.now.ino
+            for step in rewrites
+            if step.now and step.now.is_file and step.now.ino in self._doubtful
+        }
+        plan.doubtful = set(late.values())
+        plan.to_rewrite = {
+            step.now.ino for step in rewrites if step.now and not step.now.is_dir
+        } - plan.doubtful
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
-        plan.waiting = dict.fromkeys(await self._with_whole_databases(rewrites + names.steps()))
+        # But a doubtful file needs its own item back first, or the links of another file would give its old contents.
+        steps = [*(step for step in rewrites if step not in late), *names.steps(), *late]
+        plan.waiting = dict.fromkeys(await self._with_whole_databases(steps))
         return plan, names
 
     async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:

@@ -27,7 +27,7 @@ from cloudverge_client.operations.runner import Runner
 from cloudverge_client.progress import Progress
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.moments import moment_of, present
+from cloudverge_protocol.moments import at_moment, moment_of, present
 
 LEFT_ALONE: Final = (
     Code.NOT_EMPTY,
@@ -38,6 +38,10 @@ LEFT_ALONE: Final = (
     Code.NOT_DIR,
     Code.INVALID,  # a folder would be moved into itself, as long as its sub-folder is above it
     Code.QUOTA,
+)
+OTHER_FILE: Final = (
+    "it has become another file, whose shares and links must not give its earlier contents; "
+    "cv restore --at returns them under the earlier name"
 )
 ASIDE: Final = b".cv-undo-%d-%d"
 
@@ -150,6 +154,8 @@ class Stepping:
             assert now is not None
             if now.is_dir:
                 await self._restoring.set_attributes(then.ino, now.ino, then.mtime_ns)
+            elif now.ino in self._plan.doubtful and await self._has_other_item(then):
+                await self._restoring.put_file(then, *await self._place_for_copy(then))
             else:
                 await self._restoring.rewrite(then.ino, now.ino)
             self._plan.rewritten.add(now.ino)
@@ -161,6 +167,21 @@ class Stepping:
                 self._successors[present(then.ino)] = await self._folder(then, place, there)
             else:
                 await self._restoring.put_file(then, *place)
+
+    async def _has_other_item(self, then: Inode) -> bool:
+        now = await self._runner.retry(self._view.row, present(then.ino))
+        return await self._restoring.has_other_item(then, now.parent)
+
+    async def _place_for_copy(self, then: Inode) -> Place:
+        """The only name that ``then`` had, if its inode has that name now. Raises Refused."""
+        ino, folder = present(then.ino), present(then.parent)
+        with suppress(KeyError):
+            name = await self._rows.name_in(at_moment(folder, moment_of(then.ino)), then.ino)
+            place = self._successors.get(folder, folder), name
+            there = await self._rows.named(*place)
+            if then.nlink == 1 and there is not None and there.ino == ino:
+                return place
+        raise Refused(Code.STALE, OTHER_FILE)
 
     async def _lock_database(self, step: Step) -> bool:
         """A database that is in use stays as it is, and so do its logs. Returns whether the step may concern one."""

@@ -90,7 +90,7 @@ class MetaClient:
             reply = await self._ask(FrameType.VERSIONS, replace(request, before=reply.next), m.VersionsReply)
             versions += reply.versions
             followed.update(reply.followed)
-        return m.VersionsReply(tuple(versions), tuple(followed))
+        return replace(reply, versions=tuple(versions), followed=tuple(followed))
 
     async def trash(self, request: m.Trash) -> m.TrashReply:
         """List one page of deleted files."""

@@ -108,6 +108,14 @@ _CHANGES: Final = """
         order by 1
     ) from unnest($2::bigint[]) k(ino)
 """
+_HAS_OTHER_ITEM: Final = """
+    select exists (
+        select item from meta.names_of_inode($1, $2) where is_now
+        except
+        select n.item from meta.names_of_inode($1, $2) n, meta.moments m
+        where m.space = $1 and m.number = $3 and n.version <= m.seq and m.seq < n.until
+    )
+"""
 _POLICY: Final = "select retention from meta.spaces where space = $1"
 
 
@@ -120,6 +128,8 @@ class PastFiles:
     async def versions(self, identity: Identity, message: Versions) -> VersionsReply:
         """The kept versions of a name; raises Refused(NOT_FOUND) if the caller may not see them."""
         _check(identity, message.space)
+        if message.state:
+            return VersionsReply((), has_other_item=await self._has_other_item(identity, message))
         if message.restoring:
             async with self._database.on_space(message.space) as connection:
                 await announce_restore(connection, message.space)
@@ -135,6 +145,14 @@ class PastFiles:
             tuple({row["item"] for row in kept if row["is_followed"]}),
             last,
         )
+
+    async def _has_other_item(self, identity: Identity, message: Versions) -> bool:
+        """Guests learn nothing, because the inode or its other names may lie outside."""
+        if identity.is_confined:
+            return False
+        asked = message.space, present(message.state), moment_of(message.state)
+        async with self._database.snapshot() as connection:
+            return bool(await connection.fetchval(_HAS_OTHER_ITEM, *asked))
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""

@@ -50,7 +50,7 @@ class Versions(Message, frozen=True):
 
     ``restoring``: the caller is restoring, so the server keeps all states of the space for the next minutes.
     ``follows``: also list the versions that the files with this name had under earlier names.
-    ``before``: the ``next`` of the previous page.
+    ``before``: the ``next`` of the previous page. ``state``: an inode in a moment; answer only ``has_other_item``.
     """
 
     space: SpaceId
@@ -59,6 +59,7 @@ class Versions(Message, frozen=True):
     restoring: bool = False
     follows: bool = False
     before: tuple[int, InodeId] | None = None
+    state: InodeId = InodeId(0)
 
 
 Period = tuple[int, int]  # from one seq until another
@@ -94,12 +95,14 @@ class Version(Message, frozen=True):
 class VersionsReply(Message, frozen=True):
     """One page of them, the newest first. ``followed``: the items whose earlier names are included.
 
-    ``next``: asks for older versions; None: there are none.
+    ``next``: asks for older versions; None: there are none. ``has_other_item``: a present name of the inode
+    ``Versions.state`` has an item that the inode did not have in that moment.
     """
 
     versions: tuple[Version, ...]
     followed: tuple[int, ...] = ()
     next: tuple[int, InodeId] | None = None
+    has_other_item: bool = False
 
 
 class Trash(Message, frozen=True):
