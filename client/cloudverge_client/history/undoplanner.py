@@ -137,7 +137,7 @@ class Planner:
             for step in rewrites
             if step.now and step.now.is_file and step.now.ino in self._doubtful
         }
-        plan.doubtful = set(late.values())
+        plan.doubtful = set[int](late.values())
         plan.to_rewrite = {
             step.now.ino for step in rewrites if step.now and not step.now.is_dir
         } - plan.doubtful

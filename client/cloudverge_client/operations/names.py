@@ -391,17 +391,10 @@ class Names:
             self._guard.check_unmoved(place)
             place = self._view.row(place).parent
 
-    def _rename(
-        self,
-        parent: int,
-        name: bytes,
-        new_parent: int,
-        new_name: bytes,
-        flags: int,
-        trashed: bool = False,
-        *,
-        by_user: bool = False,
-    ) -> None:
+    def _take_for_rename(
+        self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
+    ) -> tuple[InodeId, InodeId]:
+        """Check the leases that a rename needs. Returns the inodes of both names; 0: the new one is free."""
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name), (new_parent, new_name))
         self._guard.check_writable(parent, new_parent)
@@ -414,6 +407,20 @@ class Names:
         if parent != new_parent and self._view.row(ino).is_dir:
             self._check_chain(new_parent)
             self._guard.folder_moves += 1
+        return ino, target
+
+    def _rename(
+        self,
+        parent: int,
+        name: bytes,
+        new_parent: int,
+        new_name: bytes,
+        flags: int,
+        trashed: bool = False,
+        *,
+        by_user: bool = False,
+    ) -> None:
+        ino, target = self._take_for_rename(parent, name, new_parent, new_name, flags)
         if target == ino:
             if flags & RENAME_NOREPLACE:
                 raise Refused(Code.EXISTS, "the new name exists")

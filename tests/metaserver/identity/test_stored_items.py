@@ -27,7 +27,7 @@ from tests.metaserver.identity.model import START, STEPS, Impossible, Model, Num
 
 pytestmark = pytest.mark.anyio
 LONGER = [
-    *STEPS,
+    *(step for step in STEPS if not step.startswith("back")),  # these have a test of their own
     *(f"purge {path}" for path in ("f", "g", "d/x", "d", "d/e")),
     *("thin", "new g/y", "new d/e/y", "mv f d/e/y", "mv d/e/y s", "restore d/e/y", "restore g/x"),
     *(f"mv {path} {backup}; new {path}" for path, backup in (("f", "g"), ("d/x", "d/e/y"), ("d/x", "g"))),
@@ -345,6 +345,12 @@ class Run:
 async def test_long_sequences_agree_with_the_model(world, seeds):
     for seed in seeds:
         await Run(world, seed).play("; ".join(random.Random(seed).choices(LONGER, k=40)), empties=True)
+
+
+@pytest.mark.parametrize("cuts", [0, 1])
+async def test_the_renames_of_an_undo_agree_with_the_model(world, cuts):
+    lines = "mv f g; new f; sleep; discard f; back g f; back f g; new f; share f; mv f t; new s2; back s2 f"
+    await Run(world, 1, cuts).play(lines)
 
 
 @pytest.mark.slow
