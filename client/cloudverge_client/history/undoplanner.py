@@ -132,15 +132,14 @@ class Planner:
         rewrites = [
             step async for ino in paced(edited) if ino not in theirs and (step := await self._rewrite(ino))
         ]
-        late = {
+        late: dict[Step, int] = {
             step: step.now.ino
             for step in rewrites
             if step.now and step.now.is_file and step.now.ino in self._doubtful
         }
-        plan.doubtful = set[int](late.values())
-        plan.to_rewrite = {
-            step.now.ino for step in rewrites if step.now and not step.now.is_dir
-        } - plan.doubtful
+        plan.doubtful = set(late.values())
+        plan.to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
+        plan.to_rewrite -= plan.doubtful
         # Rewrites come first: after a rename, the history would need another moment to keep the file.
         # But a doubtful file needs its own item back first, or the links of another file would give its old contents.
         steps = [*(step for step in rewrites if step not in late), *names.steps(), *late]
