@@ -6,7 +6,7 @@ none answers, lists have the last known inode, and no right is given: it would e
 
 import asyncio
 import ssl
-from collections.abc import Callable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
 from typing import Final, TypeVar
 
@@ -18,7 +18,7 @@ from msgspec.structs import replace
 from cloudverge_auth.grants import Grant, look_to_give
 from cloudverge_auth.signins import Caller
 from cloudverge_host.caps import cap
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
 from cloudverge_wire.database import connection
 
@@ -90,19 +90,46 @@ class FileItems:
             row = await connected.fetchrow(_OWN_FILE, grant, caller.user)
         return None if row is None else await self.item_for(caller, row["space_id"], ino, row["path"])
 
+    async def follow_restore(
+        self, caller: Caller, grant: GrantId, ino: InodeId, record: Callable[[], Awaitable[None]]
+    ) -> None:
+        """Give a right the new generation of its own item, which began with ``ino``. ``record`` can refuse that.
+
+        Raises Unavailable, Denied, and Refused(NOT_FOUND, INVALID).
+        """
+        async with connection(self._pool) as connected:
+            if (row := await connected.fetchrow(_OWN_FILE, grant, caller.user)) is None:
+                raise Refused(Code.NOT_FOUND, "you have given no right to a file with this number")
+            await look_to_give(connected, caller, row["space_id"])
+        known = await self._load([grant])
+        asked = replace(known[grant], ino=ino)
+        gone = replace(asked, is_gone=True)
+        found = await self._ask("/v1/items/restored", asked, _File, BIND_WITHIN_S, without_items=gone)
+        if found is None:
+            raise _no_answer()
+        if found.is_gone:
+            raise Refused(Code.INVALID, "this is not the restored file of the share or link: share it again")
+        await record()
+        await self._store(known, {grant: found})
+
     async def bind(self, grant: GrantId, item: _File | None) -> None:
         """Store the item of a right that was just given. None: it is not for a file."""
         if item is not None:
             await self._store({grant: replace(item, item=None)}, {grant: item})
 
-    async def current(self, grants: list[Grant]) -> list[Grant]:
-        """The same grants. Those for files have their present inodes, or are marked as deleted."""
+    async def current(self, grants: list[Grant], *, exact: bool = False) -> list[Grant]:
+        """The same grants. Those for files have their present inodes, or are marked as deleted.
+
+        ``exact``: raise Unavailable instead of giving the last known inodes.
+        """
         ids = [each.id for each in grants if each.kind in ("link", "file") and not each.is_folder]
         found: dict[GrantId, _File] = {}
         for start in range(0, len(ids), AT_ONCE):
             known = await self._load(ids[start : start + AT_ONCE])
             answer = await self._ask("/v1/items/find", _Files(list(known.values())), _Files, FIND_WITHIN_S)
             if answer is None:
+                if exact:
+                    raise _no_answer()
                 break
             found.update(zip(known, answer.files, strict=True))
             await self._store(known, found)
@@ -132,7 +159,7 @@ class FileItems:
     async def _ask(
         self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None
     ) -> T | None:
-        """None: no metaserver has answered. ``without_items``: the result from one of a release that has no items."""
+        """None: no metaserver has answered. ``without_items``: the result from one of a release without this route."""
         import httpx  # a cluster without shared files does not need its memory
 
         headers = {"authorization": f"Bearer {self._join_token}", "content-type": "application/json"}
@@ -152,3 +179,7 @@ class FileItems:
                 self._answered = url
                 return found
         return None
+
+
+def _no_answer() -> Unavailable:
+    return Unavailable(Code.UNAVAILABLE, "no metaserver answers about the shared files: try again")

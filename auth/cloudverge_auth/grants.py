@@ -254,6 +254,7 @@ class Change(msgspec.Struct, frozen=True):
     until_s: int | None = None
     password: str | None = None
     ino: int | None = None
+    is_restored: bool = False  # only for the log: ``fileitems`` stores the file
 
     def __repr__(self) -> str:
         return f"Change({self.rw}, {self.until_s})"
@@ -282,7 +283,7 @@ async def change(
     told = [] if wanted.rw is None else ["read and write" if wanted.rw else "read only"]
     told += [] if wanted.until_s is None else [f"until {until:%Y-%m-%d %H:%M:%S} UTC" if until else "no end"]
     told += [] if wanted.password is None else ["a new password" if hashed else "no password"]
-    told += ["another file or folder"] if wanted.ino else []
+    told += ["another file or folder"] if wanted.ino or wanted.is_restored else []
     async with transaction(pool) as connected:
         roles: tuple[Role, ...] = _GIVERS if row["is_own"] else ("owner",)
         await spaces.enter(connected, caller, space, *roles)

@@ -208,6 +208,7 @@ ROWS = {
         ("GET", "/v1/items/inodes"): IDENTITY,
         ("POST", "/v1/items/bind"): JOIN,
         ("POST", "/v1/items/find"): JOIN,
+        ("POST", "/v1/items/restored"): JOIN,
         ("POST", "/v1/purges"): JOIN,
         ("GET", "/v1/page"): IDENTITY,
         ("GET", "/v1/sizes"): IDENTITY,

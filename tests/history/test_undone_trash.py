@@ -1,9 +1,14 @@
 """Delete and Ctrl+Z in a file manager keep shares and links. After other restores, the mount names what has ended."""
 
+import os
+import signal
+from contextlib import ExitStack, contextmanager
+
 import httpx
 import pytest
 
 from cloudverge_client.history.trashreturns import UNDO_S, TrashReturns
+from tests.fixtures.cluster import program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
 from tests.history.test_desktop_trash import throw_away
@@ -35,6 +40,22 @@ def behind(made):
 
 def undo(mount, path):
     move(mount / TRASH / "files" / path.rpartition("/")[2], mount / path)
+
+
+@contextmanager
+def frozen(cluster, name):
+    pid = cluster.server(name)["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def save_with_backup(mount, path, text):
+    (mount / path).rename(mount / f"{path}~")
+    (mount / path).write_text(text)
+    mount.sync()
 
 
 def told(mount):
@@ -110,6 +131,51 @@ def test_an_undo_does_not_give_the_link_of_a_deleted_file_to_its_backup(ann, own
         undo(owner, f"top/{name}")
     wait_until(lambda: behind(other), what="the mount has looked at both restores")
     assert behind(made) is None
+
+
+def test_a_link_follows_the_saves_between_an_undo_and_the_return_of_auth(cluster, ann, owner):
+    links = [link(ann, owner, f"top/{number}.txt") for number in range(2)]
+    throw_away(owner, "top/0.txt")
+    throw_away(owner, "top/1.txt")
+    with frozen(cluster, "auth"):
+        undo(owner, "top/0.txt")
+        undo(owner, "top/1.txt")
+        save_with_backup(owner, "top/0.txt", "redacted")
+        (owner / "top/new").write_text("saved")
+        (owner / "top/new").rename(owner / "top/1.txt")
+        owner.sync()
+    wait_until(lambda: all(map(behind, links)), what="the links work")
+    assert [behind(each) for each in links] == ["redacted", "saved"]
+
+
+def test_an_undo_waits_for_a_list_of_grants_that_a_metaserver_has_checked(cluster, ann, owner):
+    living, dead = link(ann, owner, "top/0.txt"), link(ann, owner, "top/1.txt")
+    save_with_backup(owner, "top/0.txt", "redacted")
+    save_with_backup(owner, "top/1.txt", "saved")
+    throw_away(owner, "top/0.txt~")
+    throw_away(owner, "top/1.txt")
+    with ExitStack() as later:
+        with frozen(cluster, "auth"):
+            undo(owner, "top/0.txt~")
+            undo(owner, "top/1.txt")
+            owner.sync()
+            later.enter_context(frozen(cluster, "metaserver-1"))
+        wait_until(lambda: "cannot be checked yet" in str(owner.status()["degraded"]))
+    wait_until(lambda: behind(dead) == "saved", what="the link works")
+    assert behind(living) == "redacted"
+
+
+def test_the_servers_give_a_right_back_only_to_the_last_restore_of_its_own_item(ann, owner):
+    made = link(ann, owner, "top/0.txt")
+    throw_away(owner, "top/0.txt")
+    program("cv", "restore", owner / "top/0.txt")
+    owner.sync()
+    own, other = ((owner / f"top/{number}.txt").stat().st_ino for number in range(2))
+    with pytest.raises(AssertionError, match="is not the restored"):
+        ann.ask("PATCH", f"/v1/grants/{made['id']}", restored=other)
+    assert behind(made) is None
+    ann.ask("PATCH", f"/v1/grants/{made['id']}", restored=own)
+    assert behind(made) == "top 0"
 
 
 def test_a_restore_after_ten_minutes_is_no_undo():

@@ -151,6 +151,7 @@ METASERVER: Final = _routes(
     (Rule(Role.ADMIN), "GET /v1/usage  GET,PUT /v1/trash-time  GET,PUT /v1/indexing"),
     (Rule(Role.OPERATOR), """
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find
+        POST /v1/items/restored
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
         GET /v1/servers/metaservers  GET,PUT /v1/servers/copies
         GET,PUT /v1/servers/full-disk  POST /v1/servers/full-disk/retry

@@ -105,12 +105,21 @@ class GrantChange(Body):
     """Changes of a grant or a link. An empty password, or an end of 0, removes it.
 
     ``ino``: another file or folder for a link, such as the restored copy of its own.
+    ``restored``: the inode that the last restore of the right's own file has made. The right then reaches that file
+    again, also if it has been saved since. Any other inode is refused.
     """
 
     rw: bool | None = None
     until: Until | None = None
     password: Secret | None = None
     ino: Id | None = None
+    restored: Id | None = None
+
+    @model_validator(mode="after")
+    def _names_one_file(self) -> "GrantChange":
+        if self.ino and self.restored:
+            raise ValueError("give either 'ino' or 'restored'")
+        return self
 
 
 class LinkMade(BaseModel):

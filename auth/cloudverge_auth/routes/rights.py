@@ -1,5 +1,6 @@
 """Routes for tickets, grants, machine tokens and links."""
 
+from functools import partial
 from typing import Annotated
 
 from fastapi import APIRouter, Query, Request
@@ -110,6 +111,7 @@ def _add_list(router: APIRouter, services: Services) -> None:
     async def list_grants(
         request: Request,
         files: bool = False,
+        exact: bool = False,
         containing: FilePath = "",
         space: Annotated[int, Query(ge=0, le=ID_MAX)] = 0,
         before: Before = 0,
@@ -122,6 +124,8 @@ def _add_list(router: APIRouter, services: Services) -> None:
 
         Otherwise the answer is a page with at most ``limit`` given and ``limit`` received grants, the newest first.
         If a direction has that many, ask again with its last id as ``before``.
+
+        If no metaserver answers, files have their last known inodes. ``exact``: refuse the request then.
         """
         caller = caller_of_request(request)
         if containing:
@@ -130,7 +134,7 @@ def _add_list(router: APIRouter, services: Services) -> None:
             found = await grants.list_grants(
                 services.pool, caller, with_files=files, before=before, limit=limit
             )
-        return [_shown(grant) for grant in await services.file_items.current(found)]
+        return [_shown(grant) for grant in await services.file_items.current(found, exact=exact)]
 
 
 def _add_tickets(router: APIRouter, services: Services) -> None:
@@ -190,9 +194,13 @@ def _add_links(router: APIRouter, services: Services) -> None:
     async def change(request: Request, grant: PathId, body: bodies.GrantChange) -> Fine:
         """Change the right, the end or the password of a grant or a link that you have given."""
         password = None if body.password is None else body.password.get_secret_value()
-        wanted = grants.Change(body.rw, body.until, password, body.ino)
+        wanted = grants.Change(body.rw, body.until, password, body.ino, bool(body.restored))
         caller, number, items = caller_of_request(request), GrantId(grant), services.file_items
+        store = partial(grants.change, services.pool, services.links.passwords, caller, number, wanted)
+        if body.restored:
+            await items.follow_restore(caller, number, InodeId(body.restored), store)
+            return Fine()
         item = await items.other_item_for(caller, number, InodeId(body.ino)) if body.ino else None
-        await grants.change(services.pool, services.links.passwords, caller, number, wanted)
+        await store()
         await items.bind(number, item)
         return Fine()

@@ -234,12 +234,15 @@ class People(MetaRoutes):
 
     # --- grants and links --------------------------------------------------------------------------------
 
-    async def grants(self, *, files: bool = False) -> list[a.Grant]:
-        """``files``: also the single files that the user has received. A received grant has only its last name."""
+    async def grants(self, *, files: bool = False, exact: bool = False) -> list[a.Grant]:
+        """``files``: also the single files that the user has received. A received grant has only its last name.
+
+        ``exact``: raise Unavailable if auth knows only earlier inodes of the files. Released servers ignore it.
+        """
         found, before = list[a.Grant](), 0
         while True:
             asked = {"files": files or None, "before": before or None, "limit": GRANTS_AT_ONCE}
-            page = await self._ask("GET", "/v1/grants", list[a.Grant], None, **asked)
+            page = await self._ask("GET", "/v1/grants", list[a.Grant], None, exact=exact or None, **asked)
             ids = [[each.id for each in page if each.direction == way] for way in ("given", "received")]
             following = max((min(some) for some in ids if len(some) >= GRANTS_AT_ONCE), default=0)
             new = [each for each in page if not before or each.id < before]

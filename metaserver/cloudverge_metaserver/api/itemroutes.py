@@ -35,6 +35,11 @@ def make_item_routes(holders: ItemHolders) -> APIRouter:
         """The item of a file that is being shared."""
         return await holders.bind(body)
 
+    @router.post("/v1/items/restored", tags=["servers"])
+    async def restored(body: SharedFile) -> SharedFile:
+        """The present file of ``item``, if its last restore has made ``ino``. Otherwise the answer ``is_gone``."""
+        return await holders.restored(body)
+
     @router.post(FIND, tags=["servers"])
     async def find(body: SharedFiles) -> SharedFiles:
         """The present files of shares and links, in the same order."""

@@ -14,9 +14,10 @@ from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.past import WAS_LAST
 from cloudverge_metaserver.database.places import names_above
-from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.database.rows import Connection, unpack_operation
 from cloudverge_metaserver.namespace.paths import check_epoch, name_text
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
+from cloudverge_protocol.operations import Create
 
 HARD_LINKS_MAX: Final = 1_000
 OLD_HARD_LINK: Final = -1  # the generation, see schema/0046_items.sql
@@ -24,8 +25,8 @@ OLD_HARD_LINK: Final = -1  # the generation, see schema/0046_items.sql
 Number = Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)]
 
 _HOLDERS: Final = """
-    select k.space, k.item, d.parent, d.ino, d.generation from unnest($1::bigint[], $2::bigint[]) k(space, item)
-    cross join lateral (
+    select k.space, k.item, d.parent, d.name, d.ino, d.generation
+    from unnest($1::bigint[], $2::bigint[]) k(space, item) cross join lateral (
         (select * from meta.dentries where space * 1 = k.space and item + 0 = k.item offset 0)
         union all
         (select * from meta.dentries where space + 0 = k.space and ino + 0 = k.item and item is null offset 0)
@@ -43,9 +44,14 @@ _TRASHED: Final = f"""
         select * from meta.names_of_item($1, $2) where generation = $3 order by until desc limit 1
     ) d where {WAS_LAST.format("d")}
 """  # noqa: S608  # our own text
+_OPERATION: Final = "select op from meta.oplog where space = $1 and seq = $2"
 _SHARE: Final = """
     update meta.dentries set moved_seq = null, is_shared = true where space = $1 and parent = $2 and name = $3
 """
+# A save that is under way must go on, or the right would stay with the backup.
+_SHARE_AGAIN: Final = (
+    "update meta.dentries set is_shared = true where space = $1 and parent = $2 and name = $3"
+)
 # Releases without items told auth of replaced files with a delay. This finds what they had not told before the
 # upgrade. In the audit log, the line before "replaced" is about the file that took the place.
 _UNREPORTED: Final = """
@@ -91,6 +97,19 @@ class ItemHolders:
                 return file.model_copy(update={"is_gone": not names})
             await connection.execute(_SHARE, file.space, meant[0]["parent"], meant[0]["name"])
         return _bound(file, meant[0])
+
+    async def restored(self, file: SharedFile) -> SharedFile:
+        """The present file of a right's item, if the restore that made ``file.ino`` has begun its generation.
+
+        The inode alone does not tell the file, because a save can have made it a backup since.
+        """
+        async with self._database.on_space(SpaceId(file.space)) as connection:
+            for name in await connection.fetch(_HOLDERS, [file.space], [file.item]):
+                packed = await connection.fetchval(_OPERATION, file.space, name["generation"])
+                if packed and isinstance(op := unpack_operation(packed), Create) and op.ino == file.ino:
+                    await connection.execute(_SHARE_AGAIN, file.space, name["parent"], name["name"])
+                    return _bound(file, name)
+        return file.model_copy(update={"is_gone": True})
 
     async def find(self, files: Sequence[SharedFile]) -> list[SharedFile]:
         """What each of these rights reaches now, in the same order."""

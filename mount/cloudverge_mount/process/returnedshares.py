@@ -16,7 +16,7 @@ from cloudverge_client.history.trashreturns import Return, TrashReturns
 from cloudverge_client.pacing import paced
 from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.waiting import RetryPolicy
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, ProtocolFault, Refused
 from cloudverge_protocol.moments import present
 
 if TYPE_CHECKING:
@@ -76,21 +76,24 @@ class ReturnedShares:
     async def _settle(self, people: "People", returns: TrashReturns) -> None:
         restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
         grants = [
-            each for each in await people.grants() if (each.space, each.direction) == (rights.space, "given")
+            each
+            for each in await people.grants(exact=True)
+            if (each.space, each.direction) == (rights.space, "given")
+            and (each.deleted or not _is_for_file(each))
         ]
         await self._follow({each.root for each in grants}, restores)
         if due := [each for each in grants if each.root in self._heirs]:
-            paths = await self._paths_of_heirs(people, returns)
-            # An heir that is in the trash again waits, because the next undo leads from it to another one.
-            later = {
-                root: heir
-                for root, heir in self._heirs.items()
-                if heir.ino not in paths and returns.may_be_undone(heir.ino)
-            }
+            paths, later = await self._paths_of_heirs(people, returns), dict[int, Heir]()
             for grant in due:
-                if grant.root not in later:
-                    heir = self._heirs[grant.root]
-                    await self._hand_over(people, grant, heir, paths.get(heir.ino))
+                heir = self._heirs[grant.root]
+                path = paths.get(heir.ino)
+                if await self._hand_over(people, grant, heir, path):
+                    continue
+                # An heir that is in the trash again waits, because the next undo leads from it to another one.
+                if (path is None or _is_for_file(grant)) and returns.may_be_undone(heir.ino):
+                    later[grant.root] = heir
+                else:
+                    self._tell(grant, path or grant.path)
             self._heirs = later
         del returns.waiting[: len(restores)]
 
@@ -114,20 +117,31 @@ class ReturnedShares:
                     heirs[root], root_of[ino] = Heir(ino, heirs[root].is_undo and old in restore.undone), root
         self._heirs = {root: heir for root, heir in heirs.items() if heir.ino != root}
 
-    async def _hand_over(self, people: "People", grant: "Grant", heir: Heir, path: str | None) -> None:
+    async def _hand_over(self, people: "People", grant: "Grant", heir: Heir, path: str | None) -> bool:
+        """Returns whether the right works again."""
         from cloudverge_client.api.resuming import resume  # most mounts never need the client for people
         from cloudverge_client.words.loglines import shared_path
 
-        if path is not None and heir.is_undo and grant.by == self._space.identity.user:
-            try:
-                if await resume(people, grant, heir.ino, shared_path(path.strip("/"))):
-                    return
-            except (Refused, Denied, NoRoom) as error:
-                if error.code == Code.BUSY:
-                    raise
-        text = _ended(grant, f"/{(path or grant.path).strip('/')}", self._space.identity.user)
+        if not heir.is_undo or grant.by != self._space.identity.user:
+            return False
+        try:
+            if _is_for_file(grant):  # the servers find its item, because the heir may be a backup by now
+                await people.change_grant(grant.id, {"restored": heir.ino})
+                return True
+            return path is not None and await resume(people, grant, heir.ino, shared_path(path.strip("/")))
+        except (Refused, Denied, NoRoom, ProtocolFault) as error:  # released servers refuse "restored"
+            if error.code == Code.BUSY:
+                raise
+        return False
+
+    def _tell(self, grant: "Grant", path: str) -> None:
+        text = _ended(grant, f"/{path.strip('/')}", self._space.identity.user)
         self._ended[grant.id] = text
         _log.warning("a right has ended in the trash", grant=grant.id, reason=text)
+
+
+def _is_for_file(grant: "Grant") -> bool:
+    return grant.kind in ("link", "file") and not grant.is_folder
 
 
 def _ended(grant: "Grant", path: str, user: str) -> str:
