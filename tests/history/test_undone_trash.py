@@ -12,6 +12,7 @@ from tests.fixtures.cluster import program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
 from tests.history.test_desktop_trash import throw_away
+from tests.history.test_exact import in_trash
 from tests.history.test_trash import TRASH, fill, move
 
 
@@ -87,13 +88,45 @@ def test_an_undo_of_a_folder_keeps_its_rights_but_none_that_was_revoked_or_had_e
     ann.end(f"/v1/grants/{revoked['id']}")
     ann.end(f"/v1/grants/{for_eve}")
     undo(owner, "top")
-    assert told(owner) == ["/top/2.txt is back from the trash, but its link has ended: share it again"]
+    assert sorted(os.listdir(owner / "top")) == ["0.txt", "1.txt"]
     root = (owner / "top").stat().st_ino
     wait_until(
         lambda: [(each["root"], each["rw"]) for each in bob.ask("GET", "/v1/grants")] == [(root, True)]
     )
     wait_until(lambda: behind(kept) == "top 0", what="the link works")
     assert (behind(revoked), behind(ended), eve.ask("GET", "/v1/grants")) == (None, None, [])
+
+
+def test_an_undo_of_a_folder_leaves_in_the_trash_what_was_deleted_before(ann, owner):
+    fill(owner / "top/below", 1)
+    fill(owner / "top/private", 1)
+    throw_away(owner, "top/below/salary", "secret")
+    throw_away(owner, "top/private")
+    before = sorted((owner / "top").rglob("*"))
+    for _ in range(2):
+        throw_away(owner, "top")
+        undo(owner, "top")
+        assert sorted((owner / "top").rglob("*")) == before
+    owner.sync()
+    assert sorted(in_trash(owner)) == ["/top/below/salary", "/top/private"]
+
+
+def test_an_undo_shares_no_hard_link_that_was_deleted_before(cluster, ann, owner):
+    bob = Sharer(cluster, "bob")
+    (owner / "salary").write_text("secret")
+    os.link(owner / "salary", owner / "top/salary")
+    owner.sync()
+    throw_away(owner, "top/salary")
+    ann.give(owner, "top", bob)
+    throw_away(owner, "top")
+    undo(owner, "top")
+    root = (owner / "top").stat().st_ino
+
+    def is_shared():
+        return [each["root"] for each in bob.ask("GET", "/v1/grants")] == [root]
+
+    wait_until(lambda: is_shared() or owner.status()["degraded"])
+    assert not (is_shared() and (owner / "top/salary").exists())
 
 
 @pytest.mark.parametrize("way", ["to another path", "by another mount"])

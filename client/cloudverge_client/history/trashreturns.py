@@ -1,7 +1,7 @@
 """Tells an undo in a file manager from other restores out of ``.Trash-UID``, because only an undo keeps shares.
 
 An undo brings an item back to its own place, through the mount that moved it to the trash, within ``UNDO_S``. It covers
-only the inodes that this move deleted: a folder also comes back with the files that were deleted in it shortly before.
+only the inodes that this move deleted: what was deleted in a folder shortly before stays in the trash.
 """
 
 from collections.abc import Callable, Container, Mapping
