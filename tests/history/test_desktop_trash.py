@@ -1,5 +1,6 @@
 """Emptying the trash of a desktop erases only what this device has deleted. ``cv trash --empty`` erases all."""
 
+import contextlib
 import os
 import shutil
 import subprocess
@@ -106,6 +107,27 @@ def test_a_file_that_others_have_written_is_erased_by_the_device_that_deleted_it
     throw_away(owner, "top")
     empty(owner, "top")
     assert in_trash(owner) == []
+
+
+def test_an_entry_of_an_old_list_is_not_erased_after_another_device_has_restored_it(team):
+    owner, editor = team
+    (editor / "doc").write_text("original")
+    editor.sync()
+    throw_away(owner, "doc")
+    assert listed(owner) == ["doc"]
+    folder = os.open(owner / TRASH / "files", os.O_RDONLY)
+    try:
+        os.stat("doc", dir_fd=folder)
+        move(editor / TRASH / "files/doc", editor / "doc")
+        editor.sync()
+        (editor / "doc").write_text("bad")
+        editor.sync()
+        with contextlib.suppress(FileNotFoundError):
+            os.unlink("doc", dir_fd=folder)
+    finally:
+        os.close(folder)
+    program("cv", "restore", editor / "doc")
+    assert (editor / "doc").read_text() == "original"
 
 
 def test_an_editor_only_unlists(team):

@@ -111,7 +111,10 @@ class TrashPolicy:
         if self._rights.confined or not await self._is_own(request):
             return
         try:
-            await purge_in_steps(self._meta, request, self._count_step)
+            await purge_in_steps(self._meta, replace(request, only_own=True), self._count_step)
+        except Refused as error:
+            if error.code != Code.STALE:  # another device has restored it since the check
+                raise
         finally:
             self._purged.set()
 

@@ -19,7 +19,7 @@ from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
 from cloudverge_metaserver.upkeep.purgereach import Reach, Reaching
 from cloudverge_metaserver.upkeep.thinning import TABLES, remove, take_out
-from cloudverge_protocol.errors import Code, Denied
+from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Empty, Purge, PurgePreview, PurgeStep
@@ -64,14 +64,14 @@ _WITH_A_PAST: Final = """
     )
 """
 # The names of these inodes whose items the session $4 is not known to have deleted. The roots $3 also count if their
-# item has been restored since, because the caller may have chosen them from an old list.
+# item has been restored since, by anybody, because the caller may have chosen them from an old list.
 _DELETED_BY_OTHERS: Final = """
     select n.parent, n.item, n.ino from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n cross join lateral meta.last_name($1, n.item) last
     cross join lateral (
         select last.until where not last.is_now
         union select n.until where n.deleted and n.ino = any($3::bigint[])
-    ) ended(seq) where not exists (
+    ) ended(seq) where n.deleted and n.ino = any($3::bigint[]) and last.generation > n.generation or not exists (
         select from meta.oplog o where o.space = $1 and o.seq = ended.seq and o.session = $4 offset 0
     )
 """
@@ -149,7 +149,10 @@ class Purging:
         async with self._database.snapshot() as connection:
             if not await connection.fetchval(_SESSION, message.session, message.space, identity.user):
                 raise fenced()
-            return await Reaching(connection, message).find()
+            reach = await Reaching(connection, message).find()
+            if message.only_own and not await _is_own(connection, message, reach):
+                raise Refused(Code.STALE, "another device has restored or deleted a part of this item")
+        return reach
 
     async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
         if not snapshots:

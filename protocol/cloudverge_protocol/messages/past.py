@@ -288,6 +288,7 @@ class Purge(Message, frozen=True):
     ``until``: the seq at which the user confirmed. What was changed or deleted later stays; 0: no such limit.
     ``after``: take only the next part of the files below the inodes: ``START``, and then the ``last`` of the previous
     answer. With None, the request is refused if there are very many.
+    ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
     """
 
     space: SpaceId
@@ -298,6 +299,7 @@ class Purge(Message, frozen=True):
     items: Annotated[tuple[int, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
     until: int = 0
     after: Cursor | None = None
+    only_own: bool = False
 
 
 class PurgeStep(Message, frozen=True):
