@@ -40,3 +40,15 @@ def test_an_undo_moves_no_link_of_a_file_on_released_servers(home):
 
         wait_until(lambda: is_public() or "its link has ended" in str(device.status()))
         assert not is_public()
+
+
+def test_cv_trash_does_not_ask_if_the_servers_cannot_spare_later_deletions(home):
+    device = home.new_device_of_ann()
+    with device.mounted() as cloud:
+        (cloud / "seen").write_text("text")
+        move(cloud / "seen", cloud / TRASH / "files/seen")
+        device.cv("sync", cloud)
+        assert "upgrade the servers" in device.attempt("cv", "trash", "--empty", cloud, typed="y\n").stderr
+        assert "/seen" in device.cv("trash", cloud)
+        device.cv("trash", "--empty", "--yes", cloud)
+        assert "/seen" not in device.cv("trash", cloud)

@@ -246,6 +246,12 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         count, until = _show_trash(place, most=SHOWN)
         if not count:
             return
+        if not until:
+            raise Refused(
+                Code.NOT_SUPPORTED,
+                "this would also erase what is deleted while you decide: upgrade the servers and mount again, "
+                "or add --yes",
+            )
         say("their versions go, too, and so do older deleted files of the same names")
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
