@@ -3,11 +3,16 @@
 import os
 import signal
 from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
 
 import httpx
 import pytest
+import trio
 
+from cloudverge_client.account.answers import Grant
 from cloudverge_client.history.trashreturns import UNDO_S, TrashReturns
+from cloudverge_mount.process.returnedshares import GIVE_UP_S, TOLD_MAX, ReturnedShares
+from cloudverge_protocol.errors import Code, Unavailable
 from tests.fixtures.cluster import program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
@@ -220,3 +225,25 @@ def test_a_restore_after_ten_minutes_is_no_undo():
     assert 6 in returns.undone_by(5)
     now[0] = 11 * 60
     assert 6 not in returns.undone_by(5)
+
+
+@pytest.mark.trio
+async def test_a_mount_gives_up_after_an_hour_without_auth_and_says_so(autojump_clock):
+    def people():
+        raise Unavailable(Code.UNAVAILABLE, "auth is away")
+
+    returns = TrashReturns()
+    returns.waiting.append(object())
+    shares = ReturnedShares(SimpleNamespace(vfs=SimpleNamespace(trash_returns=returns)), people)
+    with trio.move_on_after(1.5 * GIVE_UP_S):
+        await shares.run()
+    assert not returns.waiting
+    assert "have ended" in str(shares.problems())
+
+
+@pytest.mark.trio
+async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
+    shares = ReturnedShares(SimpleNamespace(identity=SimpleNamespace(user="ann")), None)
+    for number in range(3 * TOLD_MAX):
+        assert ("more shares" in str(shares.problems())) == (number > TOLD_MAX)
+        shares._tell(Grant(number, "link", 1, number, by="ann"), str(number))

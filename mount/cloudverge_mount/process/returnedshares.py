@@ -26,6 +26,8 @@ if TYPE_CHECKING:
 
 TOLD_S: Final = 3600.0  # for so long, cv status names a right that has ended
 TOLD_MAX: Final = 100
+GIVE_UP_S: Final = 3600.0  # without an answer; the waiting restores would otherwise pile up
+MORE, UNCHECKED = -1, -2  # keys of notices that are about no single grant
 RETRIES: Final = RetryPolicy(1.0, 60.0)
 
 _log = structlog.get_logger()
@@ -62,6 +64,8 @@ class ReturnedShares:
             returns.arrived = trio.Event()
             if not returns.waiting:
                 await returns.arrived.wait()
+            if not failures:
+                deadline = trio.current_time() + GIVE_UP_S
             try:
                 async with self._people() as people:
                     await self._settle(people, returns)
@@ -72,6 +76,14 @@ class ReturnedShares:
                 )
                 failures += 1
                 await RETRIES.pause(failures)
+                if trio.current_time() > deadline:
+                    self._give_up(returns)
+                    failures = 0
+
+    def _give_up(self, returns: TrashReturns) -> None:
+        returns.waiting.clear()
+        self._heirs, self._trouble = {}, ""
+        self._ended[UNCHECKED] = _unchecked()
 
     async def _settle(self, people: "People", returns: TrashReturns) -> None:
         restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
@@ -136,7 +148,10 @@ class ReturnedShares:
 
     def _tell(self, grant: "Grant", path: str) -> None:
         text = _ended(grant, f"/{path.strip('/')}", self._space.identity.user)
+        is_full = len(self._ended) >= TOLD_MAX
         self._ended[grant.id] = text
+        if is_full:
+            self._ended[MORE] = _more()
         _log.warning("a right has ended in the trash", grant=grant.id, reason=text)
 
 
@@ -149,3 +164,13 @@ def _ended(grant: "Grant", path: str, user: str) -> str:
     what = f'its token "{grant.label}"' if grant.kind == "token" else what
     advice = "share it again" if grant.by == user else f"ask {grant.by} to share it again"
     return f"{path} is back from the trash, but {what} has ended: {advice}"
+
+
+def _more() -> str:
+    return "more shares and links of restored files have ended: the log of the mount names them all"
+
+
+def _unchecked() -> str:
+    return (
+        "restored files could not be checked for an hour, so their shares and links have ended: see cv grants"
+    )
