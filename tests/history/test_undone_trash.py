@@ -1,12 +1,23 @@
 """Delete and Ctrl+Z in a file manager keep shares and links. After other restores, the mount names what has ended."""
 
+import os
+import signal
+from contextlib import ExitStack, contextmanager
+from types import SimpleNamespace
+
 import httpx
 import pytest
+import trio
 
+from cloudverge_client.account.answers import Grant
 from cloudverge_client.history.trashreturns import UNDO_S, TrashReturns
+from cloudverge_mount.process.returnedshares import GIVE_UP_S, TOLD_MAX, ReturnedShares
+from cloudverge_protocol.errors import Code, Unavailable
+from tests.fixtures.cluster import program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
 from tests.history.test_desktop_trash import throw_away
+from tests.history.test_exact import in_trash
 from tests.history.test_trash import TRASH, fill, move
 
 
@@ -35,6 +46,22 @@ def behind(made):
 
 def undo(mount, path):
     move(mount / TRASH / "files" / path.rpartition("/")[2], mount / path)
+
+
+@contextmanager
+def frozen(cluster, name):
+    pid = cluster.server(name)["pid"]
+    os.kill(pid, signal.SIGSTOP)
+    try:
+        yield
+    finally:
+        os.kill(pid, signal.SIGCONT)
+
+
+def save_with_backup(mount, path, text):
+    (mount / path).rename(mount / f"{path}~")
+    (mount / path).write_text(text)
+    mount.sync()
 
 
 def told(mount):
@@ -66,13 +93,45 @@ def test_an_undo_of_a_folder_keeps_its_rights_but_none_that_was_revoked_or_had_e
     ann.end(f"/v1/grants/{revoked['id']}")
     ann.end(f"/v1/grants/{for_eve}")
     undo(owner, "top")
-    assert told(owner) == ["/top/2.txt is back from the trash, but its link has ended: share it again"]
+    assert sorted(os.listdir(owner / "top")) == ["0.txt", "1.txt"]
     root = (owner / "top").stat().st_ino
     wait_until(
         lambda: [(each["root"], each["rw"]) for each in bob.ask("GET", "/v1/grants")] == [(root, True)]
     )
     wait_until(lambda: behind(kept) == "top 0", what="the link works")
     assert (behind(revoked), behind(ended), eve.ask("GET", "/v1/grants")) == (None, None, [])
+
+
+def test_an_undo_of_a_folder_leaves_in_the_trash_what_was_deleted_before(ann, owner):
+    fill(owner / "top/below", 1)
+    fill(owner / "top/private", 1)
+    throw_away(owner, "top/below/salary", "secret")
+    throw_away(owner, "top/private")
+    before = sorted((owner / "top").rglob("*"))
+    for _ in range(2):
+        throw_away(owner, "top")
+        undo(owner, "top")
+        assert sorted((owner / "top").rglob("*")) == before
+    owner.sync()
+    assert sorted(in_trash(owner)) == ["/top/below/salary", "/top/private"]
+
+
+def test_an_undo_shares_no_hard_link_that_was_deleted_before(cluster, ann, owner):
+    bob = Sharer(cluster, "bob")
+    (owner / "salary").write_text("secret")
+    os.link(owner / "salary", owner / "top/salary")
+    owner.sync()
+    throw_away(owner, "top/salary")
+    ann.give(owner, "top", bob)
+    throw_away(owner, "top")
+    undo(owner, "top")
+    root = (owner / "top").stat().st_ino
+
+    def is_shared():
+        return [each["root"] for each in bob.ask("GET", "/v1/grants")] == [root]
+
+    wait_until(lambda: is_shared() or owner.status()["degraded"])
+    assert not (is_shared() and (owner / "top/salary").exists())
 
 
 @pytest.mark.parametrize("way", ["to another path", "by another mount"])
@@ -112,6 +171,51 @@ def test_an_undo_does_not_give_the_link_of_a_deleted_file_to_its_backup(ann, own
     assert behind(made) is None
 
 
+def test_a_link_follows_the_saves_between_an_undo_and_the_return_of_auth(cluster, ann, owner):
+    links = [link(ann, owner, f"top/{number}.txt") for number in range(2)]
+    throw_away(owner, "top/0.txt")
+    throw_away(owner, "top/1.txt")
+    with frozen(cluster, "auth"):
+        undo(owner, "top/0.txt")
+        undo(owner, "top/1.txt")
+        save_with_backup(owner, "top/0.txt", "redacted")
+        (owner / "top/new").write_text("saved")
+        (owner / "top/new").rename(owner / "top/1.txt")
+        owner.sync()
+    wait_until(lambda: all(map(behind, links)), what="the links work")
+    assert [behind(each) for each in links] == ["redacted", "saved"]
+
+
+def test_an_undo_waits_for_a_list_of_grants_that_a_metaserver_has_checked(cluster, ann, owner):
+    living, dead = link(ann, owner, "top/0.txt"), link(ann, owner, "top/1.txt")
+    save_with_backup(owner, "top/0.txt", "redacted")
+    save_with_backup(owner, "top/1.txt", "saved")
+    throw_away(owner, "top/0.txt~")
+    throw_away(owner, "top/1.txt")
+    with ExitStack() as later:
+        with frozen(cluster, "auth"):
+            undo(owner, "top/0.txt~")
+            undo(owner, "top/1.txt")
+            owner.sync()
+            later.enter_context(frozen(cluster, "metaserver-1"))
+        wait_until(lambda: "cannot be checked yet" in str(owner.status()["degraded"]))
+    wait_until(lambda: behind(dead) == "saved", what="the link works")
+    assert behind(living) == "redacted"
+
+
+def test_the_servers_give_a_right_back_only_to_the_last_restore_of_its_own_item(ann, owner):
+    made = link(ann, owner, "top/0.txt")
+    throw_away(owner, "top/0.txt")
+    program("cv", "restore", owner / "top/0.txt")
+    owner.sync()
+    own, other = ((owner / f"top/{number}.txt").stat().st_ino for number in range(2))
+    with pytest.raises(AssertionError, match="is not the restored"):
+        ann.ask("PATCH", f"/v1/grants/{made['id']}", restored=other)
+    assert behind(made) is None
+    ann.ask("PATCH", f"/v1/grants/{made['id']}", restored=own)
+    assert behind(made) == "top 0"
+
+
 def test_a_restore_after_ten_minutes_is_no_undo():
     now = [0.0]
     returns = TrashReturns(lambda: now[0])
@@ -121,3 +225,25 @@ def test_a_restore_after_ten_minutes_is_no_undo():
     assert 6 in returns.undone_by(5)
     now[0] = 11 * 60
     assert 6 not in returns.undone_by(5)
+
+
+@pytest.mark.trio
+async def test_a_mount_gives_up_after_an_hour_without_auth_and_says_so(autojump_clock):
+    def people():
+        raise Unavailable(Code.UNAVAILABLE, "auth is away")
+
+    returns = TrashReturns()
+    returns.waiting.append(object())
+    shares = ReturnedShares(SimpleNamespace(vfs=SimpleNamespace(trash_returns=returns)), people)
+    with trio.move_on_after(1.5 * GIVE_UP_S):
+        await shares.run()
+    assert not returns.waiting
+    assert "have ended" in str(shares.problems())
+
+
+@pytest.mark.trio
+async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
+    shares = ReturnedShares(SimpleNamespace(identity=SimpleNamespace(user="ann")), None)
+    for number in range(3 * TOLD_MAX):
+        assert ("more shares" in str(shares.problems())) == (number > TOLD_MAX)
+        shares._tell(Grant(number, "link", 1, number, by="ann"), str(number))
