@@ -198,7 +198,7 @@ def test_an_undo_waits_for_a_list_of_grants_that_a_metaserver_has_checked(cluste
             undo(owner, "top/1.txt")
             owner.sync()
             later.enter_context(frozen(cluster, "metaserver-1"))
-        wait_until(lambda: "cannot be checked yet" in str(owner.status()["degraded"]))
+        wait_until(lambda: "did not answer about shared files" in cluster.log("auth"))
     wait_until(lambda: behind(dead) == "saved", what="the link works")
     assert behind(living) == "redacted"
 
