@@ -116,10 +116,11 @@ def test_an_undo_of_a_folder_leaves_in_the_trash_what_was_deleted_before(ann, ow
     assert sorted(in_trash(owner)) == ["/top/below/salary", "/top/private"]
 
 
-def test_an_undo_shares_no_hard_link_that_was_deleted_before(cluster, ann, owner):
+@pytest.mark.parametrize("other_name", ["salary", "top/private"])
+def test_an_undo_shares_no_hard_link_that_was_deleted_before(cluster, ann, owner, other_name):
     bob = Sharer(cluster, "bob")
-    (owner / "salary").write_text("secret")
-    os.link(owner / "salary", owner / "top/salary")
+    (owner / other_name).write_text("secret")
+    os.link(owner / other_name, owner / "top/salary")
     owner.sync()
     throw_away(owner, "top/salary")
     ann.give(owner, "top", bob)
@@ -247,3 +248,11 @@ async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
     for number in range(3 * TOLD_MAX):
         assert ("more shares" in str(shares.problems())) == (number > TOLD_MAX)
         shares._tell(Grant(number, "link", 1, number, by="ann"), str(number))
+
+
+def test_an_undo_covers_both_attempts_of_a_move_that_had_failed_halfway():
+    returns = TrashReturns()
+    returns.arrived = trio.Event()
+    returns.trashed(5, {})[6] = None
+    returns.trashed(5, {})[5] = None
+    assert {*returns.undone_by(5)} == {5, 6}

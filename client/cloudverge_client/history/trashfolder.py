@@ -33,6 +33,7 @@ from cloudverge_client.operations.filesystem import Caller, Layer, SetattrReques
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.pacing import Pace
+from cloudverge_client.scratch import ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, make_error
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
@@ -144,8 +145,8 @@ class TrashFolder(Layer):
         undone = () if is_copy else self._returns.undone_by(present(item.inode.ino))
         without = frozenset[int]()
         if item.inode.is_dir and present(item.inode.ino) in undone:
-            without = await self._deleted_before(item.inode.ino, undone)
-            if await self._has_other_links(item.inode.ino, undone):
+            without, has_twins = await self._deleted_before(item.inode.ino, undone)
+            if has_twins or await self._has_other_links(item.inode.ino, undone):
                 undone = ()  # a restore cannot leave these out, so the folder must not be shared again
         restoring = self._restoring(Manner(is_announced=False, without=without))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
@@ -164,17 +165,24 @@ class TrashFolder(Layer):
         self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
         self._folders.unlisted.add(item)
 
-    async def _deleted_before(self, top: int, undone: Container[int]) -> frozenset[int]:
-        """What a deleted folder has from earlier deletions. Its receivers may never have been meant to see that."""
+    async def _deleted_before(self, top: int, undone: Container[int]) -> tuple[frozenset[int], bool]:
+        """What a deleted folder has from earlier deletions. Its receivers may never have been meant to see that.
+
+        Also returns whether an undone file has several names there, of which one may be from an earlier deletion.
+        """
         found, folders, pace = set[int](), [top], Pace()
+        seen, has_twins = ScratchMap[int, None](), False
         while folders:
             async for _, inode in self._listing.children(folders.pop()):
                 if present(inode.ino) not in undone:
                     found.add(inode.ino)
                 elif inode.is_dir:
                     folders.append(inode.ino)
+                else:
+                    has_twins |= inode.ino in seen
+                    seen[inode.ino] = None
                 await pace.give_way()
-        return frozenset(found)
+        return frozenset(found), has_twins
 
     async def _has_other_links(self, top: int, undone: Container[int]) -> bool:
         """Whether a hard link from an earlier deletion would come back, whose file lives on elsewhere."""

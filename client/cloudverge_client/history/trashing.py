@@ -45,7 +45,7 @@ class Trashing:
 
     async def run(self, parent: int, name: bytes, inode: Inode) -> None:
         """Delete this name of ``inode``, with all that is in it."""
-        contact, deleted = self._ledger.rights.contact, ScratchMap[int, None]()
+        contact = self._ledger.rights.contact
         await self._policy.check()
         if not inode.is_dir:
             await self._barriers.fsync(inode.ino)
@@ -53,7 +53,7 @@ class Trashing:
             await self._barriers.sync(await self._uploads_outside(inode.ino))
         if contact.is_away:
             await self._check_tree(inode)
-        self._returns.trashed(inode.ino, deleted)
+        deleted = self._returns.trashed(inode.ino, ScratchMap[int, None]())
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
                 self._names,

@@ -4,7 +4,7 @@ An undo brings an item back to its own place, through the mount that moved it to
 only the inodes that this move deleted: what was deleted in a folder shortly before stays in the trash.
 """
 
-from collections.abc import Callable, Container, Mapping
+from collections.abc import Callable, Container, MutableMapping
 from typing import Final, NamedTuple
 
 import trio
@@ -32,17 +32,21 @@ class TrashReturns:
     def __init__(self, clock: Callable[[], float] = boottime) -> None:
         self._clock = clock
         self._moves: dict[
-            int, tuple[float, Mapping[int, None]]
+            int, tuple[float, MutableMapping[int, None]]
         ] = {}  # by the inode of the item, the oldest first
         self.waiting: list[Return] = []
         self.arrived: trio.Event | None = None  # None: nobody would take them
 
-    def trashed(self, item: int, deleted: Mapping[int, None]) -> None:
-        """A move to the trash begins. It adds each inode to ``deleted`` as it goes."""
+    def trashed(self, item: int, deleted: MutableMapping[int, None]) -> MutableMapping[int, None]:
+        """A move to the trash begins. It adds each inode to the result as it goes.
+
+        The result is ``deleted``, or the record of an attempt that has failed halfway, so that an undo covers both.
+        """
         self._expire()
-        self._moves.pop(item, None)
+        _, deleted = self._moves.pop(item, (0.0, deleted))
         if self.arrived is not None:
             self._moves[item] = self._clock(), deleted
+        return deleted
 
     def may_be_undone(self, ino: int) -> bool:
         """Whether a move that can still be undone has deleted this inode."""
@@ -52,7 +56,7 @@ class TrashReturns:
     def undone_by(self, item: int) -> Container[int]:
         """The inodes that a restore of this item to its own place undoes, if it begins now."""
         self._expire()
-        return self._moves.get(item, (0.0, {}))[1]
+        return self._moves[item][1] if item in self._moves else ()
 
     def returned(self, restore: Return) -> None:
         """An item has been restored, perhaps only in part."""

@@ -1,5 +1,6 @@
 """Help and messages say what a new user needs next."""
 
+import contextlib
 import re
 
 import pytest
@@ -58,6 +59,8 @@ def test_a_question_without_a_terminal_takes_a_piped_answer_or_names_the_flag(
 ):
     plan = {"steps": [], "count": 1, "theirs": 0, "moment_at": 1e9, "failed": []}
     monkeypatch.setattr(past, "ask_about", lambda *_, **__: plan)
+    monkeypatch.setattr(past, "located", lambda _: (None, ""))
+    monkeypatch.setattr(past, "telling_ended_rights", lambda *_: contextlib.nullcontext())
     assert cv("undo", "/cloud", "--since", "2020-01-01T10:00", stdin=answer) == code
     assert "Return 1 file or folder to" in cv.out
     assert cv.err == said

@@ -2,7 +2,8 @@
 
 import pytest
 
-from cloudverge_protocol.operations import Link, Rename, Setattr
+from cloudverge_metaserver.database.departures import GAP_NS
+from cloudverge_protocol.operations import Link, Rename, Setattr, Unlink
 from tests.client.operations.test_conflicts import NOW, by_another, come_back, contents, killed
 
 pytestmark = pytest.mark.trio
@@ -53,3 +54,7 @@ async def test_a_merge_makes_no_save_of_a_deletion_and_a_later_arrival(
         op for op in ops if isinstance(op, Rename | Link) and getattr(op, "new_name", op.name) == b"f"
     ]
     assert is_save == any(getattr(op, "target", 0) or not op.by_user for op in arrivals)
+    for removal in (op for op in ops if isinstance(op, Unlink) and op.by_user):
+        assert arrivals[-1].now_ns - removal.now_ns > GAP_NS, (
+            "the metaserver would take these two for an undo"
+        )

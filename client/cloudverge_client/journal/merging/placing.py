@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, Protocol
 
+from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS
 from cloudverge_client.journal.merging.ownview import is_stand_in
 from cloudverge_client.journal.merging.programfiles import INDEX, copy_name, database_of, logs_of, refs_start
 from cloudverge_client.journal.merging.survey import Survey, is_database
@@ -299,8 +300,9 @@ class Placing:
                 self._move(there, place, parked)
                 self._leaving[there][parked] = was
             elif by_user:
-                is_open = self._facts.is_open(there)
-                self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, now_ns, True, True))
+                # With the time of the arrival, the metaserver would take the two for an undo, which keeps links.
+                is_open, at_ns = self._facts.is_open(there), now_ns - SAVE_GAP_NS - 1
+                self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
         if source is not None:
             del self._leaving[ino][source]
             self._move(ino, source, place, by_user=by_user)
