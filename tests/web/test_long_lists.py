@@ -93,3 +93,13 @@ def test_recent_says_when_very_many_other_changes_hide_the_files(cluster, ann):
         assert "may be missing" in ann.get("/recent").text
     finally:
         cluster.sql(shift, int(ann.space), -SCANNED_MAX)
+
+
+def test_symlinks_do_not_make_a_short_search_result_look_whole(cluster, ann, app):
+    ann.upload("0.jpg", b"x")
+    multiply(cluster, ann, b"0.jpg", MANY)
+    cluster.sql(
+        "update meta.inodes set mode = 41471 where space = $1 and mode & 61440 = 32768", int(ann.space)
+    )
+    by_name = compare("like", "d:displayname", "%jpg%")
+    assert search(app, by_name, limit=10).status_code == 413

@@ -213,6 +213,8 @@ class Items:
                 return None
             self.names[last.to] = Item(-seq, seq, backup.born_ns)
             self.backups.add(last.to)
+            # The new item hides how long the name has been in use, which emptying the trash must know.
+            self.vacated_by_others.setdefault(seq, []).append(last.to)
         return last.item
 
     def _put(self, place: Name, inode: Inode, item: Item) -> None:

@@ -218,3 +218,14 @@ async def test_the_trash_has_the_whole_path_of_a_very_deep_file(past, mount):
     assert (await past.trash(mount.who, Trash(1))).folders == (
         (folders[-1].ino, b"/".join([b"d"] * len(folders))),
     )
+
+
+async def test_emptying_leaves_a_file_that_the_backup_of_a_young_save_hid(world, past, mount):
+    await commit(mount, *map(unlink, await make(mount, 1, b"f~", b"shown")))
+    await world.sql("update meta.spaces set moment_every_s = 60 returning 1")  # else no file is young
+    first = await make_young(world, mount, 1, b"f", 0o100644)
+    await commit(mount, replace(rename(mount, first, b"f~"), now_ns=first.now_ns))
+    seen = await past.trash(mount.who, Trash(1))
+    await commit(mount, second := replace(mount.create(1, b"f"), now_ns=first.now_ns))
+    await commit(mount, replace(rename(mount, second, b"f~", first.ino), now_ns=first.now_ns))
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]

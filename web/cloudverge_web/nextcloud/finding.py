@@ -117,10 +117,11 @@ async def _find(tree: Tree, query: Query, most: int = FOUND_MAX) -> tuple[list[F
     if None in answers:
         raise Unavailable(Code.UNAVAILABLE, "some of your spaces cannot be searched now: try again")
     found, is_enough = list[tuple[Place, ListedFile]](), True
+    kinds = (stat.S_IFDIR,) if query.only_folders else (stat.S_IFDIR, stat.S_IFREG)
     for place, answer in zip(places, filter(None, answers), strict=True):
-        wanted = [each for each in answer.files if stat.S_ISDIR(each.mode) or not query.only_folders]
+        wanted = [each for each in answer.files if stat.S_IFMT(each.mode) in kinds]
         is_enough &= answer.is_complete or len(wanted) >= query.limit
-        found += [(place, each) for each in wanted if stat.S_ISDIR(each.mode) or stat.S_ISREG(each.mode)]
+        found += [(place, each) for each in wanted]
     found.sort(key=lambda each: -each[1].mtime_ns)
     return [(place, each.names, each.ino) for place, each in found], is_enough
 
