@@ -28,7 +28,7 @@ from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
 from cloudverge_mount.process.controlclient import Status, ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_at
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
 OPTIONS = "allow_other,preserve_owner,offline=strict,innermounts"
 ANSWER_S: Final = 10.0
@@ -51,12 +51,31 @@ def _status(mount: MountRecord) -> Status:
     return next(ask(Path(mount.socket), "progress", ANSWER_S))
 
 
+def _address_in(folder: Path) -> tuple[bytes, bytes]:
+    return (folder / "server").read_bytes(), (folder / "ca.pem").read_bytes()
+
+
+def _is_same_cluster(folder: Path, access: Access) -> bool:
+    """Whether the token and the changes in this folder may go to the server of ``access``, and the other way round.
+
+    A second PersistentVolume can have the same handle and name any server. So a new address counts only from a caller
+    who has the token of the folder, or if its server must show a certificate of the same CA.
+    """
+    if folder.name == _hash(access.token):
+        return True
+    try:
+        server, ca = _address_in(folder)
+    except FileNotFoundError:  # the driver was killed before it stored the token
+        return False
+    return ca == access.ca.encode() and (bool(ca.strip()) or server == access.server.encode())
+
+
 def _is_useless(mount: MountRecord, access: Access) -> bool:
     """Whether it has lost its right, or waits for a server that has another address or CA now."""
     status, folder = _status(mount), Path(mount.cache_dir).parent
-    known = ((folder / "server").read_bytes(), (folder / "ca.pem").read_bytes())
-    has_moved = known != (access.server.encode(), access.ca.encode())
-    return bool(status.get("right_ended") or (has_moved and status.get("is_away")))
+    has_moved = _address_in(folder) != (access.server.encode(), access.ca.encode())
+    is_replaced = has_moved and status.get("is_away") and _is_same_cluster(folder, access)
+    return bool(status.get("right_ended") or is_replaced)
 
 
 def _device_at(path: Path) -> str:
@@ -84,7 +103,13 @@ class Volume:
         if mount is not None and _is_useless(mount, access):
             programs.cvumount(staging, force=True)
             mount = None
-        if mount is not None and Path(mount.cache_dir).parent.name != _hash(access.token):
+        if mount is not None and (folder := Path(mount.cache_dir).parent).name != _hash(access.token):
+            if not _is_same_cluster(folder, access):
+                raise Denied(
+                    Code.FORBIDDEN,
+                    f"the volume is mounted from another server or with another CA, as stored in {folder}: "
+                    "correct the PersistentVolume, or stop all pods of this volume on the node",
+                )
             check_token(mount, access.token)
         if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
             self.unstage(staging)  # the kubelet does not, after this error
@@ -97,8 +122,9 @@ class Volume:
         folder = self._folder / _hash(access.token)
         make_folder(folder)
         for each in self._folder.glob("*"):  # the changes of earlier tokens must find a server that has moved
-            write_atomically(each / "server", access.server.encode())
-            write_atomically(each / "ca.pem", access.ca.encode())
+            if _is_same_cluster(each, access):
+                write_atomically(each / "server", access.server.encode())
+                write_atomically(each / "ca.pem", access.ca.encode())
         write_atomically(folder / "token", access.token.encode())
         return folder
 
@@ -139,7 +165,8 @@ class Volume:
             try:
                 self._mount(staging, folder)
             except CloudVergeError as error:
-                raise _unsent(state, error.message) from None
+                advice = f"If the server has moved, correct the files server and ca.pem in {folder}"
+                raise _unsent(state, f"{error.message}. {advice}") from None
             self._unmount(staging, state)
             if has_unsent(state):
                 raise _unsent(state, "the mount could not send them")

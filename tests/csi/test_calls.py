@@ -259,7 +259,7 @@ def test_a_mount_that_could_lose_inner_mounts_is_refused(node, monkeypatch):
     assert not list(node.state.rglob("token"))
 
 
-def test_unsent_changes_of_an_earlier_token_reach_a_server_that_has_moved(node):
+def test_unsent_changes_of_an_earlier_token_go_to_a_new_address_only_when_the_operator_stores_it(node):
     write_without_servers(node)
     node.cluster.up()
     (stored,) = node.state.rglob("server")
@@ -268,8 +268,48 @@ def test_unsent_changes_of_an_earlier_token_reach_a_server_that_has_moved(node):
     assert "127.0.0.1" in renewed.attributes["server"]
     renewed.attributes["server"] = renewed.attributes["server"].replace("127.0.0.1", "localhost")
     renewed.stage()
+    with fails(StatusCode.UNAVAILABLE, "If the server has moved, correct the files server and ca.pem"):
+        renewed.unstage()
+    assert stored.read_text() == "an address that is gone"
+    stored.write_text(renewed.attributes["server"])
     renewed.unstage()
     assert (node.outside() / "file").read_text() == "unsent"
+
+
+@pytest.mark.parametrize(
+    ("ca", "new_ca", "new_token", "is_followed"),
+    [
+        ("ours", "ours", "second", True),
+        ("ours", "theirs", "second", False),
+        ("ours", "", "second", False),
+        ("", "", "second", False),
+        ("", "theirs", "second", False),
+        ("ours", "new", "first", True),
+    ],
+)
+def test_a_token_follows_a_new_address_only_for_its_owner_or_under_the_same_ca(
+    tmp_path, ca, new_ca, new_token, is_followed
+):
+    volume = volumes.Volume(tmp_path, "data")
+    first = volume._store(volumes.Access("https://old.example", ca, "first"))
+    volume._store(volumes.Access("https://new.example", new_ca, new_token))
+    wanted = ["https://new.example", new_ca] if is_followed else ["https://old.example", ca]
+    assert [(first / name).read_text() for name in ("server", "ca.pem")] == wanted
+
+
+def test_a_volume_with_the_same_handle_and_another_server_gets_no_running_mount_and_ends_none(node):
+    node.volume.publish(node.pod)
+    running, other = mount_at(node.volume.staging).pid, node.create("data", "--reuse")
+    other.attributes["server"] = other.attributes["server"].replace("127.0.0.1", "localhost")
+    with fails(StatusCode.UNAVAILABLE, "mounted from another server"):
+        other.stage()
+    node.cluster.down()
+    (node.pod / "file").write_text("unsent")
+    wait_until(lambda: volumes._status(mount_at(node.volume.staging))["is_away"])
+    with fails(StatusCode.UNAVAILABLE, "mounted from another server"):
+        other.stage()
+    assert mount_at(node.volume.staging).pid == running
+    node.cluster.up()
 
 
 def test_a_mount_that_waits_for_an_old_address_is_replaced_and_keeps_its_changes(node):

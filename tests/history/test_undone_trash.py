@@ -131,8 +131,9 @@ def test_an_undo_shares_no_hard_link_that_was_deleted_before(cluster, ann, owner
     def is_shared():
         return [each["root"] for each in bob.ask("GET", "/v1/grants")] == [root]
 
-    wait_until(lambda: is_shared() or owner.status()["degraded"])
-    assert not (is_shared() and (owner / "top/salary").exists())
+    wait_until(is_shared)
+    assert not (owner / "top/salary").exists()
+    assert (owner / other_name).read_text() == "secret"
 
 
 @pytest.mark.parametrize("way", ["to another path", "by another mount"])
@@ -221,11 +222,11 @@ def test_a_restore_after_ten_minutes_is_no_undo():
     now = [0.0]
     returns = TrashReturns(lambda: now[0])
     returns.arrived = object()
-    returns.trashed(5, dict.fromkeys([5, 6]))
+    returns.trashed(5).add(5, b"a", 6)
     now[0] = UNDO_S - 1
     assert 6 in returns.undone_by(5)
     now[0] = 11 * 60
-    assert 6 not in returns.undone_by(5)
+    assert returns.undone_by(5) is None
 
 
 @pytest.mark.trio
@@ -253,6 +254,6 @@ async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
 def test_an_undo_covers_both_attempts_of_a_move_that_had_failed_halfway():
     returns = TrashReturns()
     returns.arrived = trio.Event()
-    returns.trashed(5, {})[6] = None
-    returns.trashed(5, {})[5] = None
-    assert {*returns.undone_by(5)} == {5, 6}
+    returns.trashed(5).add(5, b"a", 6)
+    returns.trashed(5).add(1, b"top", 5)
+    assert [ino for ino in range(9) if ino in returns.undone_by(5)] == [5, 6]

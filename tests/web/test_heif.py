@@ -105,6 +105,14 @@ async def test_a_photo_gets_its_thumbnail_as_soon_as_the_decoder_is_installed(tm
         assert await thumbnail(thumbnails, data)
 
 
+@pytest.mark.trio
+async def test_a_jpeg_with_the_ending_heic_needs_no_decoder(tmp_path, monkeypatch):
+    for name in ("pillow_heif", "_pillow_heif"):
+        monkeypatch.setitem(sys.modules, name, None)
+    async with aclosing(Thumbnails(tmp_path)) as thumbnails:
+        assert await thumbnail(thumbnails, photo(), b"a.heic")
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize(
     ("lack", "for_users", "for_administrators"),

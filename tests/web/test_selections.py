@@ -214,6 +214,44 @@ def test_undo_brings_back_the_shares_and_links(ann, bob):
     assert ann.listed("trip") == ["d\u00eda 1", "from bob"]
 
 
+@pytest.mark.parametrize("other_name", ["salary", "top/private"])
+def test_undo_brings_back_no_hard_link_that_was_deleted_before(cluster, ann, other_name):
+    mount = mount_of(cluster, ann.name)
+    (mount / "top").mkdir()
+    (mount / other_name).write_text("secret")
+    for name in ("top/salary", "top/kept"):
+        os.link(mount / other_name, mount / name)
+    mount.sync()
+    ann.do("delete", "top/salary")
+    link, before = ann.link("top"), ann.listed("top")
+    assert "Restored." in undo(ann, ann.do("delete", "top")).text
+    assert ann.listed("top") == before
+    assert httpx.get(f"{link}/raw/kept", timeout=60).text == "secret"
+    assert httpx.get(f"{link}/raw/salary", timeout=60).status_code == 404
+
+
+def test_undo_says_that_the_link_of_a_file_with_a_hard_link_elsewhere_has_ended(cluster, ann):
+    mount = mount_of(cluster, ann.name)
+    (mount / "top").mkdir()
+    (mount / "top/plan").write_text("plan")
+    os.link(mount / "top/plan", mount / "other")
+    mount.sync()
+    link = ann.link("top/plan")
+    assert "have ended" in undo(ann, ann.do("delete", "top")).text
+    assert (ann.read("top/plan").text, httpx.get(link, timeout=60).status_code) == ("plan", 404)
+
+
+@pytest.mark.parametrize("is_folder", [False, True])
+def test_undo_shares_no_newer_item_inside_a_folder_that_was_made_anew(ann, is_folder):
+    inside = "/a" * is_folder
+    ann.upload(f"top/plan{inside}", b"plan")
+    link = ann.link("top/plan")
+    page = ann.do("delete", "top")
+    ann.upload(f"top/plan{inside}", b"private")
+    undo(ann, page)
+    assert httpx.get(link, timeout=60).status_code == 404
+
+
 def test_undo_shares_no_newer_folder_with_that_name(ann):
     ann.upload("trip/a", b"a")
     link = ann.link("trip")

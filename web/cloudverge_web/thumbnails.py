@@ -130,7 +130,7 @@ class Thumbnails:
         )
         if (made := await self.store.read(kept)) is not None:
             return made
-        if await self.missing_for(name):
+        if await self.missing_for(name) and _is_heif(await _start_of(files, inode)):
             return b""  # this is not kept, so the photo gets its thumbnail once the server can make it
         if recipe and not await self._convert(recipe, files, inode, converted):
             return b""
@@ -165,7 +165,7 @@ class Thumbnails:
         self, picture: bytes, png_size: int = 0, size: int = SIZES[0], payer: str = "", page: int = 0
     ) -> bytes | None:
         """The thumbnail of a picture; empty if there is none, and None if that is not known now."""
-        is_heif = picture[4:8] == b"ftyp" and b"avif" not in picture[8:32]  # AVIF has the same container
+        is_heif = _is_heif(picture)
         if is_heif and not has_heif_decoder():
             return None
         try:
@@ -180,6 +180,16 @@ class Thumbnails:
         await self._worker.aclose()
         await self._heif_worker.aclose()
         await self.extraction.aclose()
+
+
+def _is_heif(picture: bytes) -> bool:
+    """Names do not tell: some programs convert a photo to JPEG, and keep the ending .heic."""
+    return picture[4:8] == b"ftyp" and b"avif" not in picture[8:32]  # AVIF has the same container
+
+
+async def _start_of(files: Readable, inode: Inode) -> bytes:
+    async with files.opened(inode) as fh:
+        return bytes(await files.fs.read(fh, 0, 32))
 
 
 async def _read(files: Readable, inode: Inode) -> bytes:

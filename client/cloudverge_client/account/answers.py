@@ -153,6 +153,11 @@ class Grant(msgspec.Struct, frozen=True):
     by_disabled: bool = False  # or deleted
 
     @property
+    def is_for_file(self) -> bool:
+        """It is the share or link of one file, which follows the item of that file (I39)."""
+        return self.kind in ("link", "file") and not self.is_folder
+
+    @property
     def is_to_giver(self) -> bool:
         """Its receiver has inherited it from a deleted user, and has access as a member."""
         return self.to == self.by

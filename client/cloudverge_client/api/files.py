@@ -22,7 +22,7 @@ from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS, is_of_file_manager, is_snapshots
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
-from cloudverge_client.operations.removal import Removal
+from cloudverge_client.operations.removal import Deletion, Removal
 from cloudverge_client.pacing import paced
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
@@ -302,25 +302,28 @@ class Files:
                 error.message = _in_use(name)
             raise
 
-    async def delete(self, path: Path, check: Check = unconditional) -> None:
-        """Move a file, or a folder with all that is in it, to the trash."""
+    async def delete(
+        self, path: Path, check: Check = unconditional, deletion: Deletion | None = None
+    ) -> None:
+        """Move a file, or a folder with all that is in it, to the trash. ``deletion`` gets the names of a folder."""
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted here")
         parent = await self.find(path[:-1])
 
-        def delete_file() -> bool:
+        def delete_file() -> Inode | None:
             there = self.held(parent.ino, path[-1])
             check()
             if there is not None and there.is_dir:
-                return False
+                return there
             self.fs.names.try_trash(parent.ino, path[-1])
-            return True
+            return None
 
-        if await self.fs.runner.change(delete_file):
+        if (folder := await self.fs.runner.change(delete_file)) is None:
             return
         if self.space.session.confined:  # guests have no folder for the trash
-            await self.remove(parent, path[-1], trashed=True)
-        else:
+            removal = Removal(self.fs.names, self.fs.listing, trashed=True, deletion=deletion)
+            return await removal.run(parent.ino, path[-1])
+        with self.fs.trash_returns.recording(folder.ino, deletion or Deletion()):
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:

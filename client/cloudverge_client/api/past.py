@@ -1,10 +1,11 @@
 """Earlier versions and deleted files of a space. Paths are text, from the root of the space."""
 
-from collections.abc import Collection, Iterable, Sequence
+from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
 from cloudverge_client.history.trashpages import only_one_page
+from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchList
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.pastrequests import PastRequests
@@ -18,7 +19,7 @@ from cloudverge_client.space.requests import (
     VersionItem,
 )
 
-__all__ = ["Past", "TrashItem", "VersionItem"]
+__all__ = ["Deletion", "Past", "TrashItem", "VersionItem"]
 
 
 class Past:
@@ -55,12 +56,18 @@ class Past:
         """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
         await self._past.restore(RestoreRequest(path, item=item))
 
-    async def undelete(self, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> list[str]:
+    async def undelete(
+        self,
+        items: Iterable[tuple[str, int]],
+        only: Deletion | None = None,
+        copies: dict[int, int] | None = None,
+    ) -> list[str]:
         """Bring items of the trash back to their paths. Returns the first paths that newer files have: those stay.
 
-        ``without``: items that were deleted in these folders earlier, and shall stay in the trash.
+        ``only``: for an undo. What was deleted in these folders earlier stays in the trash.
+        ``copies``: each key, a deleted inode, gets the inode of its copy as its value, also if this fails halfway.
         """
-        return await self._past.undelete(items, without=without)
+        return await self._past.undelete(items, only, copies)
 
     async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
         """Delete these items of the trash for good. Named snapshots keep them. ``paths``: to tell hard links apart."""

@@ -18,7 +18,11 @@ async def resume(people: People, grant: Grant, ino: int, path: str) -> bool:
     """Move a grant that the user has given. Returns False if that is impossible, as for a token with its secret.
 
     A link keeps its address. A share is made again, because the mounts of its guest cannot change their root.
+    ``ino`` is the inode that the restore has made. Raises Refused if it is no copy of the file that was shared.
     """
+    if grant.is_for_file:  # the servers find its item, because ``ino`` may be a backup by now
+        await people.change_grant(grant.id, {"restored": ino})
+        return True
     if grant.kind in ("link", "file"):
         await people.change_grant(grant.id, {"ino": ino})
         return True

@@ -48,6 +48,7 @@ from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.locking import Locking
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import Pace, paced
 from cloudverge_client.progress import Progress, begin_work
@@ -86,7 +87,7 @@ class Manner(NamedTuple):
     relinks: bool = False  # a name that was a hard link of one of them is one again
     in_place: bool = False  # they keep their numbers, by which apps know them
     is_announced: bool = True  # to programs that watch files; False: the kernel tells them
-    without: frozenset[int] = frozenset()  # items of the trash that do not come back with their folder
+    only: Deletion | None = None  # for an undo: the other names in deleted folders stay in the trash
 
 
 PLAIN: Final = Manner()
@@ -345,12 +346,12 @@ class Restoring:
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
                 continue  # ``_load_links`` has counted it
-            if inode.ino not in self._manner.without and each not in links:
+            if self._is_wanted(source, each) and each not in links:
                 below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
             await pace.give_way()
-        below.extend(links.items())
+        below.extend(link for link in links.items() if self._is_wanted(source, link[0]))
         if there is None or not there.is_dir:
             if there is not None:
                 await self.remove(parent, name, there)
@@ -370,6 +371,10 @@ class Restoring:
         restored = (each for each in cut if not each.endswith(LOGS) or (folder, each) in self.logs.places)
         self._cut.update(database_of((folder, each)) for each in restored)
         return _logs_last(jobs, logs)
+
+    def _is_wanted(self, folder: int, name: bytes) -> bool:
+        only = self._manner.only
+        return only is None or only.has_name(present(folder), name)
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""

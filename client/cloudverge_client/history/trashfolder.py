@@ -8,7 +8,7 @@ deleted it: desktops empty their trash without showing it, for example at an eje
 """
 
 import stat
-from collections.abc import Awaitable, Callable, Collection, Container
+from collections.abc import Awaitable, Callable, Collection
 from typing import Final
 
 import trio
@@ -31,13 +31,9 @@ from cloudverge_client.metadata.virtualfolders import (
 from cloudverge_client.operations.context import past_is_fixed
 from cloudverge_client.operations.filesystem import Caller, Layer, SetattrRequest
 from cloudverge_client.operations.inodeview import InodeView
-from cloudverge_client.operations.listing import Listing
-from cloudverge_client.pacing import Pace
-from cloudverge_client.scratch import ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, make_error
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages import Deleted
-from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START, present
 from cloudverge_protocol.operations import RENAME_EXCHANGE
 
@@ -53,7 +49,6 @@ class TrashFolder(Layer):
         files: TrashTexts,
         view: InodeView,
         folders: VirtualFolders,
-        listing: Listing,
         trashing: Trashing,
         returns: TrashReturns,
         purge: Callable[[Deleted], Awaitable[None]],
@@ -62,7 +57,7 @@ class TrashFolder(Layer):
         super().__init__(files)
         self._files, self._view, self._folders = files, view, folders
         self._trashing, self._purge, self._restoring = trashing, purge, restoring
-        self._returns, self._listing = returns, listing
+        self._returns = returns
         # Restores that have failed halfway, by their item and the folder that they have made for it.
         self._failed: LRUCache[tuple[int, int], tuple[Code, str]] = LRUCache(FAILED_MAX)
         self.setattr, self.rename = self._setattr, self._rename
@@ -142,13 +137,9 @@ class TrashFolder(Layer):
         if failure := self._failed.get((item.inode.ino, parent)):
             raise make_error(failure[0], f"{failure[1]}: cv restore brings back the rest of the folder")
         is_copy = (parent, new_name) != (item.parent, item.name)
-        undone = () if is_copy else self._returns.undone_by(present(item.inode.ino))
-        without = frozenset[int]()
-        if item.inode.is_dir and present(item.inode.ino) in undone:
-            without, has_twins = await self._deleted_before(item.inode.ino, undone)
-            if has_twins or await self._has_other_links(item.inode.ino, undone):
-                undone = ()  # a restore cannot leave these out, so the folder must not be shared again
-        restoring = self._restoring(Manner(is_announced=False, without=without))
+        undone = None if is_copy else self._returns.undone_by(present(item.inode.ino))
+        is_whole = undone is not None and present(item.inode.ino) in undone
+        restoring = self._restoring(Manner(is_announced=False, only=undone if is_whole else None))
         with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
             try:
                 await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
@@ -161,35 +152,6 @@ class TrashFolder(Layer):
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise
             finally:
-                self._returns.returned(Return(restoring.made, undone))
+                self._returns.returned(Return(restoring.made, undone if is_whole else None))
         self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
         self._folders.unlisted.add(item)
-
-    async def _deleted_before(self, top: int, undone: Container[int]) -> tuple[frozenset[int], bool]:
-        """What a deleted folder has from earlier deletions. Its receivers may never have been meant to see that.
-
-        Also returns whether an undone file has several names there, of which one may be from an earlier deletion.
-        """
-        found, folders, pace = set[int](), [top], Pace()
-        seen, has_twins = ScratchMap[int, None](), False
-        while folders:
-            async for _, inode in self._listing.children(folders.pop()):
-                if present(inode.ino) not in undone:
-                    found.add(inode.ino)
-                elif inode.is_dir:
-                    folders.append(inode.ino)
-                else:
-                    has_twins |= inode.ino in seen
-                    seen[inode.ino] = None
-                await pace.give_way()
-        return frozenset(found), has_twins
-
-    async def _has_other_links(self, top: int, undone: Container[int]) -> bool:
-        """Whether a hard link from an earlier deletion would come back, whose file lives on elsewhere."""
-        after: Cursor | None = START
-        while after is not None:
-            reply = await self._folders.links_below(top, after)
-            if any(parent in undone and ino not in undone for parent, _, ino in reply.links):
-                return True
-            after = reply.last
-        return False

@@ -20,7 +20,6 @@ from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.removal import Removal
 from cloudverge_client.pacing import Pace
-from cloudverge_client.scratch import ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
 
@@ -53,14 +52,10 @@ class Trashing:
             await self._barriers.sync(await self._uploads_outside(inode.ino))
         if contact.is_away:
             await self._check_tree(inode)
-        deleted = self._returns.trashed(inode.ino, ScratchMap[int, None]())
+        deletion = self._returns.trashed(inode.ino)
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
-                self._names,
-                self._listing,
-                trashed=True,
-                check=self._check_sent,
-                on_deleted=deleted.setdefault,
+                self._names, self._listing, trashed=True, check=self._check_sent, deletion=deletion
             ).run(parent, name)
         with trio.move_on_after(LISTED_S), contact.limited(0), contextlib.suppress(CloudVergeError):
             await self._shipper.barrier()

@@ -1,14 +1,16 @@
 """Tells an undo in a file manager from other restores out of ``.Trash-UID``, because only an undo keeps shares.
 
 An undo brings an item back to its own place, through the mount that moved it to the trash, within ``UNDO_S``. It covers
-only the inodes that this move deleted: what was deleted in a folder shortly before stays in the trash.
+only the names that this move deleted: what was deleted in a folder shortly before stays in the trash.
 """
 
-from collections.abc import Callable, Container, MutableMapping
+from collections.abc import Callable, Iterator
+from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 import trio
 
+from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchMap
 from cloudverge_client.servers.lease import boottime
 from cloudverge_protocol.inodes import Inode
@@ -17,10 +19,10 @@ UNDO_S: Final = 600.0
 
 
 class Return(NamedTuple):
-    """One restore. ``made``: the source of each new inode. ``undone``: the deleted inodes whose rights may return."""
+    """One restore. ``made``: the source of each new inode. ``undone``: what it undoes, if anything."""
 
     made: ScratchMap[int, Inode]
-    undone: Container[int]
+    undone: Deletion | None
 
 
 class TrashReturns:
@@ -31,32 +33,40 @@ class TrashReturns:
 
     def __init__(self, clock: Callable[[], float] = boottime) -> None:
         self._clock = clock
-        self._moves: dict[
-            int, tuple[float, MutableMapping[int, None]]
-        ] = {}  # by the inode of the item, the oldest first
+        self._moves: dict[int, tuple[float, Deletion]] = {}  # by the inode of the item, the oldest first
+        self._wanted: dict[int, Deletion] = {}
         self.waiting: list[Return] = []
         self.arrived: trio.Event | None = None  # None: nobody would take them
 
-    def trashed(self, item: int, deleted: MutableMapping[int, None]) -> MutableMapping[int, None]:
-        """A move to the trash begins. It adds each inode to the result as it goes.
+    @contextmanager
+    def recording(self, item: int, deletion: Deletion) -> Iterator[None]:
+        """Meanwhile, a move of this item to the trash fills ``deletion``. For callers that offer their own undo."""
+        self._wanted[item] = deletion
+        try:
+            yield
+        finally:
+            self._wanted.pop(item, None)
 
-        The result is ``deleted``, or the record of an attempt that has failed halfway, so that an undo covers both.
+    def trashed(self, item: int) -> Deletion:
+        """A move to the trash begins. It adds each name to the result as it goes.
+
+        After an attempt that has failed halfway, the result is the record of that one, so that an undo covers both.
         """
         self._expire()
-        _, deleted = self._moves.pop(item, (0.0, deleted))
+        _, deletion = self._moves.pop(item, (0.0, self._wanted.get(item) or Deletion()))
         if self.arrived is not None:
-            self._moves[item] = self._clock(), deleted
-        return deleted
+            self._moves[item] = self._clock(), deletion
+        return deletion
 
     def may_be_undone(self, ino: int) -> bool:
         """Whether a move that can still be undone has deleted this inode."""
         self._expire()
         return any(ino in deleted for _, deleted in self._moves.values())
 
-    def undone_by(self, item: int) -> Container[int]:
-        """The inodes that a restore of this item to its own place undoes, if it begins now."""
+    def undone_by(self, item: int) -> Deletion | None:
+        """What a restore of this item to its own place undoes, if it begins now."""
         self._expire()
-        return self._moves[item][1] if item in self._moves else ()
+        return self._moves[item][1] if item in self._moves else None
 
     def returned(self, restore: Return) -> None:
         """An item has been restored, perhaps only in part."""

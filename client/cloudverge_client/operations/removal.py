@@ -11,12 +11,38 @@ from typing import Final
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.pacing import Pace
+from cloudverge_client.scratch import ScratchMap
 from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 
 PAGE: Final = cap(256, tiny=5)
 REST_S: Final = 0.002  # the deletions of each turn must also be sent, committed and cached
 PASSES_MAX: Final = 4  # through a folder in which others keep making files
+
+
+class Deletion:
+    """What was deleted, so that an undo brings back nothing else. ``ino in deletion``: a name of this inode was.
+
+    A folder in the trash also has what was deleted in it during the hour before. If ``team/salary`` was deleted, and
+    ``team`` was shared and then deleted, an undo must not show ``salary`` to the receivers. The inodes alone do not
+    tell, because ``salary`` may be a hard link of another file in ``team``.
+    """
+
+    def __init__(self) -> None:
+        self._keys = ScratchMap[bytes, None]()
+        self.count = 0  # of names
+
+    def add(self, parent: int, name: bytes, ino: int) -> None:
+        """This name of the inode ``ino`` has been deleted."""
+        self._keys[b"%d" % ino] = self._keys[b"%d/%s" % (parent, name)] = None
+        self.count += 1
+
+    def has_name(self, parent: int, name: bytes) -> bool:
+        """Whether this name has been deleted."""
+        return b"%d/%s" % (parent, name) in self._keys
+
+    def __contains__(self, ino: int) -> bool:
+        return b"%d" % ino in self._keys
 
 
 @dataclass(slots=True)
@@ -34,7 +60,7 @@ class _Level:
 class Removal:
     """One deletion. ``trashed``: the trash keeps even new files. ``check`` can refuse a file as it is deleted.
 
-    ``on_deleted`` gets the inode of each deleted name.
+    ``deletion`` gets each deleted name.
     """
 
     def __init__(
@@ -44,9 +70,9 @@ class Removal:
         *,
         trashed: bool,
         check: Callable[[int], None] = lambda _: None,
-        on_deleted: Callable[[int], None] = lambda _: None,
+        deletion: Deletion | None = None,
     ) -> None:
-        self._check, self._on_deleted = check, on_deleted
+        self._check, self._deletion = check, deletion
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
 
@@ -79,7 +105,7 @@ class Removal:
             self._names.emptying[self].add(inode.ino)
             return
         await self._names.remove(parent, name, lambda: self._check_file(parent, name), trashed=self._trashed)
-        await self._deleted(inode.ino)
+        await self._deleted(parent, name, inode.ino)
 
     async def _go_on(self, level: _Level) -> None:
         """List more names, or delete the emptied folder."""
@@ -97,7 +123,7 @@ class Removal:
             del self._levels[depth:]
             raise
         del self._levels[depth:]
-        await self._deleted(level.ino)
+        await self._deleted(level.parent, level.name, level.ino)
 
     def _check_file(self, parent: int, name: bytes) -> None:
         self._check_way()
@@ -109,7 +135,8 @@ class Removal:
                 del self._levels[depth:]
                 raise Refused(Code.NOT_FOUND, "the folder has been moved")
 
-    async def _deleted(self, ino: int) -> None:
-        self._on_deleted(ino)
+    async def _deleted(self, parent: int, name: bytes, ino: int) -> None:
+        if self._deletion is not None:
+            self._deletion.add(parent, name, ino)
         if self._levels:  # the kernel may never have known what is below the first name
             await self._names.forget([(ino, 1)])

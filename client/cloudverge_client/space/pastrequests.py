@@ -32,6 +32,7 @@ from cloudverge_client.metadata.momentnames import exact_time, just_before, micr
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import CutShort
+from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.pacing import paced
 from cloudverge_client.progress import begin_work
 from cloudverge_client.scratch import ScratchList
@@ -295,12 +296,19 @@ class PastRequests:
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
 
-    async def undelete(self, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> list[str]:
-        """Bring items of the trash back, and replace nothing. Returns the first of the paths that are in use."""
-        manner = Manner(replaces=False, relinks=True, without=frozenset(without))
-        return await self._holding(self._undelete, items, manner)
+    async def undelete(
+        self,
+        items: Iterable[tuple[str, int]],
+        only: Deletion | None = None,
+        copies: dict[int, int] | None = None,
+    ) -> list[str]:
+        """Bring items of the trash back, and replace nothing. See ``Past.undelete``."""
+        manner = Manner(replaces=False, relinks=True, only=only)
+        return await self._holding(self._undelete, items, manner, copies or {})
 
-    async def _undelete(self, items: Iterable[tuple[str, int]], manner: Manner) -> list[str]:
+    async def _undelete(
+        self, items: Iterable[tuple[str, int]], manner: Manner, copies: dict[int, int]
+    ) -> list[str]:
         restoring, jobs = self._restoring(manner), ScratchList[Job]()
         try:
             async for path, item in paced(items):
@@ -310,6 +318,9 @@ class PastRequests:
             left = await restoring.run(jobs)
         finally:
             restoring.notices.finish()
+            async for ino, source in paced(restoring.made.between() if copies else ()):
+                if present(source.ino) in copies:
+                    copies[present(source.ino)] = ino
         await self._commit(restoring, "restore", left if left.jobs else restoring.logs.refused(jobs))
         return list(islice(restoring.stayed, SHOWN_MAX))
 

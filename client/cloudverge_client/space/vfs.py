@@ -357,9 +357,7 @@ class Vfs:
         )
         self._plain = Layer(self)
         texts = TrashTexts(self._plain, self.ledger.rows, view, self.handles, folders)
-        trash = TrashFolder(
-            texts, view, folders, self.listing, trashing, returns, policy.purge_if_own, self.restoring
-        )
+        trash = TrashFolder(texts, view, folders, trashing, returns, policy.purge_if_own, self.restoring)
         emptying = TrashEmptying(trash, view, self.handles, self.listing, trash.erase)
         self._with_trash = RealTrash(emptying, view, trash.throw_away)
         if self.behaviour.shows_past:

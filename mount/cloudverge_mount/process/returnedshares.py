@@ -91,7 +91,7 @@ class ReturnedShares:
             each
             for each in await people.grants(exact=True)
             if (each.space, each.direction) == (rights.space, "given")
-            and (each.deleted or not _is_for_file(each))
+            and (each.deleted or not each.is_for_file)
         ]
         await self._follow({each.root for each in grants}, restores)
         if due := [each for each in grants if each.root in self._heirs]:
@@ -102,7 +102,7 @@ class ReturnedShares:
                 if await self._hand_over(people, grant, heir, path):
                     continue
                 # An heir that is in the trash again waits, because the next undo leads from it to another one.
-                if (path is None or _is_for_file(grant)) and returns.may_be_undone(heir.ino):
+                if (path is None or grant.is_for_file) and returns.may_be_undone(heir.ino):
                     later[grant.root] = heir
                 else:
                     self._tell(grant, path or grant.path)
@@ -126,7 +126,8 @@ class ReturnedShares:
         for restore in restores if roots else ():
             async for ino, source in paced(restore.made.between()):
                 if (root := root_of.pop(old := present(source.ino), None)) is not None:
-                    heirs[root], root_of[ino] = Heir(ino, heirs[root].is_undo and old in restore.undone), root
+                    is_undo = restore.undone is not None and old in restore.undone
+                    heirs[root], root_of[ino] = Heir(ino, heirs[root].is_undo and is_undo), root
         self._heirs = {root: heir for root, heir in heirs.items() if heir.ino != root}
 
     async def _hand_over(self, people: "People", grant: "Grant", heir: Heir, path: str | None) -> bool:
@@ -136,11 +137,10 @@ class ReturnedShares:
 
         if not heir.is_undo or grant.by != self._space.identity.user:
             return False
+        if path is None and not grant.is_for_file:
+            return False
         try:
-            if _is_for_file(grant):  # the servers find its item, because the heir may be a backup by now
-                await people.change_grant(grant.id, {"restored": heir.ino})
-                return True
-            return path is not None and await resume(people, grant, heir.ino, shared_path(path.strip("/")))
+            return await resume(people, grant, heir.ino, shared_path((path or grant.path).strip("/")))
         except (Refused, Denied, NoRoom, ProtocolFault) as error:  # released servers refuse "restored"
             if error.code == Code.BUSY:
                 raise
@@ -153,10 +153,6 @@ class ReturnedShares:
         if is_full:
             self._ended[MORE] = _more()
         _log.warning("a right has ended in the trash", grant=grant.id, reason=text)
-
-
-def _is_for_file(grant: "Grant") -> bool:
-    return grant.kind in ("link", "file") and not grant.is_folder
 
 
 def _ended(grant: "Grant", path: str, user: str) -> str:

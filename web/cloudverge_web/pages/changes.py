@@ -91,7 +91,7 @@ async def _delete(asked: Asked) -> str:
         async for name in paced(selection.items):
             with unless_gone():
                 await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
-                await files.delete((*selection.folder, name))
+                await files.delete((*selection.folder, name), deletion=selection.deletion)
     finally:
         await files.store(await files.find(selection.folder))
     key = asked.selections.add(asked.visit.who.key, selection)

@@ -3,7 +3,7 @@
 import math
 import os
 import time
-from collections.abc import Collection, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import islice
 from typing import Any, Final
 
@@ -11,7 +11,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Files, Path, text_of
-from cloudverge_client.api.past import TrashItem
+from cloudverge_client.api.past import Deletion, TrashItem
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ID_MAX
@@ -78,9 +78,14 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
     return [] if all(each["is_current"] for each in rows) else rows
 
 
-async def undelete(files: Files, items: Iterable[tuple[str, int]], *, without: Collection[int] = ()) -> None:
+async def undelete(
+    files: Files,
+    items: Iterable[tuple[str, int]],
+    only: Deletion | None = None,
+    copies: dict[int, int] | None = None,
+) -> None:
     """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
-    if stayed := await files.past.undelete(items, without=without):
+    if stayed := await files.past.undelete(items, only, copies):
         names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
         raise Refused(
             Code.EXISTS,

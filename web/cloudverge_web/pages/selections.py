@@ -7,6 +7,7 @@ from cachetools import TTLCache
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.api.files import Path, unless_gone
+from cloudverge_client.api.past import Deletion
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_web.devices import Place
@@ -24,7 +25,7 @@ class Selection(NamedTuple):
     folder: Path
     items: dict[bytes, int]
     shares: tuple[tuple[Path, Grant], ...] = ()  # of deleted items, and of what is in them
-    trashed: tuple[int, ...] = ()  # the items of the trash that had been deleted in them before
+    deletion: Deletion | None = None  # the names that were deleted in them
     moved: tuple[Path, ...] = ()  # where each item went, in the same place
     folder_ino: int = ROOT_INODE
 
@@ -51,17 +52,17 @@ async def relocated(visit: Visit, selection: Selection) -> Selection:
     )
 
 
+def _weight(selection: Selection) -> int:
+    # The record of a large deletion is on the disk, but it keeps a file open and a cache in memory.
+    deleted = min(5 * selection.deletion.count, 10_000) if selection.deletion else 0
+    return 10 + len(selection.items) + len(selection.shares) + len(selection.moved) + deleted
+
+
 class Selections:
     """The recent selections of all users, in memory."""
 
     def __init__(self) -> None:
-        self._held: TTLCache[tuple[str, str], Selection] = TTLCache(
-            NAMES_MAX,
-            KEPT_S,
-            getsizeof=lambda each: (
-                10 + len(each.items) + len(each.shares) + len(each.trashed) + len(each.moved)
-            ),
-        )
+        self._held: TTLCache[tuple[str, str], Selection] = TTLCache(NAMES_MAX, KEPT_S, getsizeof=_weight)
 
     def add(self, user: str, selection: Selection) -> str:
         """Keep a selection; returns its key."""

@@ -1,7 +1,7 @@
 """Undoes a deletion exactly, which the trash alone cannot do.
 
 A folder in the trash also has what was deleted in it during the hour before. And restored files have new inode
-numbers, which their shares and links do not know. So the page notes both before it deletes.
+numbers, which their shares and links do not know. So the page notes the shares, and the names that it deletes.
 """
 
 from contextlib import suppress
@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.api.files import Files, Path, names_in, text_of
+from cloudverge_client.api.past import Deletion
 from cloudverge_client.api.resuming import replacement, resume
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -26,26 +27,27 @@ async def before_deleting(visit: Visit, files: Files, selection: Selection) -> S
     """The selection with all that ``undo`` needs. If a server does not tell, the deletion goes on without it."""
     with suppress(CloudVergeError):
         selection = selection._replace(shares=await _shares_in(visit, files, selection))
-    with suppress(CloudVergeError):
-        selection = selection._replace(trashed=await _trashed_in(files, selection))
-    return selection
+    return selection._replace(deletion=Deletion())
 
 
 async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:
     """Bring the deleted items back. Returns whether all their known shares work again."""
     files = await visit.files(selection.place)
-    # A newer file with that name must not get the share.
-    shares = [each for each in selection.shares if await _at(files, each[0]) is None]
+    # A share goes only to the copy of its own inode, never to a newer file or folder with that name.
+    copies = {grant.root: 0 for _, grant in selection.shares}
     items = [
         (text_of((*selection.folder, name)), at_moment(ino, DELETED)) for name, ino in selection.items.items()
     ]
     try:
-        await undelete(files, items, without=selection.trashed)
+        await undelete(files, items, selection.deletion, copies)
     finally:  # also if only some are back
         await files.store(await files.find(()))
-        resumed = [await _resume(visit, upload_links, files, *each) for each in shares]
+        resumed = [
+            await _resume(visit, upload_links, path, grant, copies[grant.root])
+            for path, grant in selection.shares
+        ]
         visit.forget_places()  # for the marks of shared items
-    return sum(resumed) == len(selection.shares)
+    return all(resumed)
 
 
 async def _at(files: Files, path: Path) -> Inode | None:
@@ -60,13 +62,6 @@ async def _at(files: Files, path: Path) -> Inode | None:
 def _has(selection: Selection, path: Path) -> bool:
     depth = len(selection.folder)
     return len(path) > depth and path[:depth] == selection.folder and path[depth] in selection.items
-
-
-async def _trashed_in(files: Files, selection: Selection) -> tuple[int, ...]:
-    if not any([(await files.find((*selection.folder, name))).is_dir for name in selection.items]):
-        return ()
-    trash = await files.past.trash(text_of(selection.folder))
-    return tuple(each["item"] for each in trash if _has(selection, names_in(each["path"])))
 
 
 async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[tuple[Path, Grant], ...]:
@@ -85,10 +80,10 @@ async def _shares_in(visit: Visit, files: Files, selection: Selection) -> tuple[
     return tuple(found)
 
 
-async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: Path, grant: Grant) -> bool:
+async def _resume(visit: Visit, upload_links: UploadLinks, path: Path, grant: Grant, ino: int) -> bool:
     """Only this server can resume a link for uploads, because it keeps the token behind the link."""
-    people, inode = visit.device.people, await _at(files, path)
-    if inode is None or grant.by != visit.who.user:
+    people = visit.device.people
+    if not ino or grant.by != visit.who.user:
         return False
     with suppress(CloudVergeError):
         now = next((each for each in await people.grants() if each.id == grant.id), None)
@@ -96,10 +91,10 @@ async def _resume(visit: Visit, upload_links: UploadLinks, files: Files, path: P
             return True
         url = (await visit.remembered.of(visit.who.key)).links.get(grant.id, "")
         if not (now.kind == "token" and now.label == UPLOADS and url):
-            return await resume(people, now, inode.ino, path_for_auth(path))
+            return await resume(people, now, ino, path_for_auth(path))
         code = url.rpartition("/")[2]
         old = await upload_links.find(code)
-        made = await people.grant(replacement(now, inode.ino, path_for_auth(path)) | {"label": UPLOADS})
+        made = await people.grant(replacement(now, ino, path_for_auth(path)) | {"label": UPLOADS})
         await upload_links.add(replace(old, grant=made.id, token=made.token or ""), code)
         await visit.remembered.add_link(visit.who.key, made.id, url)
         return True
