@@ -9,7 +9,8 @@ from pathlib import Path
 
 import pytest
 
-from tests.fixtures.cluster import program
+from cloudverge_protocol.moments import present
+from tests.fixtures.cluster import program, try_program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
 from tests.history.test_exact import in_trash
@@ -128,6 +129,20 @@ def test_an_entry_of_an_old_list_is_not_erased_after_another_device_has_restored
         os.close(folder)
     program("cv", "restore", editor / "doc")
     assert (editor / "doc").read_text() == "original"
+
+
+def test_a_restore_whose_source_a_purge_has_just_taken_leaves_no_file_and_is_reported(cluster, mount):
+    throw_away(mount, "doc", "text")
+    entry = mount / TRASH / "files/doc"
+    wait_until(lambda: listed(mount) == ["doc"], what="the trash has the file")
+    with entry.open() as cached:
+        assert cached.read() == "text"
+        # This is the first removal of a step. Mounts learn of the purge only at its end.
+        ino = entry.stat().st_ino
+        assert cluster.sql("delete from meta.past_inodes where ino = $1 returning 1", present(ino))
+        move(entry, mount / "doc")
+    assert "not kept any more" in try_program("cv", "sync", mount.path).stderr
+    wait_until(lambda: not (mount / "doc").exists(), what="the refused copy is gone")
 
 
 def test_an_editor_only_unlists(team):

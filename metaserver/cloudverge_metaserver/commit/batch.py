@@ -37,7 +37,7 @@ from cloudverge_metaserver.commit.apply import (
     fresh,
 )
 from cloudverge_metaserver.commit.history import Past, replaced
-from cloudverge_metaserver.commit.items import Arrival
+from cloudverge_metaserver.commit.items import Arrival, may_revive
 from cloudverge_metaserver.commit.load import Presumed, TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
 from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
@@ -154,7 +154,9 @@ async def _commit(
     database: Database, kept: Kept | None, identity: Identity, batch: Batch, open_elsewhere: OpenElsewhere
 ) -> tuple[Kept, Applied]:
     """Commit under the space's lock, and load the rows that are not in memory."""
-    async with database.on_space(identity.space, sharer_of(identity)) as connection:
+    is_restore = any(may_revive(entry.op) for entry in batch.entries)
+    turn = database.turn_of_past(identity.space) if is_restore else _NO_TURN
+    async with turn, database.on_space(identity.space, sharer_of(identity)) as connection:
         admitted = await admit(connection, identity, batch.session, batch.incarnation, batch.lease_epoch)
         if lost := _incarnations_of(batch) - admitted.high_water.keys():
             admitted, kept = await _adopt(connection, admitted, lost), None

@@ -32,7 +32,16 @@ from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.moments import present
-from cloudverge_protocol.operations import RENAME_EXCHANGE, RESTORE_NAME, Create, Link, Rename, Rmdir, Unlink
+from cloudverge_protocol.operations import (
+    RENAME_EXCHANGE,
+    RESTORE_NAME,
+    Create,
+    Link,
+    Operation,
+    Rename,
+    Rmdir,
+    Unlink,
+)
 
 NEW_NS: Final = 60 * 10**9  # the highest age of a file that can continue a save
 DEPARTURES_MAX: Final = 8  # the newest ones of a name count
@@ -64,6 +73,11 @@ def is_restore(op: Rename) -> bool:
     return op.trashed and op.name == RESTORE_NAME % op.target
 
 
+def may_revive(op: Operation) -> bool:
+    """Whether this part of a restore can bring an item back from the trash."""
+    return bool(op.like) if type(op) is Create else type(op) is Rename and is_restore(op)
+
+
 class Items:
     """The items of the names that one session has loaded, and the departures from these names, the newest first."""
 
@@ -74,13 +88,15 @@ class Items:
         self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
         # what the batch must write, beside the items of the names that it has changed
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
-        self.vacated_by_others: dict[int, list[Name]] = {}  # without a departure
+        self.vacated_by_others: dict[int, list[Name]] = {}  # without a departure, or with the second one
+        self.second_departures: dict[int, Departure] = {}
         self.backups: set[Name] = set()
 
     def settle(self) -> None:
         """The batch is committed."""
         self.vacated.clear()
         self.vacated_by_others.clear()
+        self.second_departures.clear()
         self.backups.clear()
         self.restorable = None
 
@@ -190,8 +206,6 @@ class Items:
             if taken is None:
                 if _is_temporary(own, inode, op) and departures[0].is_prompt(session, op.now_ns):
                     taken = self._continued(departures[0], seq)
-            elif isinstance(op, Rename) and taken.number == (own.number or inode.ino):
-                taken = None  # it is not gone: it has returned since, and left by an exchange
             elif self.restorable and taken.number in self.restorable.named:  # restored under an earlier name
                 taken = Item(-seq, seq, taken.born_ns)
         self._put(place, inode, taken or own)
@@ -229,13 +243,15 @@ class Items:
         return item
 
     def _depart(self, place: Name, inode: Inode, departure: Departure) -> None:
-        # The oplog has room for one departure in each row, and an exchange of two files has two.
-        if inode.is_file and departure.seq not in self.vacated:
+        if inode.is_file:
             departure = msgspec.structs.replace(departure, contents=(inode.size, inode.mtime_ns))
             self.departures[place] = (departure, *self.departures.get(place, ()))[:DEPARTURES_MAX]
-            self.vacated[departure.seq] = place, departure
-        else:
-            self.vacated_by_others.setdefault(departure.seq, []).append(place)
+            if departure.seq not in self.vacated:
+                self.vacated[departure.seq] = place, departure
+                return
+            # Without this one, rule 2 would take an item that an exchange has moved away for gone, and revive it.
+            self.second_departures[departure.seq] = departure
+        self.vacated_by_others.setdefault(departure.seq, []).append(place)
 
 
 def _returned(

@@ -78,11 +78,11 @@ _OPLOG: Final = """insert into meta.oplog (space, seq, session, incarnation, num
     select $1::bigint, k.seq, {0}::bigint, k.incarnation, k.number, k.op, (select now())
     from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[]) k(seq, incarnation, number, op)"""
 _OPLOG_WITH_DEPARTURES: Final = """insert into meta.oplog (space, session, at,
-        seq, incarnation, number, op, vacated, vacated_ns, departure, vacated_by_others)
+        seq, incarnation, number, op, vacated, vacated_ns, departure, second_departure, vacated_by_others)
     select $1::bigint, {0}::bigint, (select now()),
-        seq, incarnation, number, op, vacated, vacated_ns, departure, others::bytea[]
+        seq, incarnation, number, op, vacated, vacated_ns, departure, second, others::bytea[]
     from unnest({1}::bigint[], {2}::bigint[], {3}::bigint[], {4}::bytea[], {5}::bytea[], {6}::bigint[], {7}::bytea[],
-        {8}::text[]) k(seq, incarnation, number, op, vacated, vacated_ns, departure, others)"""
+        {8}::bytea[], {9}::text[]) k(seq, incarnation, number, op, vacated, vacated_ns, departure, second, others)"""
 _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
     from unnest({1}::bigint[], {2}::bigint[]) k(incarnation, number)
     where i.incarnation = k.incarnation and i.session = {0}"""

@@ -14,7 +14,7 @@ the stored times. ``meta.date_of`` turns such a time into a date for users, and 
 
 import asyncio
 import time
-from collections.abc import AsyncIterator, Awaitable, Callable
+from collections.abc import AsyncIterator, Awaitable, Callable, Hashable
 from contextlib import AbstractAsyncContextManager, asynccontextmanager, nullcontext
 from typing import Final
 from weakref import WeakValueDictionary
@@ -111,7 +111,7 @@ class Database:
         self.check_connection: Callable[[Connection], Awaitable[None]] | None = (
             None  # raises to refuse a new one
         )
-        self._turns: WeakValueDictionary[tuple[SpaceId | None, UserId], asyncio.Lock] = WeakValueDictionary()
+        self._turns: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self.grouping = Grouping(self.connection)
         self._clock = ClockKeeper("meta")
         self.activity = Activity()  # while it is quiet, the clock need not be saved
@@ -237,6 +237,13 @@ class Database:
         """Wait here for other changes of ``space``, so that a busy one does not occupy all connections."""
         return self._turn((space, NOBODY))
 
+    def turn_of_past(self, space: SpaceId) -> AbstractAsyncContextManager[None]:
+        """Keeps the commits of restores out of a step of a purge. It is taken before ``turn``.
+
+        A lock in memory is enough, because only the home of a space answers its frames.
+        """
+        return self._turn((space, "past"))
+
     def is_changing(self, space: SpaceId) -> bool:
         """Whether a task has the turn of ``space``."""
         lock = self._turns.get((space, NOBODY))
@@ -247,7 +254,7 @@ class Database:
         return self._turn((None, owner)) if owner else nullcontext()
 
     @asynccontextmanager
-    async def _turn(self, key: tuple[SpaceId | None, UserId]) -> AsyncIterator[None]:
+    async def _turn(self, key: Hashable) -> AsyncIterator[None]:
         lock = self._turns.get(key)
         if lock is None:
             lock = self._turns[key] = asyncio.Lock()

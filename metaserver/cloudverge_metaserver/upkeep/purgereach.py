@@ -5,8 +5,8 @@ elsewhere. A file is purged with the earlier inodes of its item.
 
 An inode can have belonged to several items, as a hard link or the backup of an editor has. Unless the user has named
 its path, one rule holds: it keeps its time with each item that *stands*, and goes as a whole if none does. When the
-trash is emptied, an item stands if it exists or stays in the trash. In other purges, it stands if it has contents
-that the purged items do not have.
+trash is emptied, an item stands if it exists, or stays in the trash and was deleted after the inode got it. In other
+purges, it stands if it has contents that the purged items do not have.
 
 A folder can have more files than fit the memory, or the time of a request. So a purge goes in steps. Each step knows
 all the folders, and takes the files of the next names in them, with all other names that these files have there. The
@@ -81,13 +81,14 @@ _ITEMS: Final = """
     where kind <> 16384
 """
 # The inodes of these items. ``is_save``: it had the item since that was last restored.
+# ``is_later``: it got the item only by a restore after the item's last deletion.
 _INODES: Final = f"""
-    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save,
+    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save, own.is_later,
         {WAS_LAST.format("last")} as was_last,
         exists (select from meta.inodes where space = $1 and ino = last.parent and nlink > 0 offset 0) as has_folder
     from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
     cross join lateral (
-        select ino, bool_or(generation = last.generation) as is_save
+        select ino, bool_or(generation = last.generation) as is_save, min(generation) > last.generation as is_later
         from meta.names_of_item($1, k.item) where kind <> 16384 group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
@@ -316,10 +317,15 @@ class Reaching:
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
         others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
-        standing = {row["item"] for row in others if row["is_now"] or _stays_in_trash(reach, row)}
+        # The purge of an entry does not reach its restored copy, so what stayed for that entry would stay for good.
+        standing = {
+            (row["ino"], row["item"])
+            for row in others
+            if row["is_now"] or (_stays_in_trash(reach, row) and not row["is_later"])
+        }
         purged.update(row["item"] for row in others if row["parent"] in reach.whole and not row["is_now"])
         for ino, items in several:
-            reach.divide(ino, purged.intersection(items), standing.intersection(items))
+            reach.divide(ino, purged.intersection(items), [item for item in items if (ino, item) in standing])
         reach.spared.update(reach.partly)
 
     async def _chosen_in_trash(

@@ -3,6 +3,10 @@
 ``purgereach`` decides what goes. The log of changes names the purge.
 
 Emptying the trash is a purge that leaves moments with a name as they are, and other items of the trash, too.
+
+A step takes many transactions, so that it does not stop the work in the space. Only the commits of restores wait for
+its end (``Database.turn_of_past``). So the step sees each restore that comes before it, and a later one finds no source
+and is refused. A clone from the past does not wait: it needs the row of its inode, which goes before the contents.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -75,6 +79,11 @@ _DELETED_BY_OTHERS: Final = """
         select from meta.oplog o where o.space = $1 and o.seq = ended.seq and o.session = $4 offset 0
     )
 """
+# Whether one of these items exists, or was deleted after the seq $3.
+_HAS_RETURNED: Final = """
+    select exists (select from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
+        where last.is_now or last.deleted and last.until > $3)
+"""
 _FILE_NAMES: Final = """
     select coalesce(sum(n.count), 0)::bigint from unnest($2::bigint[]) k(ino) cross join lateral (
         select count(*) from meta.names where space = $1 and parent = k.ino and kind <> 16384
@@ -102,7 +111,21 @@ class Purging:
 
     async def step(self, identity: Identity, message: Purge) -> PurgeStep:
         """The part of a purge that follows ``message.after``, with the same refusals."""
-        reach, space, total = await self._reach(identity, message), message.space, 0
+        _check_owner(identity, message)  # before the turn, so that nobody else holds up restores
+        async with self._database.turn_of_past(message.space):
+            reach = await self._reach(identity, message)
+            if message.snapshots is False and message.items:
+                await self._check_still_in_trash(message, message.items)
+            return await self._erase(message, reach)
+
+    async def _check_still_in_trash(self, message: Purge, items: Sequence[int]) -> None:
+        """The user has chosen entries of the trash, and does not mean the versions of a file that has come back."""
+        async with self._database.connection() as connection:
+            if await connection.fetchval(_HAS_RETURNED, message.space, items, message.until or ID_MAX):
+                raise Refused(Code.NOT_FOUND, "this item has been restored meanwhile: list the trash again")
+
+    async def _erase(self, message: Purge, reach: Reach) -> PurgeStep:
+        space, total = message.space, 0
         if message.after in (None, START):
             total = reach.names if reach.last is None else await self._count_names(space, reach)
             await self._log(space, message.session, [Forget(ino) for ino in sorted(reach.roots)])
@@ -127,7 +150,8 @@ class Purging:
             )
 
     async def preview(self, identity: Identity, message: Purge) -> PurgePreview:
-        """The paths whose past ``purge`` would remove, with the same refusals."""
+        """The paths whose past ``purge`` would remove, with the same refusals, except that of a restored entry."""
+        _check_owner(identity, message)
         reach, names = await self._reach(identity, message), set[Name]()
         async with self._database.connection() as connection:
             is_own = not reach.snapshots and await _is_own(connection, message, reach)
@@ -143,9 +167,6 @@ class Purging:
         return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last, is_own)
 
     async def _reach(self, identity: Identity, message: Purge) -> Reach:
-        check_past(identity, message.space, "file")
-        if identity.role != "owner":
-            raise Denied(Code.FORBIDDEN, "only an owner of the space can remove files from its past")
         async with self._database.snapshot() as connection:
             if not await connection.fetchval(_SESSION, message.session, message.space, identity.user):
                 raise fenced()
@@ -165,6 +186,12 @@ class Purging:
         async with self._database.on_space(space) as connection:
             seq = await connection.fetchval(_LOG, space, session, operations)
         self._logged(space, seq)
+
+
+def _check_owner(identity: Identity, message: Purge) -> None:
+    check_past(identity, message.space, "file")
+    if identity.role != "owner":
+        raise Denied(Code.FORBIDDEN, "only an owner of the space can remove files from its past")
 
 
 async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:

@@ -286,7 +286,8 @@ class Purge(Message, frozen=True):
     ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
     ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
     it is refused with NOT_EMPTY. ``items``: see ``VersionsReply.followed``; their versions go, too.
-    Without ``snapshots``, they tell which hard links in the trash are meant: see ``Deleted.item``.
+    Without ``snapshots``, they tell which hard links in the trash are meant: see ``Deleted.item``. If one of them
+    has been restored, the purge is refused with NOT_FOUND.
 
     ``until``: the seq at which the user confirmed. What was changed or deleted later stays; 0: no such limit.
     ``after``: take only the next part of the files below the inodes: ``START``, and then the ``last`` of the previous

@@ -27,7 +27,7 @@ from tests.metaserver.identity.model import START, STEPS, Impossible, Model, Num
 
 pytestmark = pytest.mark.anyio
 LONGER = [
-    *(step for step in STEPS if not step.startswith("back")),  # these have a test of their own
+    *STEPS,
     *(f"purge {path}" for path in ("f", "g", "d/x", "d", "d/e")),
     *("thin", "new g/y", "new d/e/y", "mv f d/e/y", "mv d/e/y s", "restore d/e/y", "restore g/x"),
     *(f"mv {path} {backup}; new {path}" for path, backup in (("f", "g"), ("d/x", "d/e/y"), ("d/x", "g"))),
@@ -186,6 +186,9 @@ class Run:
         if not doc or self.model.device == "guest":
             raise Impossible
         assert doc.place is None, "the trash lists a file that exists"
+        if doc.saver and not doc.was_deleted:
+            # Decision 0050 accepts that a save which continues after this restore gives a second name the item.
+            self.model.do("wait")
         self.model.restore(
             place, replace(source, ino=present(source.ino)), doc, names[0][0], has_its_path=True
         )
@@ -389,6 +392,10 @@ async def test_hard_links_leave_in_any_order(world, seeds):
         "new d/e/y; mv d/e g; new g/z; trash g; purge d",
         "rm d; restore d; mv d g; restore g/x; purge g/x",
         "write f; mv f d/y; write d/y; mv d/y d/z; mv d/z g; write g",
+        "trash s; new s; reclaim s; mv s f; trash f",
+        "mv d/x g; new d/t; mv d/t f; mv f g; new f; mv s d/x; swap f d/x; mv f d/x; ln g s; ln s f",
+        "ln f g; mv f s; mv s f; swap f d/x; trash d/x; trash f; ln g f",
+        "mv f s; mv s f; swap f d/x; mv f g; wait; mv d/x f",
     ],
 )
 async def test_rare_sequences_agree_with_the_model(world, lines, cuts):
