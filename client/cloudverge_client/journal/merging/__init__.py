@@ -3,5 +3,5 @@
 Reading order:
 
 - the two results: outcome, ownview, theirrows;
-- the decisions: programfiles, survey, packedrefs, placing, plan.
+- the decisions: programfiles, survey, lineage, packedrefs, placing, plan.
 """

@@ -44,10 +44,7 @@ def effects(op: Operation) -> tuple[tuple[Place, int, int], ...]:
 
 
 class Outcome:
-    """``before`` and ``after``: the inodes of all names that the operations meet. ``dirty``: files with new bytes.
-
-    ``reused``: the names that were vacated, and that another file has got later, but not by a save (I39).
-    """
+    """``before`` and ``after``: the inodes of all names that the operations meet. ``dirty``: files with new bytes."""
 
     def __init__(self, ops: Iterable[Operation], dirty: Iterable[int]) -> None:
         self.before: dict[Place, int] = {}
@@ -59,8 +56,6 @@ class Outcome:
         self.attribute_changes = defaultdict[int, list[AttributeChange]](list)
         self.clones: list[CloneRange] = []
         self.mtimes: dict[int, int] = {}  # that were set; of a folder, after the last change of a name in it
-        self.reused: set[Place] = set()
-        self._vacated: dict[Place, Operation] = {}
         for op in ops:
             self._add(op)
         self.lost = defaultdict[int, list[Place]](list)  # the names that each inode does not have any more
@@ -76,12 +71,6 @@ class Outcome:
         for place, before, after in effects(op):
             self.before.setdefault(place, before)
             self.after[place] = after
-            if not after:
-                self._vacated[place] = op
-            elif after == self.before[place]:
-                self.reused.discard(place)
-            elif not before and place in self._vacated and not self._is_save(self._vacated[place], op):
-                self.reused.add(place)
             self.mtimes.pop(place[0], None)
         if isinstance(op, NameChange):
             self.name_changes.append(op)
@@ -93,17 +82,3 @@ class Outcome:
             self.clones.append(op)
         elif isinstance(op, Setattr) and op.mtime_ns is not None:
             self.mtimes[op.ino] = op.mtime_ns
-
-    def _is_save(self, left: Operation, came: Operation) -> bool:
-        """Rule 3 of the metaserver's ``commit/items``. A file that these operations have not made counts as old."""
-        if not isinstance(left, Unlink | Rename) or left.by_user:
-            return False
-        if isinstance(came, Create):
-            is_new = not came.like
-        elif isinstance(came, Link | Rename) and not came.by_user:
-            made = self.created.get(came.ino)
-            is_young = made is not None and not made.like and came.now_ns - made.now_ns <= YOUNG_NS
-            is_new = is_young or came.just_written == came.ino
-        else:
-            return False
-        return is_new and 0 <= came.now_ns - left.now_ns <= SAVE_GAP_NS

@@ -11,6 +11,7 @@ from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, Protocol
 
+from cloudverge_client.journal.merging.lineage import Lineage
 from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS
 from cloudverge_client.journal.merging.ownview import is_stand_in
 from cloudverge_client.journal.merging.programfiles import INDEX, copy_name, database_of, logs_of, refs_start
@@ -18,7 +19,17 @@ from cloudverge_client.journal.merging.survey import Survey, is_database
 from cloudverge_client.journal.merging.theirrows import Draft
 from cloudverge_client.journal.reconcile import Place
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId
-from cloudverge_protocol.operations import Create, Link, Operation, Rename, Rmdir, Setattr, Setxattr, Unlink
+from cloudverge_protocol.operations import (
+    RESTORE_NAME,
+    Create,
+    Link,
+    Operation,
+    Rename,
+    Rmdir,
+    Setattr,
+    Setxattr,
+    Unlink,
+)
 from cloudverge_protocol.rules import apply
 from cloudverge_protocol.rules.checks import existing
 
@@ -44,13 +55,14 @@ class Placing:
     def __init__(
         self,
         survey: Survey,
+        lineage: Lineage,
         draft: Draft,
         facts: Facts,
         contested: Collection[Place],
         parked: Mapping[int, Place],
     ) -> None:
         self._survey, self._mine, self._view = survey, survey.mine, survey.view
-        self._draft, self._facts = draft, facts
+        self._lineage, self._draft, self._facts = lineage, draft, facts
         self._wanted = defaultdict[int, list[Place]](list)  # names that an inode has yet to get
         # The names that each inode has to leave, each with the name that it had before it was parked.
         self._leaving = defaultdict[int, dict[Place, Place]](dict)
@@ -171,7 +183,7 @@ class Placing:
             elif self._cannot_move(ino, own, place):
                 self.unmoved.append(place)
             elif (chosen := self._choose(ino, own, place)) is not None:
-                self._put(ino, chosen)
+                self._put(ino, own, chosen)
 
     def _cannot_move(self, ino: int, own: Place, place: Place) -> bool:
         """Whether the file is lost, or the move of another device wins."""
@@ -289,28 +301,69 @@ class Placing:
         apply(op, self._draft)
         self.ops.append(op)
 
-    def _put(self, ino: int, place: Place) -> None:
-        """A file that was no save must not look like one: it would get the shares and links of its predecessor."""
-        draft, source = self._draft, next(iter(self._leaving[ino]), None)
-        by_user, now_ns = place in self._mine.reused, self._facts.now_ns
-        if there := draft.at(place):
-            was = self._leaving[there].pop(place)
-            if source is None or there in self._wanted or draft.is_folder(there) or draft.is_folder(ino):
-                parked = place[0], PARKED % self._facts.new_id()
-                self._move(there, place, parked)
-                self._leaving[there][parked] = was
-            elif by_user:
-                # With the time of the arrival, the metaserver would take the two for an undo, which keeps links.
-                is_open, at_ns = self._facts.is_open(there), now_ns - SAVE_GAP_NS - 1
-                self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
-        if source is not None:
+    def _put(self, ino: int, own: Place, place: Place) -> None:
+        """Only a save may look like one. Another file would get the shares and links of its predecessor (I39)."""
+        origin, there = self._lineage.origins.get(own), self._draft.at(place)
+        carrier = self._carrier(ino, origin)
+        source = carrier or next(iter(self._leaving[ino]), None)
+        if there and source is not None and origin == own == place and self._replace(ino, source, place):
+            return
+        is_save = origin == own == place and origin not in self._lineage.restored
+        by_user = not is_save and (place[0] != own[0] or bool(self._mine.before.get(own)))
+        is_moved = bool(carrier) or ino in self._mine.created or not self._survey.is_file(ino)
+        if there:
+            self._vacate(place, ino if source is not None and is_moved else 0)
+        if source is not None and is_moved:
             del self._leaving[ino][source]
             self._move(ino, source, place, by_user=by_user)
-        elif self._survey.is_gone(ino):
+        elif source is None and self._survey.is_gone(ino):
             self._revive(ino, place)
+        else:  # a rename would take along the item of a name that was deleted, or whose file has replaced another
+            self._link(ino, place, by_user=by_user)
+
+    def _carrier(self, ino: int, origin: Place | None) -> Place | None:
+        """The present name of ``ino`` that has the item of ``origin``. A program may have parked it."""
+        if origin is None or self._mine.before[origin] != ino:
+            return None
+        names = self._leaving[ino].items()
+        return next((at for at, was in names if was == origin or self._mine.before.get(was) == 0), None)
+
+    def _replace(self, ino: int, source: Place, place: Place) -> bool:
+        """Rename over a file whose item stays with its name. Returns False if that is not possible."""
+        there = self._draft.at(place)
+        marked = place[0], RESTORE_NAME % there
+        is_marked = place in self._lineage.restored and source != marked
+        if not (self._survey.is_file(ino) and self._survey.is_file(there)):
+            return False
+        if is_marked and self._draft.at(marked):
+            return False
+        was = self._leaving[there].pop(place)
+        if there in self._wanted:  # the backup of a save
+            self._link(there, parked := (place[0], PARKED % self._facts.new_id()))
+            self._leaving[there][parked] = was
+        if is_marked:  # not by a rename, because the item of a file that counts as restored follows it
+            self._link(ino, marked)
         else:
-            dentry = DentryId(self._facts.new_id())
-            self.do(Link(InodeId(ino), InodeId(place[0]), place[1], dentry, now_ns, by_user=by_user))
+            del self._leaving[ino][source]
+        self._move(ino, marked if is_marked else source, place)
+        return True
+
+    def _vacate(self, place: Place, moved: int) -> None:
+        """Free a name, unless the rename of ``moved`` can do that: only a regular file inherits from another one."""
+        there = self._draft.at(place)
+        was = self._leaving[there].pop(place)
+        if not moved or there in self._wanted or any(map(self._draft.is_folder, (there, moved))):
+            parked = place[0], PARKED % self._facts.new_id()
+            self._move(there, place, parked)
+            self._leaving[there][parked] = was
+        elif self._survey.is_file(there) and self._survey.is_file(moved):
+            # With the time of the arrival, the metaserver would take the two for an undo, which keeps links.
+            is_open, at_ns = self._facts.is_open(there), self._facts.now_ns - SAVE_GAP_NS - 1
+            self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
+
+    def _link(self, ino: int, place: Place, *, by_user: bool = False) -> None:
+        dentry, now_ns = DentryId(self._facts.new_id()), self._facts.now_ns
+        self.do(Link(InodeId(ino), InodeId(place[0]), place[1], dentry, now_ns, by_user=by_user))
 
     def _move(self, ino: int, source: Place, place: Place, *, by_user: bool = False) -> None:
         facts, target = self._facts, InodeId(self._draft.at(place))

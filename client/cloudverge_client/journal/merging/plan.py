@@ -11,6 +11,7 @@ from contextlib import suppress
 
 from msgspec.structs import replace
 
+from cloudverge_client.journal.merging.lineage import Lineage
 from cloudverge_client.journal.merging.outcome import AttributeChange, NameChange, effects
 from cloudverge_client.journal.merging.placing import PARKED, Facts, Placing
 from cloudverge_client.journal.merging.programfiles import refs_start
@@ -105,6 +106,7 @@ class Plan:
         return len(self._contested) > count
 
     def _place(self) -> Iterator[None]:
+        lineage = Lineage(self._survey)
         while True:
             self._steps.clear()
             draft = self._draft = Draft(self._survey.theirs, self._survey.is_gone)
@@ -119,7 +121,7 @@ class Plan:
                 ino: (op.parent, op.name) for ino, op in self._parked.items() if op.name
             }
             parked |= {op.ino: (op.parent, op.new_name) for op in self._steps}
-            placing = self.placing = Placing(self._survey, draft, self._facts, places, parked)
+            placing = self.placing = Placing(self._survey, lineage, draft, self._facts, places, parked)
             yield from placing.run()
             if not self._contest(place for place in self._mine.after if place[0] in placing.united):
                 return

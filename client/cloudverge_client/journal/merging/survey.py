@@ -4,6 +4,7 @@ A file needs a *fork* if this device's version of it cannot have its inode: a ne
 here (``ConflictCopies``). After that, the device has replaced the file, and only names are left to decide.
 """
 
+import stat
 from collections.abc import Collection, Iterable
 from typing import Final
 
@@ -74,6 +75,11 @@ class Survey:
     def is_taken(self, ino: int) -> bool:
         """Whether the file of this device's programs is not the committed one any more."""
         return self.is_gone(ino) or self.is_changed(ino)
+
+    def is_file(self, ino: int) -> bool:
+        """Whether this is a regular file, or may have been one."""
+        row = self.mine.created.get(ino) or self.theirs.inode(ino) or self.view.row(ino)
+        return row is None or stat.S_ISREG(row.mode)
 
     def _rescued(self) -> dict[Place, int]:
         found: dict[Place, int] = {}
