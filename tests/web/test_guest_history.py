@@ -2,6 +2,7 @@
 
 import re
 
+import httpx
 import pytest
 
 from cloudverge_protocol.moments import DELETED, at_moment
@@ -109,6 +110,27 @@ def test_a_hard_link_gives_a_guest_no_later_contents(ann, bob, cluster):
     assert int(item_of(ann, "/outside")) == at_moment(ino, DELETED)
     assert bob.trash() == {}
     assert_out_of_reach(bob, at_moment(ino, DELETED))
+
+
+@pytest.mark.parametrize("public", ["shared/pub", "pub"])
+def test_a_guest_restores_no_earlier_state_into_a_hard_link_that_has_replaced_another_file(
+    ann, bob, cluster, public
+):
+    for name in ("shared/draft", public):
+        ann.upload(name, name.encode())
+    link, mount = ann.link(public), mount_of(cluster, ann.name)
+    (mount.path / "shared/x").hardlink_to(mount.path / "shared/draft")
+    mount.sync()
+    share(ann, bob)
+    program("cv", "snapshot", mount.path, "before")
+    (mount.path / "shared/draft").write_text("redacted")
+    (mount.path / "shared/draft").replace(mount.path / public)
+    mount.sync()
+    bob.do("restore", "x", item=bob.versions("x")[-1])
+    assert (bob.read("x").text, httpx.get(f"{link}/file", trust_env=False).text) == (
+        "shared/draft",
+        "redacted",
+    )
 
 
 def test_a_new_grant_has_nothing_of_an_earlier_one_and_no_guest_purges(ann, bob):

@@ -42,6 +42,7 @@ _DELETED_INSIDE: Final = """
     )
     select ino, folder from up where at = $3
 """
+_FOLDERS: Final = "select distinct parent from meta.dentries where space + 0 = $1 and ino + 0 = $2"
 
 
 async def deleted_inside(
@@ -72,3 +73,11 @@ async def visible_past(connection: Connection, identity: Identity, inos: Iterabl
             seen = await inside(rows, identity.space, identity.root, wanted)
         found.update(at_moment(ino, moment) for ino in seen)
     return found
+
+
+async def is_only_inside(connection: Connection, identity: Identity, state: InodeId) -> bool:
+    """Whether the guest may see this earlier state, and all present names of its inode. See ``visible_past``."""
+    folders = {row[0] for row in await connection.fetch(_FOLDERS, identity.space, present(state))}
+    if not folders or folders != await inside(connection, identity.space, identity.root, folders):
+        return False
+    return bool(await visible_past(connection, identity, [state]))

@@ -15,7 +15,7 @@ from msgspec.structs import replace
 from cloudverge_auth.tokens import Identity
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.admission import check_past, check_space
-from cloudverge_metaserver.access.guestpast import MOMENTS_MAX, deleted_inside, visible_past
+from cloudverge_metaserver.access.guestpast import MOMENTS_MAX, deleted_inside, is_only_inside, visible_past
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
@@ -147,12 +147,12 @@ class PastFiles:
         )
 
     async def _has_other_item(self, identity: Identity, message: Versions) -> bool:
-        """Guests learn nothing, because the inode or its other names may lie outside."""
-        if identity.is_confined:
-            return False
+        """Guests must learn nothing about names outside, so for them each such name counts as another file."""
         asked = message.space, present(message.state), moment_of(message.state)
         async with self._database.snapshot() as connection:
-            return bool(await connection.fetchval(_HAS_OTHER_ITEM, *asked))
+            if await connection.fetchval(_HAS_OTHER_ITEM, *asked):
+                return True
+            return identity.is_confined and not await is_only_inside(connection, identity, message.state)
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
         """The deleted files and folders; raises Refused(NOT_FOUND) if the caller may not see them."""

@@ -96,7 +96,8 @@ class VersionsReply(Message, frozen=True):
     """One page of them, the newest first. ``followed``: the items whose earlier names are included.
 
     ``next``: asks for older versions; None: there are none. ``has_other_item``: a present name of the inode
-    ``Versions.state`` has an item that the inode did not have in that moment.
+    ``Versions.state`` has an item that the inode did not have in that moment. For a guest, it is also true
+    if the guest may not see that state, or one of these names.
     """
 
     versions: tuple[Version, ...]

@@ -12,7 +12,7 @@ from cloudverge_protocol.operations import Link, Reap, Rename, Rmdir, Setattr, S
 from cloudverge_protocol.retention import POLICY
 from tests.fixtures.wiring import ignore
 from tests.metaserver.commit.test_preserving import commit, sizes
-from tests.metaserver.conftest import NOW_NS, keep_history
+from tests.metaserver.conftest import NOW_NS, identity, keep_history
 from tests.metaserver.upkeep.test_keptstates import trash
 
 pytestmark = pytest.mark.anyio
@@ -68,6 +68,34 @@ async def test_writing_to_a_deleted_file_does_not_change_it_in_the_trash(
             await world.sql("update meta.spaces set revision = revision + 1")
         await commit(mount, op)
         assert await pieces(world, mount, at_moment(ino, DELETED)) == [(0, 10)]
+
+
+@pytest.mark.parametrize(
+    ("change", "for_owner", "for_guest"),
+    [("none", False, False), ("replaces", True, True), ("leaves", False, True), ("is hidden", False, True)],
+)
+async def test_a_guest_learns_only_of_names_inside_that_a_file_is_still_itself(
+    world, mount, change, for_owner, for_guest
+):
+    await keep_history(world)
+    top = mount.create(1, b"top", stat.S_IFDIR | 0o755)
+    file, other = mount.create(top.ino, b"a"), mount.create(top.ino, b"pub")
+    await commit(mount, top, file, other, Link(file.ino, top.ino, b"b", next(mount.ids), NOW_NS))
+    await commit(mount, Truncate(file.ino, 5, NOW_NS))
+    past = PastFiles(world.database, POLICY)
+    state = (await past.versions(mount.who, Versions(1, top.ino, b"b"))).versions[-1].inode.ino
+    if change in ("replaces", "leaves"):
+        to, target = (top.ino, other.ino) if change == "replaces" else (1, 0)
+        await commit(
+            mount, Rename(top.ino, b"a", to, b"pub", file.ino, target, 0, False, next(mount.ids), 0, NOW_NS)
+        )
+    since = await world.value("select extract(epoch from clock_timestamp())::float8")
+    guest = identity(1, 2, 3, "editor", grant=7, root=top.ino, since=since if change == "is hidden" else 1)
+    asked = Versions(1, 1, b"", state=state)
+    assert [(await past.versions(who, asked)).has_other_item for who in (mount.who, guest)] == [
+        for_owner,
+        for_guest,
+    ]
 
 
 @pytest.fixture
