@@ -632,7 +632,7 @@ class Restoring:
         )
         if differs:  # nothing may fail after the first change
             await self._runner.retry(_load_extents, self._ledger, row)
-            await self._runner.retry(self._check_room, _stored(row) - _stored(now), False)
+            await self.check_rewrite(row, now)
         await self._runner.change(self._preserver.keep_state, ino)
         self.count += 1
         self._note_inode(ino)
@@ -640,6 +640,10 @@ class Restoring:
             await self._runner.change(self._attributes.truncate, ino, row.size, None)
             await self._clone(source, ino, row.size)
         await self.set_attributes(source, ino)
+
+    async def check_rewrite(self, row: Inode, now: Inode) -> None:
+        """Raise unless the quota lets ``now`` get the contents of ``row``."""
+        await self._runner.retry(self._check_room, _stored(row) - _stored(now), False)
 
     async def _clone(self, source: int, ino: int, size: int) -> None:
         handles, done = self._handles, 0

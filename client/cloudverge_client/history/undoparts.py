@@ -113,8 +113,8 @@ class Groups:
 class UndoParts:
     """After ``read``, ``part`` gives the changes of the frame and of each of ``others``.
 
-    ``head`` has the fields of a reply that are about the whole undo. ``doubtful``: see ``_Replay``; ``part`` adds
-    those of its part.
+    ``head`` has the fields of a reply that are about the whole undo. ``doubtful``: see ``_Replay``, each with
+    whether it was ``edited_elsewhere``; ``part`` adds those of its part.
     """
 
     def __init__(self, meta: ChangeSource, request: ChangedBy) -> None:
@@ -122,7 +122,7 @@ class UndoParts:
         self.head = ChangedByReply(0, 0.0, (), (), ())
         self.others: list[int] = []  # in the order of their first changes
         self.groups = Groups()
-        self.doubtful: set[int] = set()
+        self.doubtful: dict[int, bool] = {}
         self._frame = _Replay()
         self._blocks = ScratchMap[int, list[Logged]](BLOCKS_IN_MEMORY)  # by ``_block_key``
 
@@ -180,7 +180,7 @@ class UndoParts:
                 replay.add(each)
             for folder in self.groups.folders.intersection(replay.log.mtimes):
                 del replay.log.mtimes[folder]  # only the frame has seen all their changes
-        self.doubtful |= replay.doubtful
+        self.doubtful |= {ino: ino in replay.edited_elsewhere for ino in replay.doubtful}
         if self.groups.count >= PART_GROUPS:
             replay.drop_temporary_names()
         return replay.log.told_in(self.head, self.head.moments)
@@ -204,17 +204,24 @@ class _Replay:
     """The log of one part. ``doubtful``: the inodes that may have got another item after an edit that is undone.
 
     That takes a new hard link, a name that another file has had, or a successor at its own former name (I39).
+    ``edited_elsewhere``: those that were edited after they had lost a name, which has never had their present contents.
     """
 
     def __init__(self) -> None:
         self.log = UndoLog()
         self.doubtful: set[int] = set()
+        self.edited_elsewhere: set[int] = set()
+        self._moved: set[int] = set()
         self._free: dict[Name, InodeId] = {}  # each with the inode that has left it
 
     def add(self, logged: Logged) -> None:
         op = _decode(logged.packed)
         self.log.add(op, logged.seq, is_undone=logged.is_undone)
+        if (edited := edited_by(op)) in self._moved:
+            self.edited_elsewhere.add(edited)
         for name, (old, new) in changed_names(op).items():
+            if old:
+                self._moved.add(old)
             if not new:
                 self._free[name] = old
             elif (last := self._free.pop(name, old)) or isinstance(op, Link):

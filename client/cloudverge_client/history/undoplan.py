@@ -5,7 +5,7 @@ harm, and those that depend on them. Above all, only an inode that the device ha
 """
 
 from collections import Counter, defaultdict
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Container, Iterator, Mapping, Sequence
 from typing import Literal, NamedTuple
 
 from cloudverge_protocol.inodes import Inode
@@ -133,3 +133,16 @@ class NamePlan:
         removed = sorted(leaving.items(), key=lambda each: -each[1].ino)
         steps.sort(key=lambda step: step.parent)
         return [Step("remove", *place, None, inode) for place, inode in removed] + steps
+
+
+def as_links(steps: Sequence[Step], inos: Container[int]) -> Iterator[Step]:
+    """Each rename of these files becomes a removal and a link, as long as another name keeps the file alive."""
+    removed = Counter(step.now.ino for step in steps if step.kind == "remove" and step.now)
+    for step in steps:
+        now = step.now
+        if step.kind == "rename" and now and now.ino in inos and removed[now.ino] + 1 < now.nlink:
+            removed[now.ino] += 1
+            yield Step("remove", *step.place, None, now)
+            yield Step("link", step.parent, step.name, None, now)
+        else:
+            yield step

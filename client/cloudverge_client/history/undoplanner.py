@@ -13,7 +13,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from cloudverge_client.history.undodatabases import Mismatches, places_of
-from cloudverge_client.history.undoplan import NamePlan, Place, Step, Wanted
+from cloudverge_client.history.undoplan import NamePlan, Place, Step, Wanted, as_links
 from cloudverge_client.history.undorows import UndoRows
 from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.loader import Loader
@@ -63,9 +63,10 @@ class Plan:
     paths: dict[InodeId, bytes] = field(default_factory=dict)  # from before the undo
     mtimes: dict[int, int] = field(default_factory=dict)  # that folders get in the end
     to_rewrite: set[int] = field(default_factory=set)  # files, before they get their names back
-    doubtful: set[int] = field(
-        default_factory=set
-    )  # files that are rewritten afterwards, if their item allows it
+    # the earlier states of the files that are rewritten only if their item allows it
+    doubtful: dict[int, Inode] = field(default_factory=dict)
+    edited_elsewhere: set[int] = field(default_factory=set)  # among these; see ``UndoParts``
+    copied: set[int] = field(default_factory=set)  # those whose earlier names have got a copy instead
     rewritten: set[int] = field(default_factory=set)
     aside: dict[Place, bytes] = field(default_factory=dict)
     staying: list[Place] = field(default_factory=list)  # because of others; an inode alone has an empty name
@@ -92,7 +93,7 @@ class Planner:
         same_state: Compare,
         same_contents: Compare,
         places: Callable[[Iterable[InodeId]], Awaitable[dict[InodeId, bytes]]],
-        doubtful: Collection[int],
+        doubtful: Mapping[int, bool],
         scope: Scope,
         changed: ChangedByReply,
         folders: Folders,
@@ -132,19 +133,36 @@ class Planner:
         rewrites = [
             step async for ino in paced(edited) if ino not in theirs and (step := await self._rewrite(ino))
         ]
-        late: dict[Step, int] = {
-            step: step.now.ino
-            for step in rewrites
-            if step.now and step.now.is_file and step.now.ino in self._doubtful
-        }
-        plan.doubtful = set(late.values())
-        plan.to_rewrite = {step.now.ino for step in rewrites if step.now and not step.now.is_dir}
-        plan.to_rewrite -= plan.doubtful
-        # Rewrites come first: after a rename, the history would need another moment to keep the file.
-        # But a doubtful file needs its own item back first, or the links of another file would give its old contents.
-        steps = [*(step for step in rewrites if step not in late), *names.steps(), *late]
+        steps = self._in_order(rewrites, names.steps())
         plan.waiting = dict.fromkeys(await self._with_whole_databases(steps))
         return plan, names
+
+    def _in_order(self, rewrites: list[Step], names: list[Step]) -> list[Step]:
+        """Rewrites come first: after a rename, the history would need another moment to keep the file.
+
+        But a doubtful file needs its own item back first, or the links of another file would give its old contents.
+        Its rewrite follows at once, before other steps use the room. If it was edited elsewhere, only removals precede.
+        """
+        plan, steps, late = self._plan, list[Step](), dict[int, Step]()
+        for step in rewrites:
+            assert step.now is not None
+            assert step.then is not None
+            if step.now.is_file and step.now.ino in self._doubtful:
+                late[step.now.ino], plan.doubtful[step.now.ino] = step, step.then
+            else:
+                steps.append(step)
+                plan.to_rewrite.update(() if step.now.is_dir else (step.now.ino,))
+        plan.edited_elsewhere = {ino for ino in late if self._doubtful[ino]}
+        names = list(as_links(names, plan.edited_elsewhere))
+        others = [step for step in names if step.kind != "remove"]
+        steps += (step for step in names if step.kind == "remove")
+        steps += map(late.pop, sorted(plan.edited_elsewhere))
+        last = {step.now.ino: step for step in others if step.now}
+        for step in others:
+            steps.append(step)
+            if step.now and last[step.now.ino] is step and step.now.ino in late:
+                steps.append(late.pop(step.now.ino))
+        return [*steps, *late.values()]
 
     async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:
         """Logs come last, because they must stay as they are if their database does."""

@@ -39,6 +39,7 @@ LEFT_ALONE: Final = (
     Code.INVALID,  # a folder would be moved into itself, as long as its sub-folder is above it
     Code.QUOTA,
 )
+STAYS: Final = Code.STALE, Code.QUOTA  # after these, a file that moved aside might never get a name again
 OTHER_FILE: Final = (
     "it has become another file, whose shares and links must not give its earlier contents; "
     "cv restore --at returns them under the earlier name"
@@ -125,7 +126,7 @@ class Stepping:
         """Free these names, if steps of this part will take their inodes away. Returns whether any was freed."""
         count, waiting = len(self._plan.aside), self._plan.waiting
         for step, error in waiting.items():
-            if step.kind in ("rename", "remove") and step.now and error and error.code != Code.STALE:
+            if step.kind in ("rename", "remove") and step.now and error and error.code not in STAYS:
                 place = _source(step)
                 if place in needed and place not in self._plan.aside:
                     name = ASIDE % (step.now.ino, self._ledger.clock_ns())
@@ -139,6 +140,8 @@ class Stepping:
         if now is not None:
             if kind == "remove" and await self._rows.row(now.ino) is None:
                 return  # its program has deleted it
+            if now.ino in self._plan.copied and await self._rows.row(now.ino) is None:
+                return await self._copy_back(now, place) if kind == "link" else None
             await self._runner.change(self._check, now)
         if await self._lock_database(step) and now is not None:
             await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
@@ -146,10 +149,12 @@ class Stepping:
             assert now is not None
             if now.ino in self._plan.to_rewrite and now.ino not in self._plan.rewritten and kind != "remove":
                 raise Refused(Code.STALE, "it keeps this name, because its contents are not back")
-            if kind == "link":
+            if kind != "link":
+                await self._take_away(step, place)
+            elif await self._may_return(now):
                 await self._restoring.link(now.ino, *place, by_user=True)
             else:
-                await self._take_away(step, place)
+                await self._copy_back(now, place)
         elif kind == "rewrite":
             assert now is not None
             if now.is_dir:
@@ -167,6 +172,26 @@ class Stepping:
                 self._successors[present(then.ino)] = await self._folder(then, place, there)
             else:
                 await self._restoring.put_file(then, *place)
+
+    async def _may_return(self, now: Inode) -> bool:
+        """Whether this inode can get an earlier name. Raises Refused if its rewrite would fail afterwards.
+
+        Contents that it has got elsewhere may be private, so they must not have that name even for a moment.
+        """
+        plan = self._plan
+        if now.ino not in plan.doubtful or now.ino in plan.rewritten:
+            return True
+        if now.ino in plan.edited_elsewhere:
+            return False
+        await self._restoring.check_rewrite(plan.doubtful[now.ino], now)
+        return True
+
+    async def _copy_back(self, now: Inode, place: Place) -> None:
+        """Give an earlier name of this inode a copy of its earlier state."""
+        if await self._rows.named(*place) is not None:
+            raise Refused(Code.EXISTS, "another file has this name now")
+        await self._restoring.put_file(self._plan.doubtful[now.ino], *place)
+        self._plan.copied.add(now.ino)
 
     async def _has_other_item(self, then: Inode) -> bool:
         now = await self._runner.retry(self._view.row, present(then.ino))
@@ -224,7 +249,11 @@ class Stepping:
         if step.kind == "rename":
             if await self._rows.named(*to) is not None:
                 raise Refused(Code.EXISTS, "another file has this name now")
-            await self._rename(place, to)
+            if await self._may_return(step.now):
+                await self._rename(place, to)
+            else:
+                await self._copy_back(step.now, to)
+                await self._restoring.remove(*place, there)
         elif there.ino in self._plan.created or (there.nlink > 1 and not there.is_dir):
             await self._restoring.remove(*place, there)
         else:
