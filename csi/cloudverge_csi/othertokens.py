@@ -12,8 +12,8 @@ from cloudverge_protocol.ids import ROOT_INODE
 
 
 async def _ticket(folder: Path, token: str) -> Ticket:
-    ca = folder / "ca.pem"
-    endpoints = locate(Target(None, (folder / "server").read_text(), ca=ca if ca.stat().st_size else None))
+    server, ca = (folder / "server").read_text().strip(), folder / "ca.pem"
+    endpoints = locate(Target(None, server, ca=ca if ca.read_text().strip() else None))
     async with AuthClient(endpoints.auth_url, endpoints.tls()) as auth:
         return await auth.machine_ticket(token)
 

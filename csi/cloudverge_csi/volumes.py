@@ -3,6 +3,7 @@
 The driver remembers nothing. It reads the mount table, the records of running mounts, and these folders:
 
     VOLUME/TOKEN/token, server, ca.pem    what a mount needs; unstaging gets none of it from the kubelet
+    VOLUME/TOKEN/mounted                  the address and CA of the last mount; operators may correct the others
     VOLUME/TOKEN/state                    the folder of the mount, with its unsent changes
 
 VOLUME and TOKEN end with hashes. Each token has a folder, because the state of a mount belongs to one grant.
@@ -51,8 +52,9 @@ def _status(mount: MountRecord) -> Status:
     return next(ask(Path(mount.socket), "progress", ANSWER_S))
 
 
-def _address_in(folder: Path) -> tuple[bytes, bytes]:
-    return (folder / "server").read_bytes(), (folder / "ca.pem").read_bytes()
+def _address_in(folder: Path) -> tuple[str, str]:
+    """The server and the CA. An operator's editor may have added line ends."""
+    return (folder / "server").read_text().strip(), (folder / "ca.pem").read_text().strip()
 
 
 def _is_same_cluster(folder: Path, access: Access) -> bool:
@@ -67,13 +69,17 @@ def _is_same_cluster(folder: Path, access: Access) -> bool:
         server, ca = _address_in(folder)
     except FileNotFoundError:  # the driver was killed before it stored the token
         return False
-    return ca == access.ca.encode() and (bool(ca.strip()) or server == access.server.encode())
+    return ca == access.ca.strip() and (bool(ca) or server == access.server)
 
 
 def _is_useless(mount: MountRecord, access: Access) -> bool:
     """Whether it has lost its right, or waits for a server that has another address or CA now."""
     status, folder = _status(mount), Path(mount.cache_dir).parent
-    has_moved = _address_in(folder) != (access.server.encode(), access.ca.encode())
+    try:
+        used = (folder / "mounted").read_text()
+    except FileNotFoundError:  # the driver of a release has started the mount
+        used = "\n".join(_address_in(folder))
+    has_moved = used != f"{access.server}\n{access.ca.strip()}"
     is_replaced = has_moved and status.get("is_away") and _is_same_cluster(folder, access)
     return bool(status.get("right_ended") or is_replaced)
 
@@ -107,8 +113,8 @@ class Volume:
             if not _is_same_cluster(folder, access):
                 raise Denied(
                     Code.FORBIDDEN,
-                    f"the volume is mounted from another server or with another CA, as stored in {folder}: "
-                    "correct the PersistentVolume, or stop all pods of this volume on the node",
+                    "the volume is mounted from another server or with another CA: correct the PersistentVolume. "
+                    f"If the server has moved, correct the files server and ca.pem in {folder}",
                 )
             check_token(mount, access.token)
         if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
@@ -129,9 +135,11 @@ class Volume:
         return folder
 
     def _mount(self, staging: Path, folder: Path) -> MountRecord:
-        arguments = [f"--server={(folder / 'server').read_text()}", f"--token-file={folder / 'token'}"]
-        arguments += [f"--ca={folder / 'ca.pem'}"] if (folder / "ca.pem").stat().st_size else []
+        server, ca = _address_in(folder)
+        arguments = [f"--server={server}", f"--token-file={folder / 'token'}"]
+        arguments += [f"--ca={folder / 'ca.pem'}"] if ca else []
         arguments += [f"--cache-dir={folder / 'state'}", "-o", OPTIONS, str(staging)]
+        write_atomically(folder / "mounted", f"{server}\n{ca}".encode())
         try:
             programs.cvmount(self._name, arguments)
         except Unavailable as error:

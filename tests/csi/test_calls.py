@@ -312,6 +312,27 @@ def test_a_volume_with_the_same_handle_and_another_server_gets_no_running_mount_
     node.cluster.up()
 
 
+def test_a_waiting_mount_of_an_earlier_token_is_replaced_when_the_operator_stores_the_new_address(node):
+    node.volume.publish(node.pod)
+    (node.pod / "file").write_text("first")
+    try_program("cv", "sync", node.volume.staging)
+    waiting, renewed = mount_at(node.volume.staging), node.create("data", "--reuse")
+    renewed.attributes["server"] = renewed.attributes["server"].replace("127.0.0.1", "localhost")
+    node.cluster.down()
+    (node.pod / "file").write_text("unsent")
+    node.volume.unpublish(node.pod)
+    wait_until(lambda: volumes._status(waiting)["is_away"])
+    (stored,) = node.state.rglob("server")
+    stored.write_text(renewed.attributes["server"] + "\n")
+    with fails(StatusCode.UNAVAILABLE):
+        renewed.stage()
+    assert mount_at(node.volume.staging) is None
+    node.cluster.up()
+    renewed.stage()
+    renewed.unstage()
+    assert (node.outside() / "file").read_text() == "unsent"
+
+
 def test_a_mount_that_waits_for_an_old_address_is_replaced_and_keeps_its_changes(node):
     volume = node.volume
     volume.publish(node.pod)

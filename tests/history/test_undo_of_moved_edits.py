@@ -1,5 +1,7 @@
 """``cv undo`` of a file that was edited and then moved over another one: no name gets contents that it never had."""
 
+import subprocess
+
 import pytest
 
 from tests.fixtures.sharing import Sharer
@@ -72,3 +74,37 @@ def test_a_moved_file_with_hard_links_gets_its_earlier_contents_under_all_its_na
     assert undo(mount, since, "d")["failed"] == []
     assert texts(mount) == {"a": "first", "b": "first", "diary": "diary"}
     assert (mount / "d/a").samefile(mount / "d/b")
+
+
+@pytest.mark.parametrize(
+    "steps", ["mv public public.1; : > public; echo 2 >> public.1", "mv public diary; echo 2 >> diary"]
+)
+def test_a_result_that_fits_the_quota_comes_back_without_room_for_a_second_copy(mount, steps):
+    (mount / "d/public").write_text(LARGE)
+    (mount / "d/diary").write_text("diary")
+    mount.sync()
+    since = now(mount)
+    subprocess.run(["sh", "-ec", f"echo 1 >> public; sync public; {steps}"], cwd=mount / "d", check=True)
+    mount.sync()
+    assert undo(mount, since, "d")["failed"] == []
+    assert texts(mount) == {"diary": "diary", "public": LARGE[:9]}
+    assert (mount / "d/public").read_text() == LARGE
+
+
+@pytest.mark.parametrize(
+    "steps",
+    [
+        "mv f x; mv x f; echo 1 >> f; sync f; mv f f~; echo n > f",
+        "ln f x; rm x; echo 1 >> f; sync f; mv f f~; echo n > f",
+        "echo 1 >> f; sync f; mv f f~; echo n > f; chmod 600 f~",
+    ],
+)
+def test_a_file_that_was_written_only_under_its_own_name_comes_back_itself(mount, steps):
+    """A copy would end its shares and links."""
+    (mount / "d/f").write_text("first")
+    mount.sync()
+    since, ino = now(mount), (mount / "d/f").stat().st_ino
+    subprocess.run(["sh", "-ec", steps], cwd=mount / "d", check=True)
+    mount.sync()
+    assert undo(mount, since, "d")["failed"] == []
+    assert (texts(mount), (mount / "d/f").stat().st_ino) == ({"f": "first"}, ino)

@@ -2,6 +2,7 @@
 
 import os
 import re
+from concurrent.futures import ThreadPoolExecutor
 
 import httpx
 import pytest
@@ -228,6 +229,18 @@ def test_undo_brings_back_no_hard_link_that_was_deleted_before(cluster, ann, oth
     assert ann.listed("top") == before
     assert httpx.get(f"{link}/raw/kept", timeout=60).text == "secret"
     assert httpx.get(f"{link}/raw/salary", timeout=60).status_code == 404
+
+
+def test_undo_covers_two_requests_that_have_deleted_one_folder_together(cluster, ann):
+    mount = mount_of(cluster, ann.name)
+    (mount / "top").mkdir()
+    for number in range(1500):
+        (mount / f"top/{number}").touch()
+    mount.umount()
+    with ThreadPoolExecutor(2) as tabs:
+        pages = list(tabs.map(lambda _: ann.do("delete", "top"), range(2)))
+    assert "Restored." in undo(ann, next(page for page in pages if 'name="what"' in page.text)).text
+    assert len(os.listdir(cluster.mount(user=ann.name) / "top")) == 1500
 
 
 def test_undo_says_that_the_link_of_a_file_with_a_hard_link_elsewhere_has_ended(cluster, ann):

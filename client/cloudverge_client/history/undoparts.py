@@ -27,7 +27,7 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import ChangedBy, ChangedByReply
 from cloudverge_protocol.messages.past import PLACES_AT_ONCE
-from cloudverge_protocol.operations import Create, Link, Operation
+from cloudverge_protocol.operations import Create, Link, Operation, Setattr
 from cloudverge_protocol.undolog import NONE, Name, UndoLog, changed_names, edited_by
 
 PART_GROUPS: Final = cap(2_000, tiny=2)
@@ -204,24 +204,25 @@ class _Replay:
     """The log of one part. ``doubtful``: the inodes that may have got another item after an edit that is undone.
 
     That takes a new hard link, a name that another file has had, or a successor at its own former name (I39).
-    ``edited_elsewhere``: those that were edited after they had lost a name, which has never had their present contents.
+    ``edited_elsewhere``: those that got new contents while they lacked one of their first names.
     """
 
     def __init__(self) -> None:
         self.log = UndoLog()
         self.doubtful: set[int] = set()
         self.edited_elsewhere: set[int] = set()
-        self._moved: set[int] = set()
+        self._lost: dict[int, set[Name]] = {}  # the first names that each inode lacks now
         self._free: dict[Name, InodeId] = {}  # each with the inode that has left it
 
     def add(self, logged: Logged) -> None:
         op = _decode(logged.packed)
         self.log.add(op, logged.seq, is_undone=logged.is_undone)
-        if (edited := edited_by(op)) in self._moved:
+        if self._lost.get(edited := edited_by(op)) and not isinstance(op, Setattr):
             self.edited_elsewhere.add(edited)
         for name, (old, new) in changed_names(op).items():
-            if old:
-                self._moved.add(old)
+            if old and self.log.before.get(name, old) == old:
+                self._lost.setdefault(old, set()).add(name)
+            self._lost.get(new, set()).discard(name)
             if not new:
                 self._free[name] = old
             elif (last := self._free.pop(name, old)) or isinstance(op, Link):

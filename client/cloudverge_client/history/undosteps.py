@@ -25,7 +25,7 @@ from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.progress import Progress
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import at_moment, moment_of, present
 
@@ -141,7 +141,7 @@ class Stepping:
             if kind == "remove" and await self._rows.row(now.ino) is None:
                 return  # its program has deleted it
             if now.ino in self._plan.copied and await self._rows.row(now.ino) is None:
-                return await self._copy_back(now, place) if kind == "link" else None
+                return await self._copy_back(now, place) if kind in ("link", "rename") else None
             await self._runner.change(self._check, now)
         if await self._lock_database(step) and now is not None:
             await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
@@ -192,6 +192,21 @@ class Stepping:
             raise Refused(Code.EXISTS, "another file has this name now")
         await self._restoring.put_file(self._plan.doubtful[now.ino], *place)
         self._plan.copied.add(now.ino)
+
+    async def _replace_by_copy(self, now: Inode, place: Place, to: Place) -> None:
+        """The copy comes first, so that a failure leaves the file in place. But the quota may have no room for both."""
+        try:
+            await self._copy_back(now, to)
+        except NoRoom as error:
+            if error.code != Code.QUOTA or now.nlink > 1:
+                raise
+            await self._restoring.check_rewrite(self._plan.doubtful[now.ino], now)
+            await self._restoring.remove(*place, now)
+            self._plan.copied.add(now.ino)
+            await self._restoring.make_room()
+            await self._copy_back(now, to)
+        else:
+            await self._restoring.remove(*place, now)
 
     async def _has_other_item(self, then: Inode) -> bool:
         now = await self._runner.retry(self._view.row, present(then.ino))
@@ -252,8 +267,7 @@ class Stepping:
             if await self._may_return(step.now):
                 await self._rename(place, to)
             else:
-                await self._copy_back(step.now, to)
-                await self._restoring.remove(*place, there)
+                await self._replace_by_copy(step.now, place, to)
         elif there.ino in self._plan.created or (there.nlink > 1 and not there.is_dir):
             await self._restoring.remove(*place, there)
         else:

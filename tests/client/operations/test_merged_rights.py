@@ -77,6 +77,9 @@ class Laptop:
             own = RESTORE_NAME % (await vfs.lookup(1, *names)).ino
             await self.mounts.file(1, own, b"another file")
             await vfs.rename(1, own, 1, *names, 0, trashed=True)
+        elif verb == b"touch":
+            ino, now_ns = (await vfs.lookup(1, *names)).ino, vfs.ledger.clock_ns()
+            vfs.ledger.accept(Setattr(ino, now_ns, mtime_ns=now_ns))
         elif verb == b"released-trash":  # as in the journal of an earlier release
             ino = (await vfs.lookup(1, *names)).ino
             vfs.ledger.accept(Unlink(1, *names, ino, False, vfs.ledger.clock_ns(), trashed=True))
@@ -110,6 +113,7 @@ class Laptop:
         "mv f g; mv g h; new f",
         "ln f g; trash f",
         "released-trash f; new f",
+        "touch f; rm f; new f",
         "ln f a; mv f g",
         "mv f g; new f; sleep",
         "new t; mv f a; mv t f; sleep",

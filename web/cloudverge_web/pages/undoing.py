@@ -10,7 +10,6 @@ from msgspec.structs import replace
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.api.files import Files, Path, names_in, text_of
-from cloudverge_client.api.past import Deletion
 from cloudverge_client.api.resuming import replacement, resume
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -24,10 +23,10 @@ from cloudverge_web.visits import Visit
 
 
 async def before_deleting(visit: Visit, files: Files, selection: Selection) -> Selection:
-    """The selection with all that ``undo`` needs. If a server does not tell, the deletion goes on without it."""
+    """The selection with its shares, for ``undo``. If a server does not tell, the deletion goes on without it."""
     with suppress(CloudVergeError):
         selection = selection._replace(shares=await _shares_in(visit, files, selection))
-    return selection._replace(deletion=Deletion())
+    return selection
 
 
 async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:

@@ -101,7 +101,7 @@ class Lineage:
         """Earlier releases set only ``trashed``, which mounts also do when a program deletes a just saved file."""
         if op.by_user or not (isinstance(op, Unlink) and op.trashed):
             return op.by_user
-        if op.ino in self._mine.created or op.ino in self._mine.written:
+        if op.ino in self._mine.created or op.ino in self._mine.written or op.ino in self._mine.mtimes:
             return False
         row = self._theirs.inode(op.ino)
         return row is None or op.now_ns - max(row.mtime_ns, row.btime_ns) >= YOUNG_NS
