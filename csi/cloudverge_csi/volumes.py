@@ -52,9 +52,13 @@ def _status(mount: MountRecord) -> Status:
     return next(ask(Path(mount.socket), "progress", ANSWER_S))
 
 
+def _plain(text: str) -> str:
+    """Editors and other systems change line ends, which must not make a server look moved."""
+    return "\n".join(text.strip().splitlines())
+
+
 def _address_in(folder: Path) -> tuple[str, str]:
-    """The server and the CA. An operator's editor may have added line ends."""
-    return (folder / "server").read_text().strip(), (folder / "ca.pem").read_text().strip()
+    return _plain((folder / "server").read_text()), _plain((folder / "ca.pem").read_text())
 
 
 def _is_same_cluster(folder: Path, access: Access) -> bool:
@@ -69,7 +73,7 @@ def _is_same_cluster(folder: Path, access: Access) -> bool:
         server, ca = _address_in(folder)
     except FileNotFoundError:  # the driver was killed before it stored the token
         return False
-    return ca == access.ca.strip() and (bool(ca) or server == access.server)
+    return ca == _plain(access.ca) and (bool(ca) or server == _plain(access.server))
 
 
 def _is_useless(mount: MountRecord, access: Access) -> bool:
@@ -79,7 +83,7 @@ def _is_useless(mount: MountRecord, access: Access) -> bool:
         used = (folder / "mounted").read_text()
     except FileNotFoundError:  # the driver of a release has started the mount
         used = "\n".join(_address_in(folder))
-    has_moved = used != f"{access.server}\n{access.ca.strip()}"
+    has_moved = used != f"{_plain(access.server)}\n{_plain(access.ca)}"
     is_replaced = has_moved and status.get("is_away") and _is_same_cluster(folder, access)
     return bool(status.get("right_ended") or is_replaced)
 

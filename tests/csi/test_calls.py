@@ -281,6 +281,7 @@ def test_unsent_changes_of_an_earlier_token_go_to_a_new_address_only_when_the_op
     [
         ("ours", "ours", "second", True),
         ("ours", "theirs", "second", False),
+        ("our\r\nCA\r\n", "our\r\nCA\r\n", "second", True),
         ("ours", "", "second", False),
         ("", "", "second", False),
         ("", "theirs", "second", False),
@@ -294,7 +295,7 @@ def test_a_token_follows_a_new_address_only_for_its_owner_or_under_the_same_ca(
     first = volume._store(volumes.Access("https://old.example", ca, "first"))
     volume._store(volumes.Access("https://new.example", new_ca, new_token))
     wanted = ["https://new.example", new_ca] if is_followed else ["https://old.example", ca]
-    assert [(first / name).read_text() for name in ("server", "ca.pem")] == wanted
+    assert [(first / name).read_bytes().decode() for name in ("server", "ca.pem")] == wanted
 
 
 def test_a_volume_with_the_same_handle_and_another_server_gets_no_running_mount_and_ends_none(node):

@@ -108,3 +108,15 @@ def test_a_file_that_was_written_only_under_its_own_name_comes_back_itself(mount
     mount.sync()
     assert undo(mount, since, "d")["failed"] == []
     assert (texts(mount), (mount / "d/f").stat().st_ino) == ({"f": "first"}, ino)
+
+
+def test_an_open_file_stays_if_the_quota_has_no_room_for_its_copy(mount):
+    (mount / "d/log").write_text(LARGE)
+    mount.sync()
+    since = now(mount)
+    steps = "echo 1 >> log; sync log; mv log log.1; : > log; echo 2 >> log.1"
+    subprocess.run(["sh", "-ec", steps], cwd=mount / "d", check=True)
+    mount.sync()
+    with (mount / "d/log.1").open():
+        assert undo(mount, since, "d")["failed"]
+    assert (mount / "d/log.1").read_text() == LARGE + "1\n2\n"

@@ -168,8 +168,8 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
     ann.do("delete-selected", "top/r", item=["old.txt", "older", "again"])
     who.upload(f"{top}r/again", b"new")
     before = who.trash()
-    for _ in range(2):
-        assert "Restored." in undo(who, who.do("delete", f"{top}r")).text
+    for note in ("Restored. Items that were deleted separately", "Restored."):
+        assert note in undo(who, who.do("delete", f"{top}r")).text
         assert who.listed(f"{top}r") == ["again", "keep.txt"]
         assert who.trash() == before
     assert re.findall(r"</time> by (\S+)</td>", who.get(f"/trash/{who.space}").text) == [ann.name] * 2
@@ -231,7 +231,7 @@ def test_undo_brings_back_no_hard_link_that_was_deleted_before(cluster, ann, oth
     assert httpx.get(f"{link}/raw/salary", timeout=60).status_code == 404
 
 
-def test_undo_covers_two_requests_that_have_deleted_one_folder_together(cluster, ann):
+def test_undo_says_so_if_a_second_request_has_deleted_a_part_of_the_folder(cluster, ann):
     mount = mount_of(cluster, ann.name)
     (mount / "top").mkdir()
     for number in range(1500):
@@ -239,8 +239,9 @@ def test_undo_covers_two_requests_that_have_deleted_one_folder_together(cluster,
     mount.umount()
     with ThreadPoolExecutor(2) as tabs:
         pages = list(tabs.map(lambda _: ann.do("delete", "top"), range(2)))
-    assert "Restored." in undo(ann, next(page for page in pages if 'name="what"' in page.text)).text
-    assert len(os.listdir(cluster.mount(user=ann.name) / "top")) == 1500
+    said = undo(ann, next(page for page in pages if 'name="what"' in page.text)).text
+    is_whole = len(os.listdir(cluster.mount(user=ann.name) / "top")) == 1500
+    assert is_whole != ("deleted separately stay in the trash" in said)
 
 
 def test_undo_says_that_the_link_of_a_file_with_a_hard_link_elsewhere_has_ended(cluster, ann):

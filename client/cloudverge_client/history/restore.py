@@ -15,7 +15,7 @@ import itertools
 import os
 import stat
 from collections import Counter
-from collections.abc import Callable, Collection, Iterable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from typing import Final, NamedTuple
 
 import trio
@@ -26,7 +26,7 @@ from cloudverge_client.history.comparing import same_attributes, same_contents, 
 from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
 from cloudverge_client.history.ownversions import OwnVersions
-from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, may_be_database
+from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, logs_last, may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers
 from cloudverge_client.history.restorenotices import Notices
 from cloudverge_client.journal.accept import Ledger
@@ -183,13 +183,13 @@ class Restoring:
                 return self.logs.refused(jobs)
             incomplete = await self._prepare(jobs, logs)
             self._progress = begin_work("restoring", self._total)
-            waiting = [_logs_last(jobs, logs)]
+            waiting = [logs_last(jobs, logs)]
             while waiting:
                 count = self.count
                 await self._pass(waiting, left)
                 if self.count > count and left.lacks_room:
                     await self.make_room()
-                    waiting, left = [_logs_last(left.jobs, filter(is_log, left.jobs))], Leftovers()
+                    waiting, left = [logs_last(left.jobs, filter(is_log, left.jobs))], Leftovers()
             async for folder, job in paced(self._folders.between()):
                 await self.set_attributes(job.source, folder)
                 del self._folders[folder]
@@ -346,12 +346,12 @@ class Restoring:
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
                 continue  # ``_load_links`` has counted it
-            if self._is_wanted(source, each) and each not in links:
+            if each not in links and self._is_wanted(source, each, inode.ino):
                 below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
             await pace.give_way()
-        below.extend(link for link in links.items() if self._is_wanted(source, link[0]))
+        below.extend(link for link in links.items() if self._is_wanted(source, *link))
         if there is None or not there.is_dir:
             if there is not None:
                 await self.remove(parent, name, there)
@@ -370,11 +370,11 @@ class Restoring:
         logs = await self.logs.fitting_among(jobs)
         restored = (each for each in cut if not each.endswith(LOGS) or (folder, each) in self.logs.places)
         self._cut.update(database_of((folder, each)) for each in restored)
-        return _logs_last(jobs, logs)
+        return logs_last(jobs, logs)
 
-    def _is_wanted(self, folder: int, name: bytes) -> bool:
+    def _is_wanted(self, folder: int, name: bytes, ino: int) -> bool:
         only = self._manner.only
-        return only is None or only.has_name(present(folder), name)
+        return only is None or only.brings_back(present(folder), name, present(ino))
 
     async def _put_part(self, row: Inode, job: Job) -> None:
         """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
@@ -650,6 +650,10 @@ class Restoring:
         """Raise unless the quota lets ``now`` get the contents of ``row``."""
         await self._runner.retry(self._check_room, _stored(row) - _stored(now), False)
 
+    def is_open(self, ino: int) -> bool:
+        """Whether a program on this device has the file open, so that its removal would free no quota."""
+        return self._handles.keeps(ino)
+
     async def _clone(self, source: int, ino: int, size: int) -> None:
         handles, done = self._handles, 0
         taken = handles.open_file(source, 0, os.O_RDONLY, True)
@@ -683,11 +687,6 @@ class Restoring:
         for op in ops:
             self._note_inode(ino)
             self._ledger.accept(op)
-
-
-def _logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
-    """The jobs that are no logs, and then ``logs``: a log must stay away if its database cannot come back."""
-    return itertools.chain(itertools.filterfalse(is_log, jobs), logs)
 
 
 def _stored(row: Inode) -> int:

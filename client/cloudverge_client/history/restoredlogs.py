@@ -1,7 +1,8 @@
 """Chooses the logs that a restore brings back with a database, and those that it leaves out. It changes no file."""
 
+import itertools
 import os
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Callable, Iterable, Iterator, Mapping
 
 from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.restorejob import Job, Leftovers
@@ -14,6 +15,11 @@ from cloudverge_client.scratch import ScratchList
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
+
+
+def logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
+    """The jobs that are no logs, and then ``logs``: a log must stay away if its database cannot come back."""
+    return itertools.chain(itertools.filterfalse(is_log, jobs), logs)
 
 
 class RestoredLogs:

@@ -141,7 +141,7 @@ class Stepping:
             if kind == "remove" and await self._rows.row(now.ino) is None:
                 return  # its program has deleted it
             if now.ino in self._plan.copied and await self._rows.row(now.ino) is None:
-                return await self._copy_back(now, place) if kind in ("link", "rename") else None
+                return await self._copy_of_removed(step, now, place)
             await self._runner.change(self._check, now)
         if await self._lock_database(step) and now is not None:
             await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
@@ -193,18 +193,30 @@ class Stepping:
         await self._restoring.put_file(self._plan.doubtful[now.ino], *place)
         self._plan.copied.add(now.ino)
 
-    async def _replace_by_copy(self, now: Inode, place: Place, to: Place) -> None:
+    async def _copy_of_removed(self, step: Step, now: Inode, place: Place) -> None:
+        """A step for a file that has given way to its copy."""
+        if step.kind == "rename":
+            self._plan.aside.pop(step.place, None)
+        if step.kind in ("link", "rename"):
+            try:
+                await self._copy_back(now, place)
+            except NoRoom as error:
+                raise NoRoom(
+                    error.code, f"{error.message}; the file is in the trash: make room, and undo again"
+                ) from None
+
+    async def _replace_by_copy(self, step: Step, now: Inode, place: Place, to: Place) -> None:
         """The copy comes first, so that a failure leaves the file in place. But the quota may have no room for both."""
         try:
             await self._copy_back(now, to)
         except NoRoom as error:
-            if error.code != Code.QUOTA or now.nlink > 1:
+            if error.code != Code.QUOTA or now.nlink > 1 or self._restoring.is_open(now.ino):
                 raise
             await self._restoring.check_rewrite(self._plan.doubtful[now.ino], now)
             await self._restoring.remove(*place, now)
             self._plan.copied.add(now.ino)
             await self._restoring.make_room()
-            await self._copy_back(now, to)
+            await self._copy_of_removed(step, now, to)
         else:
             await self._restoring.remove(*place, now)
 
@@ -267,7 +279,7 @@ class Stepping:
             if await self._may_return(step.now):
                 await self._rename(place, to)
             else:
-                await self._replace_by_copy(step.now, place, to)
+                await self._replace_by_copy(step, step.now, place, to)
         elif there.ino in self._plan.created or (there.nlink > 1 and not there.is_dir):
             await self._restoring.remove(*place, there)
         else:

@@ -31,15 +31,18 @@ class Deletion:
     def __init__(self) -> None:
         self._keys = ScratchMap[bytes, None]()
         self.count = 0  # of names
+        self.has_spared = False  # an undo has left a name in the trash
 
     def add(self, parent: int, name: bytes, ino: int) -> None:
         """This name of the inode ``ino`` has been deleted."""
-        self._keys[b"%d" % ino] = self._keys[b"%d/%s" % (parent, name)] = None
+        self._keys[b"%d" % ino] = self._keys[b"%d/%d/%s" % (parent, ino, name)] = None
         self.count += 1
 
-    def has_name(self, parent: int, name: bytes) -> bool:
-        """Whether this name has been deleted."""
-        return b"%d/%s" % (parent, name) in self._keys
+    def brings_back(self, parent: int, name: bytes, ino: int) -> bool:
+        """Whether an undo restores this name, which it has found in a deleted folder."""
+        is_own = b"%d/%d/%s" % (parent, ino, name) in self._keys
+        self.has_spared |= not is_own
+        return is_own
 
     def __contains__(self, ino: int) -> bool:
         return b"%d" % ino in self._keys
@@ -104,8 +107,16 @@ class Removal:
             self._levels.append(_Level(parent, name, inode.ino))
             self._names.emptying[self].add(inode.ino)
             return
-        await self._names.remove(parent, name, lambda: self._check_file(parent, name), trashed=self._trashed)
-        await self._deleted(parent, name, inode.ino)
+        removed = inode.ino
+
+        def check() -> None:
+            nonlocal removed
+            self._check_way()
+            removed = self._names.inode_at(parent, name)  # a save may have replaced the file since the lookup
+            self._check(removed)
+
+        await self._names.remove(parent, name, check, trashed=self._trashed)
+        await self._deleted(parent, name, removed, inode.ino)
 
     async def _go_on(self, level: _Level) -> None:
         """List more names, or delete the emptied folder."""
@@ -123,11 +134,7 @@ class Removal:
             del self._levels[depth:]
             raise
         del self._levels[depth:]
-        await self._deleted(level.parent, level.name, level.ino)
-
-    def _check_file(self, parent: int, name: bytes) -> None:
-        self._check_way()
-        self._check(self._names.inode_at(parent, name))
+        await self._deleted(level.parent, level.name, level.ino, level.ino)
 
     def _check_way(self) -> None:
         for depth, level in enumerate(self._levels):
@@ -135,8 +142,8 @@ class Removal:
                 del self._levels[depth:]
                 raise Refused(Code.NOT_FOUND, "the folder has been moved")
 
-    async def _deleted(self, parent: int, name: bytes, ino: int) -> None:
+    async def _deleted(self, parent: int, name: bytes, ino: int, looked_up: int) -> None:
         if self._deletion is not None:
             self._deletion.add(parent, name, ino)
         if self._levels:  # the kernel may never have known what is below the first name
-            await self._names.forget([(ino, 1)])
+            await self._names.forget([(looked_up, 1)])

@@ -86,17 +86,15 @@ async def _delete(asked: Asked) -> str:
         return asked.url(selection.folder, "already-gone")
     async for name in paced(selection.items):
         await asked.visit.check_unlocked(files, (*selection.folder, name))
-    user, selections = asked.visit.who.key, asked.selections
-    selection = selections.continuing(user, await before_deleting(asked.visit, files, selection))
-    key = selections.add(user, selection)
+    selection = await before_deleting(asked.visit, files, selection)
     try:
         async for name in paced(selection.items):
             with unless_gone():
                 await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
                 await files.delete((*selection.folder, name), deletion=selection.deletion)
     finally:
-        selections.add(user, selection, key)
         await files.store(await files.find(selection.folder))
+    key = asked.selections.add(asked.visit.who.key, selection)
     return notice_url(asked.url(selection.folder), "deleted", len(selection.items), undo=key)
 
 
@@ -107,7 +105,7 @@ async def _undo(asked: Asked) -> str:
     selection = await relocated(asked.visit, selection)
     if selection.moved:
         return await move_back(asked.visit, selection)
-    note = "restored" if await undo(asked.visit, asked.upload_links, selection) else "unshared"
+    note = await undo(asked.visit, asked.upload_links, selection)
     return notice_url(url_of("files", *selection[:2]), note, len(selection.items))
 
 

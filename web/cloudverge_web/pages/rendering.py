@@ -53,6 +53,11 @@ NOTES: Final = {
     "unshared": N_(
         "Restored, but some shares, links or machine tokens have ended. Those who made them can share again."
     ),
+    "restored-own": N_("Restored. Items that were deleted separately stay in the trash."),
+    "unshared-own": N_(
+        "Restored, but some shares, links or machine tokens have ended. Those who made them can share again. "
+        "Items that were deleted separately stay in the trash."
+    ),
     "share-end": N_("The access has ended."),
     "moved": N_("Moved."),
     "moved-back": N_("Moved back."),

@@ -64,32 +64,11 @@ class Selections:
     def __init__(self) -> None:
         self._held: TTLCache[tuple[str, str], Selection] = TTLCache(NAMES_MAX, KEPT_S, getsizeof=_weight)
 
-    def add(self, user: str, selection: Selection, key: str = "") -> str:
-        """Keep a selection; returns its key. With the ``key`` of a deletion that has grown, count it again."""
-        key = key or secrets.token_hex(8)
+    def add(self, user: str, selection: Selection) -> str:
+        """Keep a selection; returns its key."""
+        key = secrets.token_hex(8)
         self._held[user, key] = selection
         return key
-
-    def continuing(self, user: str, selection: Selection) -> Selection:
-        """A selection that is about to be deleted, with what earlier requests have noted about its items.
-
-        After a failure, or in a second tab, two requests each delete a part of one folder. An undo must cover both.
-        """
-        for (owner, _), earlier in self._held.items():
-            if earlier.deletion is None or (owner, *earlier[:2]) != (user, *selection[:2]):
-                continue
-            if not earlier.items.items().isdisjoint(selection.items.items()):
-                depth, shares = (
-                    len(selection.folder),
-                    {grant.id: (path, grant) for path, grant in selection.shares},
-                )
-                shares |= {
-                    grant.id: (path, grant)
-                    for path, grant in earlier.shares
-                    if path[depth] in selection.items and grant.id not in shares
-                }
-                return selection._replace(shares=tuple(shares.values()), deletion=earlier.deletion)
-        return selection._replace(deletion=Deletion())
 
     def find(self, user: str, key: str, advice: str) -> Selection:
         """The selection with this key. Raises Refused(NOT_FOUND) with the ``advice``."""

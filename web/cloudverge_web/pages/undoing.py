@@ -10,6 +10,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.account.answers import Grant
 from cloudverge_client.api.files import Files, Path, names_in, text_of
+from cloudverge_client.api.past import Deletion
 from cloudverge_client.api.resuming import replacement, resume
 from cloudverge_client.words.reach import UPLOADS
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -23,14 +24,18 @@ from cloudverge_web.visits import Visit
 
 
 async def before_deleting(visit: Visit, files: Files, selection: Selection) -> Selection:
-    """The selection with its shares, for ``undo``. If a server does not tell, the deletion goes on without it."""
+    """The selection with all that ``undo`` needs. If a server does not tell, the deletion goes on without it."""
     with suppress(CloudVergeError):
         selection = selection._replace(shares=await _shares_in(visit, files, selection))
-    return selection
+    return selection._replace(deletion=Deletion())
 
 
-async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:
-    """Bring the deleted items back. Returns whether all their known shares work again."""
+async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) -> str:
+    """Bring the deleted items back. Returns the note for the page.
+
+    Two tabs, or a retry after a failure, can each have deleted a part of a folder. Only the part of this request comes
+    back, because a share may be younger than the other part. The note then says where the rest is.
+    """
     files = await visit.files(selection.place)
     # A share goes only to the copy of its own inode, never to a newer file or folder with that name.
     copies = {grant.root: 0 for _, grant in selection.shares}
@@ -46,7 +51,8 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
             for path, grant in selection.shares
         ]
         visit.forget_places()  # for the marks of shared items
-    return all(resumed)
+    note = "restored" if all(resumed) else "unshared"
+    return f"{note}-own" if selection.deletion and selection.deletion.has_spared else note
 
 
 async def _at(files: Files, path: Path) -> Inode | None:
