@@ -13,6 +13,7 @@ from cloudverge_client.account.answers import Grant
 from cloudverge_client.history.trashreturns import UNDO_S, TrashReturns
 from cloudverge_mount.process.returnedshares import GIVE_UP_S, TOLD_MAX, ReturnedShares
 from cloudverge_protocol.errors import Code, Unavailable
+from tests.devices.test_offline import come_back, go_offline
 from tests.fixtures.cluster import program
 from tests.fixtures.sharing import Sharer
 from tests.fixtures.waiting import wait_until
@@ -251,9 +252,30 @@ async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
         shares._tell(Grant(number, "link", 1, number, by="ann"), str(number))
 
 
-def test_an_undo_covers_both_attempts_of_a_move_that_had_failed_halfway():
+def test_a_move_that_has_taken_several_attempts_cannot_be_undone():
     returns = TrashReturns()
     returns.arrived = trio.Event()
     returns.trashed(5).add(5, b"a", 6)
-    returns.trashed(5).add(1, b"top", 5)
-    assert [ino for ino in range(9) if ino in returns.undone_by(5)] == [5, 6]
+    for _ in range(2):
+        returns.trashed(5).add(1, b"top", 5)
+        assert 5 not in returns.undone_by(5)
+
+
+def test_a_folder_that_went_to_the_trash_offline_comes_back_whole_after_a_merge(cluster, ann, owner):
+    other = ann.mount()
+    os.listdir(owner / "top"), os.listdir(owner / TRASH / "files")
+    go_offline(cluster, owner)
+    for old, new in (("0.txt", "t"), ("1.txt", "0.txt"), ("t", "1.txt")):
+        (owner / "top" / old).rename(owner / "top" / new)
+    move(owner / "top", owner / TRASH / "files/top")
+    os.kill(owner.pid, signal.SIGSTOP)
+    try:
+        come_back(cluster, other)
+        (other / "top/0.txt").chmod(0o600)
+        other.sync()
+    finally:
+        os.kill(owner.pid, signal.SIGCONT)
+    come_back(cluster, owner)
+    wait_until(lambda: "top" in os.listdir(owner / TRASH / "files"))
+    undo(owner, "top")
+    assert {(owner / "top" / name).read_text() for name in ("0.txt", "1.txt")} == {"top 0", "top 1"}

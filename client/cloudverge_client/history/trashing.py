@@ -22,6 +22,7 @@ from cloudverge_client.operations.removal import Removal
 from cloudverge_client.pacing import Pace
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.operations import Operation, Rename
 
 LISTED_S: Final = 5.0  # to wait until the metaserver lists the file in the trash
 
@@ -52,7 +53,9 @@ class Trashing:
             await self._barriers.sync(await self._uploads_outside(inode.ino))
         if contact.is_away:
             await self._check_tree(inode)
-        deletion = self._returns.trashed(inode.ino)
+        # A merge can drop unsent renames, and delete other names instead. An undo would leave those in the trash.
+        may_differ = contact.is_away and inode.is_dir and any(isinstance(op, Rename) for op in self._unsent())
+        deletion = self._returns.trashed(inode.ino, can_be_undone=not may_differ)
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
                 self._names, self._listing, trashed=True, check=self._check_sent, deletion=deletion
@@ -60,11 +63,13 @@ class Trashing:
         with trio.move_on_after(LISTED_S), contact.limited(0), contextlib.suppress(CloudVergeError):
             await self._shipper.barrier()
 
+    def _unsent(self) -> tuple[Operation, ...]:
+        entries, held = self._ledger.unsent()
+        return (*(entry.op for entry in entries), *(each.op for each in held))
+
     async def _check_tree(self, top: Inode) -> None:
         """Fail before the first deletion, also for a folder whose names this device does not know."""
-        entries, held = self._ledger.unsent()
-        ops = (*(entry.op for entry in entries), *(each.op for each in held))
-        written = {ino for op in ops for ino in content_changed(op)}
+        written = {ino for op in self._unsent() for ino in content_changed(op)}
         todo, pace = [top], Pace()
         while todo:
             inode = todo.pop()

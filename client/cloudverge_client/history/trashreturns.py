@@ -47,15 +47,17 @@ class TrashReturns:
         finally:
             self._wanted.pop(item, None)
 
-    def trashed(self, item: int) -> Deletion:
+    def trashed(self, item: int, *, can_be_undone: bool = True) -> Deletion:
         """A move to the trash begins. It adds each name to the result as it goes.
 
-        After an attempt that has failed halfway, the result is the record of that one, so that an undo covers both.
+        A second attempt cannot be undone. The rest of the folder may have been shared since the first one, so the
+        whole folder must come back without its rights.
         """
         self._expire()
-        _, deletion = self._moves.pop(item, (0.0, self._wanted.get(item) or Deletion()))
+        deletion = self._wanted.get(item) or Deletion()
+        is_first = self._moves.pop(item, None) is None
         if self.arrived is not None:
-            self._moves[item] = self._clock(), deletion
+            self._moves[item] = self._clock(), deletion if is_first and can_be_undone else Deletion()
         return deletion
 
     def may_be_undone(self, ino: int) -> bool:
