@@ -252,16 +252,17 @@ async def test_a_mount_says_that_more_rights_have_ended_than_it_names():
         shares._tell(Grant(number, "link", 1, number, by="ann"), str(number))
 
 
-def test_a_move_that_has_taken_several_attempts_cannot_be_undone():
+def test_an_undo_covers_only_the_last_attempt_of_a_move_and_knows_that():
     returns = TrashReturns()
     returns.arrived = trio.Event()
     returns.trashed(5).add(5, b"a", 6)
-    for _ in range(2):
-        returns.trashed(5).add(1, b"top", 5)
-        assert 5 not in returns.undone_by(5)
+    assert not returns.undone_by(5).may_lack_names
+    returns.trashed(5).add(1, b"top", 5)
+    assert [ino for ino in range(9) if ino in returns.undone_by(5)] == [5]
+    assert returns.undone_by(5).may_lack_names
 
 
-def test_a_folder_that_went_to_the_trash_offline_comes_back_whole_after_a_merge(cluster, ann, owner):
+def test_an_undo_says_so_if_a_merge_has_deleted_other_names_and_these_stay_in_the_trash(cluster, ann, owner):
     other = ann.mount()
     os.listdir(owner / "top"), os.listdir(owner / TRASH / "files")
     go_offline(cluster, owner)
@@ -278,4 +279,6 @@ def test_a_folder_that_went_to_the_trash_offline_comes_back_whole_after_a_merge(
     come_back(cluster, owner)
     wait_until(lambda: "top" in os.listdir(owner / TRASH / "files"))
     undo(owner, "top")
+    wait_until(lambda: "some of its files have stayed there" in str(owner.status()["degraded"]))
+    program("cv", "restore", owner / "top")
     assert {(owner / "top" / name).read_text() for name in ("0.txt", "1.txt")} == {"top 0", "top 1"}

@@ -53,9 +53,9 @@ class Trashing:
             await self._barriers.sync(await self._uploads_outside(inode.ino))
         if contact.is_away:
             await self._check_tree(inode)
-        # A merge can drop unsent renames, and delete other names instead. An undo would leave those in the trash.
-        may_differ = contact.is_away and inode.is_dir and any(isinstance(op, Rename) for op in self._unsent())
-        deletion = self._returns.trashed(inode.ino, can_be_undone=not may_differ)
+        deletion = self._returns.trashed(inode.ino)
+        # A merge can drop unsent renames, and delete other names instead.
+        deletion.may_lack_names |= contact.is_away and any(isinstance(op, Rename) for op in self._unsent())
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
                 self._names, self._listing, trashed=True, check=self._check_sent, deletion=deletion

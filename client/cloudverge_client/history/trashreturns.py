@@ -47,17 +47,16 @@ class TrashReturns:
         finally:
             self._wanted.pop(item, None)
 
-    def trashed(self, item: int, *, can_be_undone: bool = True) -> Deletion:
+    def trashed(self, item: int) -> Deletion:
         """A move to the trash begins. It adds each name to the result as it goes.
 
-        A second attempt cannot be undone. The rest of the folder may have been shared since the first one, so the
-        whole folder must come back without its rights.
+        The names of an attempt that has stopped halfway are not included: the folder may have been shared since.
         """
         self._expire()
         deletion = self._wanted.get(item) or Deletion()
-        is_first = self._moves.pop(item, None) is None
+        deletion.may_lack_names |= self._moves.pop(item, None) is not None
         if self.arrived is not None:
-            self._moves[item] = self._clock(), deletion if is_first and can_be_undone else Deletion()
+            self._moves[item] = self._clock(), deletion
         return deletion
 
     def may_be_undone(self, ino: int) -> bool:

@@ -32,6 +32,7 @@ class Deletion:
         self._keys = ScratchMap[bytes, None]()
         self.count = 0  # of names
         self.has_spared = False  # an undo has left a name in the trash
+        self.may_lack_names = False  # the user's one act may have deleted more than these
 
     def add(self, parent: int, name: bytes, ino: int) -> None:
         """This name of the inode ``ino`` has been deleted."""

@@ -27,7 +27,7 @@ if TYPE_CHECKING:
 TOLD_S: Final = 3600.0  # for so long, cv status names a right that has ended
 TOLD_MAX: Final = 100
 GIVE_UP_S: Final = 3600.0  # without an answer; the waiting restores would otherwise pile up
-MORE, UNCHECKED = -1, -2  # keys of notices that are about no single grant
+MORE, UNCHECKED, PARTIAL = -1, -2, -3  # keys of notices that are about no single grant
 RETRIES: Final = RetryPolicy(1.0, 60.0)
 
 _log = structlog.get_logger()
@@ -53,9 +53,9 @@ class ReturnedShares:
 
     def problems(self) -> list[Problem]:
         """For the status."""
-        return problems(ProblemKind.SHARE_ENDED, *self._ended.values()) + problems(
-            ProblemKind.OTHER, self._trouble
-        )
+        ended = [text for key, text in self._ended.items() if key != PARTIAL]
+        others = self._trouble, self._ended.get(PARTIAL, "")
+        return problems(ProblemKind.SHARE_ENDED, *ended) + problems(ProblemKind.OTHER, *others)
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -87,6 +87,8 @@ class ReturnedShares:
 
     async def _settle(self, people: "People", returns: TrashReturns) -> None:
         restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
+        if any(each.undone and each.undone.may_lack_names and each.undone.has_spared for each in restores):
+            self._ended[PARTIAL] = _partial()
         grants = [
             each
             for each in await people.grants(exact=True)
@@ -160,6 +162,10 @@ def _ended(grant: "Grant", path: str, user: str) -> str:
     what = f'its token "{grant.label}"' if grant.kind == "token" else what
     advice = "share it again" if grant.by == user else f"ask {grant.by} to share it again"
     return f"{path} is back from the trash, but {what} has ended: {advice}"
+
+
+def _partial() -> str:
+    return "a folder is back from the trash, but some of its files have stayed there: see cv trash"
 
 
 def _more() -> str:
