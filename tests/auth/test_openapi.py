@@ -21,7 +21,15 @@ pytestmark = pytest.mark.anyio
 CHECKS = "not_a_server_error,status_code_conformance,content_type_conformance,response_schema_conformance"
 EXAMPLES = 4
 WITHIN_S = 400
-CONFIG = '[headers]\nAuthorization = "Bearer ${CV_TOKEN}"\n'
+CONFIG = """
+[headers]
+Authorization = "Bearer ${CV_TOKEN}"
+
+# No metaserver runs in these tests, so an exact list rightly fails with 503.
+[[operations]]
+include-name = "GET /v1/grants"
+parameters = { exact = "false" }
+"""
 
 
 @contextlib.asynccontextmanager
