@@ -49,6 +49,8 @@ BATCH_EXTENTS_MAX: Final = 100_000  # in all writes of a batch
 BATCH_RECEIPTS_MAX: Final = 10_000
 AVOIDED_MAX: Final = 1_000  # servers that a mount may wish to avoid
 OBJECTS_AT_ONCE: Final = 64  # in one REPLICA_STAT or REPLICA_DELETE to a gateway
+# Replicas in one REPLICA_STAT. Each opens a file, and a hard disk opens only about 100 files in a second.
+REPLICAS_AT_ONCE: Final = 100
 FORMER_DEVICES_MAX: Final = 1_000  # that auth lists for a user
 LIST_PARTS: Final = 256  # in which a chunkserver lists its chunks
 MAX_READ_BYTES: Final = 4 * 1024 * 1024  # of one READ frame's body

@@ -3,6 +3,7 @@
 import errno
 import os
 import threading
+from collections import OrderedDict
 from pathlib import Path
 
 import pytest
@@ -93,4 +94,24 @@ def test_threads_can_use_and_close_files_at_the_same_time(opener):
     for thread in threads:
         thread.join()
     assert not failures
+    files.close()
+
+
+def test_making_room_looks_only_at_the_oldest_descriptors(opener):
+    class Counted(OrderedDict):
+        seen = 0
+
+        def items(self):
+            for each in super().items():
+                self.seen += 1
+                yield each
+
+    files: Descriptors[int] = Descriptors(200)
+    files._open = Counted()
+    pinned = files.acquire(0, opener)
+    for key in range(1, 210):
+        files.release(files.acquire(key, opener))
+    assert (len(files), is_open(pinned.fd)) == (200, True)
+    assert files._open.seen <= 2 * 10
+    files.release(pinned)
     files.close()

@@ -37,6 +37,7 @@ from cloudverge_protocol.ids import (
     BLOCK_BYTES,
     CHUNK_BYTES,
     OBJECTS_AT_ONCE,
+    REPLICAS_AT_ONCE,
     ChunkId,
     InodeId,
     ServerId,
@@ -54,7 +55,6 @@ from cloudverge_protocol.messages import (
 )
 from cloudverge_protocol.ranges import Ranges, common
 
-ASKED_AT_ONCE: Final = 1000
 VERIFY_WITHIN_S: Final = 60.0
 FILES_MAX: Final = 500
 CHUNKS_MAX: Final = 500  # with too few copies
@@ -312,7 +312,7 @@ class FileHealth:
     async def _ask(
         self, place: Place, asked: list[asyncpg.Record], away: set[ServerId]
     ) -> list[tuple[ChunkId, Copy]]:
-        copies, at_once = [], OBJECTS_AT_ONCE if asked[0].get("bucket") else ASKED_AT_ONCE
+        copies, at_once = [], OBJECTS_AT_ONCE if asked[0].get("bucket") else REPLICAS_AT_ONCE
         for at in range(0, len(asked), at_once):
             part = asked[at : at + at_once]
             states = await self._states(place, [row["chunk"] for row in part], away)

@@ -21,7 +21,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.bucketcalls import Calls
 from cloudverge_metaserver.upkeep.bucketlisting import Listing
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import ServerId, SpaceId
+from cloudverge_protocol.ids import REPLICAS_AT_ONCE, ServerId, SpaceId
 from cloudverge_protocol.messages import FrameType, Place, ReplicaStat, ReplicaStates
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -68,19 +68,22 @@ class Inventory:
         for row in rows:
             by_server[Place(ServerId(row["server"]), row["host"], row["frame_port"])].append(row)
         for place, listed in by_server.items():
-            await self._compare(place, listed)
+            for at in range(0, len(listed), REPLICAS_AT_ONCE):
+                if not await self._compare(place, listed[at : at + REPLICAS_AT_ONCE]):
+                    break
         goes_on = len(rows) == AT_ONCE
         self._after = (rows[-1]["chunk"], rows[-1]["server"]) if goes_on else (0, 0)
         return goes_on
 
-    async def _compare(self, place: Place, listed: list[asyncpg.Record]) -> None:
+    async def _compare(self, place: Place, listed: list[asyncpg.Record]) -> bool:
+        """Returns whether the server has answered."""
         ticket = self._desk.control(place.server, time.time())
         question = ReplicaStat(ticket, tuple(row["chunk"] for row in listed))
         try:
             found = await self._links.call(place, FrameType.REPLICA_STAT, question, ReplicaStates)
         except CloudVergeError as error:
             _log.info("replicas not compared", server=place.server, reason=error.message)
-            return
+            return False
         missing: dict[SpaceId, list[int]] = defaultdict(list)
         for row, state in zip(listed, found.states, strict=True):
             if not confirms(state, row["sealed_length"]):
@@ -89,3 +92,4 @@ class Inventory:
             _log.warning("replicas are missing", server=place.server, space=space, chunks=len(chunks))
             async with self._database.on_space(space) as connection:
                 await connection.execute(_BAD, place.server, chunks, listed[0]["at"])
+        return True

@@ -21,7 +21,7 @@ from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import OBJECTS_AT_ONCE, ChunkId, ServerId
+from cloudverge_protocol.ids import OBJECTS_AT_ONCE, REPLICAS_AT_ONCE, ChunkId, ServerId
 from cloudverge_protocol.messages import (
     FrameType,
     ReplicaStat,
@@ -32,7 +32,6 @@ from cloudverge_protocol.messages import (
 AGAIN_AFTER_S: Final = 3600.0
 FAILED_AGAIN_AFTER_S: Final = 30.0
 KNOWN_MAX: Final = 500_000
-AT_ONCE: Final = 1000
 
 _SOUGHT: Final = """
     select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length,
@@ -105,7 +104,7 @@ class MovedCopies:
         async with self._database.connection() as connection:
             rows = [row for row in await connection.fetch(_SOUGHT, list(chunks)) if row["length"]]
         for server in [row for row in await self._servers.with_gateways() if not row.state.silent]:
-            now_s, at_once = time.monotonic(), OBJECTS_AT_ONCE if server.bucket else AT_ONCE
+            now_s, at_once = time.monotonic(), OBJECTS_AT_ONCE if server.bucket else REPLICAS_AT_ONCE
             due = [
                 row
                 for row in rows

@@ -33,8 +33,8 @@ from cloudverge_mount.process.openvaults import close_at_shutdown
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
     is_listed,
+    own_socket,
     registered,
-    runtime_folder,
     write_record,
 )
 from cloudverge_mount.process.servedspace import ServedSpace
@@ -99,7 +99,7 @@ class MountProcess:
     def _taken(self, entry: Entry, folder: CacheFolder) -> dict[str, int]:
         self._entry = entry
         self._log_to(folder.path)
-        where = (folder.path, runtime_folder() / f"{os.getpid()}.sock")
+        where = (folder.path, own_socket())
         self._record = record_of(self._config, entry.identity.user, entry.ticket, entry.space_name, *where)
         remember(self._record)
         return {}
@@ -164,7 +164,7 @@ class MountProcess:
             if is_listed(self._record) or not self._is_listed:
                 continue
             try:
-                control = str(runtime_folder() / f"{os.getpid()}.sock")
+                control = str(own_socket())
                 await nursery.start(self._control_at(control).run)
                 self._record = replace(self._record, socket=control)
                 listed.enter_context(registered(self._record))

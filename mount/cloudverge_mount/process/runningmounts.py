@@ -1,10 +1,13 @@
 """The mounts of this user: a small file for each in the runtime folder, next to the control socket.
 
-The process of a mount writes the file when the space is mounted, and removes it at the end. If the process is gone,
-the next command that reads the file removes it. The folder is private (0700), so its contents are trusted.
+The process of a mount writes the file when the space is mounted, and removes it at the end. If the process is gone
+and its socket refuses connections, the next command that reads the file removes it. A command in another pid namespace
+cannot see the process, so it does not list the mount, but it leaves the files alone.
+The folder is private (0700), so its contents are trusted.
 """
 
 import os
+import socket
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -53,6 +56,19 @@ def is_alive(record: MountRecord) -> bool:
     return record.started != 0 and start_time(record.pid) == record.started
 
 
+def is_listening(record: MountRecord) -> bool:
+    """Whether a process may still serve the socket of this record, perhaps in another pid namespace."""
+    try:
+        with socket.socket(socket.AF_UNIX) as client:
+            client.setblocking(False)
+            client.connect(record.socket)
+    except (ConnectionRefusedError, FileNotFoundError):
+        return False
+    except OSError:  # for example, the process is frozen and its queue of connections is full
+        pass
+    return True
+
+
 def _candidates() -> Iterator[Path]:
     """All possible folders of records. The environment of a reader can differ from that of the mount."""
     if os.geteuid() == 0:
@@ -86,6 +102,15 @@ def runtime_folder() -> Path:
         Code.INVALID,
         "there is no private folder for control sockets: set XDG_RUNTIME_DIR to a folder of your own",
     )
+
+
+def own_socket() -> Path:
+    """The control socket of this process. Two containers that share the folder can have the same pids."""
+    try:
+        namespace = os.stat("/proc/self/ns/pid").st_ino
+    except OSError:
+        namespace = 0
+    return runtime_folder() / f"{os.getpid():x}-{namespace & 0xFFF:x}.sock"
 
 
 @contextmanager
@@ -133,6 +158,9 @@ def _read(file: Path) -> MountRecord | None:
         return None
     if is_alive(record):
         return record
+    # A container can have the folder at another path than the record names.
+    if is_listening(msgspec.structs.replace(record, socket=str(file.with_suffix(".sock")))):
+        return None
     for stale in (file, file.with_suffix(".sock"), *(Path(share.socket) for share in record.shares)):
         stale.unlink(missing_ok=True)
     return None

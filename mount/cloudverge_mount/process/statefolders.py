@@ -22,7 +22,13 @@ from cloudverge_client.space.cachefolder import Home, folder_names
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_at
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, with_shares
+from cloudverge_mount.process.runningmounts import (
+    MountRecord,
+    all_mounts,
+    is_alive,
+    is_listening,
+    with_shares,
+)
 from cloudverge_protocol import jsontext
 
 MOVED: Final = b"moved to "
@@ -167,7 +173,7 @@ def unmounted() -> list[Unmounted]:
 
 
 def _is_dead(last: MountRecord, running: Sequence[MountRecord]) -> bool:
-    if is_alive(last) or any(each.mountpoint == last.mountpoint for each in running):
+    if is_alive(last) or is_listening(last) or any(each.mountpoint == last.mountpoint for each in running):
         return False
     there = mounted_at(Path(last.mountpoint))
     return there is not None and there.kind == "fuse.cloudverge"

@@ -6,6 +6,7 @@ import socket
 import subprocess
 import sys
 import threading
+from pathlib import Path
 
 import pytest
 import structlog
@@ -15,7 +16,7 @@ from cloudverge_cli.commands.terminal import show
 from cloudverge_client.servers.inodenumbers import IdRange
 from cloudverge_client.space.cachefolder import CacheFolder, Home, default_cache_folder
 from cloudverge_client.words.pendingwork import pending_in_words
-from cloudverge_mount.process import logs
+from cloudverge_mount.process import logs, runningmounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.runningmounts import (
@@ -147,6 +148,31 @@ def test_the_files_of_a_killed_mount_are_removed(runtime):
     child.wait()
     assert all_mounts() == []
     assert list(runtime.iterdir()) == []
+
+
+def test_a_command_that_cannot_see_the_process_of_a_mount_leaves_its_files_alone(runtime, monkeypatch):
+    runtime_folder()
+    record = record_of(os.getpid(), runtime)
+    with Served(Path(record.socket), quick), registered(record):
+        with monkeypatch.context() as other_namespace:
+            other_namespace.setattr(runningmounts, "start_time", lambda _: 0)
+            assert all_mounts() == []
+        assert all_mounts() == [record]
+        assert next(ask(Path(record.socket), "status"))["servers"] == []
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_mounts_with_equal_pids_in_two_containers_have_different_sockets():
+    if subprocess.run(["unshare", "-pf", "--mount-proc", "true"], capture_output=True).returncode:
+        pytest.skip("needs the right to make namespaces")
+    script = f"from {runningmounts.__name__} import own_socket; print(own_socket(), flush=True); input()"
+    command = ["unshare", "-pf", "--mount-proc", sys.executable, "-c", script]
+    pipes = {"stdin": subprocess.PIPE, "stdout": subprocess.PIPE, "text": True}
+    with subprocess.Popen(command, **pipes) as first, subprocess.Popen(command, **pipes) as second:
+        names = {each.stdout.readline() for each in (first, second)}
+        for each in (first, second):
+            each.communicate("\n")
+    assert len(names) == 2
 
 
 ANNS = Home("abc", 7, "ann")
