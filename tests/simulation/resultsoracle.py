@@ -75,6 +75,12 @@ def my_work_returns_with_its_attributes(base, mine, theirs, result):
             assert {each.attributes for each in found.values()} == {node.attributes}, path
 
 
+def my_saves_are_in_some_file(base, mine, theirs, result):
+    for path, node in mine.items():
+        if is_saved(base, node):
+            assert node.data in datas(result), path
+
+
 def what_i_moved_survives_its_deletion(base, mine, theirs, result):
     for path, node in mine.items():
         if path and is_work(base, mine, path) and find(theirs, node.id) is None:

@@ -11,14 +11,16 @@ import re
 import tempfile
 from contextlib import suppress
 from pathlib import Path
+from unittest.mock import Mock
 
 import pytest
 
+from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.operations import keeping
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.sharing import remotechanges
 from cloudverge_protocol import operations as op
-from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Extent
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.simulation import resultsoracle as oracle
@@ -192,7 +194,7 @@ async def work(world, device, dice, steps, alike=None):
             await world.vfs.content.upload_all()
 
 
-async def absence(world, dice):
+async def absence(world, dice, has_plan=True):
     desktop, alike = Desktop(world), dice.randrange(10**6) if dice.random() < 0.3 else None
     base = await Laptop(world).tree()
     await world.vfs.writer.write()
@@ -212,6 +214,9 @@ async def absence(world, dice):
     print(*({short(path): node[:2] for path, node in tree.items()} for tree in trees), sep="\n")
     assert not world.server.refused
     assert not world.vfs.aside.count
+    if not has_plan:  # fitting the operations one by one can break each of the other rules
+        oracle.my_saves_are_in_some_file(*trees)
+        return
     for rule in oracle.SAFETY if lacks_oplog else (*oracle.SAFETY, *oracle.TIDINESS):
         rule(*trees)
     if not records and not lacks_oplog:
@@ -220,8 +225,9 @@ async def absence(world, dice):
     await assert_same(world.vfs, world.server, world.disk)
 
 
-async def play(seed, monkeypatch):
-    monkeypatch.setattr(remotechanges, "NoPlan", ())  # no fallback may hide a wrong plan
+async def play(seed, monkeypatch, has_plan=True):
+    if has_plan:
+        monkeypatch.setattr(remotechanges, "NoPlan", ())  # no fallback may hide a wrong plan
     # The laptop is offline only in that its sender does not run. A deletion must not send in its place.
     monkeypatch.setattr(keeping, "WAITS_MAX", 0)
     dice = random.Random(seed)
@@ -232,7 +238,7 @@ async def play(seed, monkeypatch):
         try:
             for _ in range(2):
                 print("--- the laptop leaves")
-                await absence(world, dice)
+                await absence(world, dice, has_plan)
         finally:
             world.vfs.abandon()
 
@@ -242,10 +248,21 @@ async def test_reconciling_compares_results(seed, monkeypatch) -> None:
     await play(seed, monkeypatch)
 
 
+async def test_the_laptop_sends_its_saves_if_the_rules_refuse_each_plan(monkeypatch, capfd) -> None:
+    """Not in each history: seed 897 loses a new file, which is a limit in decision 0013."""
+    decide = Mock(side_effect=Refused(Code.STALE, "this test refuses each plan"))
+    monkeypatch.setattr(Plan, "decide", decide)
+    for seed in range(50):
+        capfd.readouterr()
+        print(f"{seed=}")
+        await play(seed, monkeypatch, has_plan=False)
+    assert decide.called
+
+
 @pytest.mark.soak
 @pytest.mark.timeout(3000)
-async def test_reconciling_compares_results_in_many_more_histories(monkeypatch, capsys) -> None:
+async def test_reconciling_compares_results_in_many_more_histories(monkeypatch, capfd) -> None:
     for seed in range(200, 5000):
-        capsys.readouterr()
+        capfd.readouterr()
         print(f"{seed=}")
         await play(seed, monkeypatch)

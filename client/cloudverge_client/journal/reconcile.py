@@ -1,8 +1,8 @@
 """What other devices have done since this mount knew the space (``Others``), and conflict names. Pure.
 
 ``merging`` decides what becomes of offline work. If the rules refuse its result, ``Reconciler.fit`` takes the
-uncommitted operations one by one, and returns the operation to do in place of each, or None. That keeps all contents,
-too, but can leave needless copies, and moves the files of a deleted folder to the one above.
+uncommitted operations one by one, and returns the operation to do in place of each, or None. That can misplace files,
+split databases from their logs, and in rare cases delete a file. Decision 0013 lists these limits.
 """
 
 import stat
