@@ -32,7 +32,8 @@ pytestmark = pytest.mark.trio
 NAMES = (b"a", b"b.txt", b"caf\xe9\n", b"\xff" * 255)
 NOW = 10**18
 SEEDS = range(*map(int, os.environ.get("CLOUDVERGE_SEEDS", "0:200").split(":")))
-RARE = (200, 202, 339, 469, 771, 804, 917)  # hard links, and rows of others in the view of a stopped mount
+# Hard links, rows of others in the view of a stopped mount, and a kill before the rows follow a plan.
+RARE = (200, 202, 339, 469, 771, 804, 917, 2746)
 
 
 class Laptop:

@@ -64,6 +64,7 @@ class Verdicts:
         self.aside_holds: set[int] = set()
         self._new_entries: dict[tuple[int, int], Entry] = {}
         self._new_held: dict[int, Operation] = {}
+        self.amended_at = -1  # the position of the last record that has replaced operations
         self.seen = -1  # the mount knew all changes of the space up to this seq; -1: unknown
         self.last_number: dict[int, int] = {}  # incarnation -> its highest entry number in the journal
         # The proposals that have not become entries: (incarnation, number) -> (inode, segment of the record)
@@ -94,6 +95,8 @@ class Verdicts:
                 ((entry.incarnation, entry.number), entry) for entry in aside.new_entries
             )
             self._new_held.update(aside.new_held)
+            if aside.new_entries or aside.new_held:
+                self.amended_at = found.position
         elif found.kind == SPILL:
             record = decode(SpillRecord, found.payload)
             if not record.spilled.forgets:
@@ -193,15 +196,19 @@ class Replay:
         if found.kind in (ENTRY, WRITE, RELEASED):
             item = item_of(found)
             assert item is not None
-            self._take_entry(self._verdicts.final(item), found)
+            if (final := self._verdicts.final(item)) is not item:
+                self._doubt_replaced(entry_of(item).op)
+            self._take_entry(final, found)
         elif found.kind == HELD:
-            self._take_held(self._verdicts.final_held(decode(HeldRecord, found.payload)), found)
+            self._take_held(decode(HeldRecord, found.payload), found)
         elif found.kind == ASIDE:
             aside = decode(AsideRecord, found.payload)
             # The record would apply to later operations with these numbers, too.
             self._ledger.entries.skip_holds(max((0, *aside.held, *(hold for hold, _ in aside.new_held))))
             for record in aside.added:
-                self._take_held(self._verdicts.final_held(record), found)
+                self._take_held(record, found)
+            for op in (*(entry.op for entry in aside.new_entries), *(op for _, op in aside.new_held)):
+                self._doubt_replaced(op)  # a later record may have replaced it again
         elif found.kind == SPILL:
             self._take_spill(decode(SpillRecord, found.payload), segment_of(found.position))
         elif found.kind == COMING:
@@ -211,6 +218,11 @@ class Replay:
             self._ledger.writes.spills.resized(coming.ino, coming.size)
         elif found.kind == SETTLED:
             self._ledger.holding.settled(decode(SettledRecord, found.payload).ino)
+
+    def _doubt_replaced(self, op: Operation) -> None:
+        """The local database can have the names of an earlier form of an operation, which the servers never get."""
+        if self._verdicts.amended_at >= self._position:
+            self.doubtful.add(op)
 
     def _take_entry(self, item: Item, found: Found) -> None:
         ledger, op = self._ledger, entry_of(item).op
@@ -284,7 +296,9 @@ class Replay:
         if item.settles is not None:
             self._ledger.writes.spill_committed(*item.settles)
 
-    def _take_held(self, record: HeldRecord, found: Found) -> None:
+    def _take_held(self, accepted: HeldRecord, found: Found) -> None:
+        if (record := self._verdicts.final_held(accepted)) is not accepted:
+            self._doubt_replaced(accepted.op)
         self._shown(record.op)
         if isinstance(record.op, Write):
             self._ledger.writes.spills.entered(record.op.ino, record.spilled_through)
