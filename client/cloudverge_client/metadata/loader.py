@@ -21,7 +21,7 @@ import trio
 from cloudverge_client.metadata.cache import UNKNOWN, Rows
 from cloudverge_client.metadata.changes import Node
 from cloudverge_client.metadata.database import EXTENTS, LISTED, XATTRS
-from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all
+from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all, load_regions
 from cloudverge_client.metadata.prefetch import Ahead, Attributed
 from cloudverge_client.metadata.treerows import TreeRows
 from cloudverge_client.metadata.virtualfolders import PastSource, VirtualFolders
@@ -379,21 +379,16 @@ class Loader:
         node = self._rows.node(ino)
         if node is None or node.row is None:
             return
-        last = region_of(max(0, node.row.size - 1))
         generation, found = self.generation, dict[int, Extents]()
         # Nobody tells a mount that a state has expired, and a reply without extents looks like a file of holes.
         past = (InodeId(ino),) if moment_of(ino) else ()
 
-        def request(part: Sequence[int]) -> Load:
-            return Load(self._space, past, regions=tuple((InodeId(ino), region) for region in part))
-
-        def take(_: object, reply: LoadReply) -> bool:
+        def take(reply: LoadReply) -> None:
             if past and not reply.inodes:
                 raise Refused(Code.DAMAGED, "this version is not kept any more: choose one from a new list")
             found.update({region: extents for _, region, extents in reply.regions if extents})
-            return True
 
-        await load_all(self._load, range(last + 1), request, take)
+        await load_regions(self._load, Load(self._space, past), InodeId(ino), node.row.size, take)
         if generation == self.generation and not node.known & EXTENTS and node.row is not None:
             self._put_regions(ino, found)
 

@@ -3,8 +3,11 @@
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
 
+from msgspec.structs import replace
+
 from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import ProtocolFault
+from cloudverge_protocol.ids import InodeId, region_of
 from cloudverge_protocol.messages import Load, LoadReply
 
 K = TypeVar("K")
@@ -35,3 +38,35 @@ async def load_all(
         if not take(part, reply):
             return
         keys = keys[size:]
+
+
+async def load_regions(
+    load: Callable[[Load], Awaitable[LoadReply]],
+    base: Load,
+    ino: InodeId,
+    size: int,
+    take: Callable[[LoadReply], object],
+) -> None:
+    """Load all regions within ``size`` bytes of a file. Each request also asks for the rows of ``base``.
+
+    The server says which regions follow each page, so the holes of a sparse file need no requests. A released server
+    does not, and is asked for each region.
+    """
+    last = region_of(max(0, size - 1))
+    page: Sequence[int] = range(min(last + 1, LOAD_MAX))
+    later: Sequence[tuple[InodeId, int]] | None = None
+
+    def request(part: Sequence[int]) -> Load:
+        keys = tuple((ino, region) for region in part)
+        return replace(base, regions=keys, with_later_regions=part[-1] == page[-1] < last)
+
+    def take_part(_: object, reply: LoadReply) -> bool:
+        nonlocal later
+        later = reply.later_regions
+        take(reply)
+        return True
+
+    while page:
+        await load_all(load, page, request, take_part)
+        rest = range(page[-1] + 1, last + 1)
+        page = (rest if later is None else [region for _, region in later if region in rest])[:LOAD_MAX]

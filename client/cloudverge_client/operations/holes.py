@@ -62,6 +62,27 @@ def hole_from(ranges: Iterable[Range], offset: int) -> int:
     return at
 
 
+def next_data(ledger: Ledger, content: FileData, ino: int, offset: int, size: int) -> int:
+    """An attempt for ``Runner.retry``: the first offset with data, from ``offset`` on, or else ``size``."""
+    found = data_from(_data_ranges(ledger, content, ino, offset, size), offset) if offset < size else None
+    return size if found is None else min(found, size)
+
+
+def _data_ranges(ledger: Ledger, content: FileData, ino: int, offset: int, size: int) -> Iterable[Range]:
+    dirty = content.dirty_ranges(InodeId(ino), offset, size)
+    return merge(_stored_ranges(ledger, InodeId(ino), offset), dirty)
+
+
+def _stored_ranges(ledger: Ledger, ino: InodeId, offset: int) -> Iterator[Range]:
+    """The ranges of all extents that end after ``offset``. Regions without extents are skipped."""
+    local = ledger.local
+    for region in sorted(each for each in local.regions(ino) if each >= region_of(offset)):
+        extents = local.extents(ino, region)
+        for index in range(find(extents, offset), len(extents)):  # a slice would unpack all of them
+            extent = extents[index]
+            yield extent.offset, extent.end
+
+
 class Holes:
     """The calls that find and make holes."""
 
@@ -92,23 +113,13 @@ class Holes:
         size = self._view.shown(self._view.row(ino)).size
         if not 0 <= offset < size:
             raise Refused(Code.BEYOND_END, f"{offset} is not within the {size} bytes of the file")
-        dirty = self._content.dirty_ranges(InodeId(ino), offset, size)
-        ranges = iter([(0, size)]) if is_whole else merge(self._stored_ranges(InodeId(ino), offset), dirty)
+        ranges = [(0, size)] if is_whole else _data_ranges(self._ledger, self._content, ino, offset, size)
         if whence == os.SEEK_HOLE:
             return min(hole_from(ranges, offset), size)
         found = data_from(ranges, offset)
         if found is None:
             raise Refused(Code.BEYOND_END, f"there is no data at {offset} or beyond")
         return found
-
-    def _stored_ranges(self, ino: InodeId, offset: int) -> Iterator[Range]:
-        """The ranges of all extents that end after ``offset``. Regions without extents are skipped."""
-        local = self._ledger.local
-        for region in sorted(each for each in local.regions(ino) if each >= region_of(offset)):
-            extents = local.extents(ino, region)
-            for index in range(find(extents, offset), len(extents)):  # a slice would unpack all of them
-                extent = extents[index]
-                yield extent.offset, extent.end
 
     # --- making ------------------------------------------------------------------------------------------
 

@@ -33,6 +33,7 @@ from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.operations.attributes import Attributes
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.files import Files
+from cloudverge_client.operations.holes import next_data
 from cloudverge_client.operations.inheritance import inherit_attributes
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -205,10 +206,7 @@ class ConflictCopies:
         fh = self._handles.open_file(new, 0, os.O_RDWR, True)
         copies.append(Copy(fh, new, dentry, _entry((row.parent, b""), ino), row))
         await self._runner.change(inherit_attributes, self._ledger, self._view, source, new)
-        for at in range(0, row.size, STEP_BYTES):
-            data = await self._read(source, at, min(STEP_BYTES, row.size - at), lacking)
-            if data.strip(b"\0"):
-                await self._files.write(fh, at, data)
+        await self._copy_bytes(source, fh, row.size, lacking)
         if row.size:
             await self._runner.change(self._attributes.truncate, new, row.size, None)
         missing = sum(lacking) + (row.hole_bytes if is_stand_in(row) else 0)
@@ -220,6 +218,18 @@ class ConflictCopies:
             )
         times = Setattr(new, self._ledger.clock_ns(), atime_ns=row.atime_ns, mtime_ns=row.mtime_ns)
         await self._runner.change(self._ledger.accept, times)
+
+    async def _copy_bytes(self, source: InodeId, fh: int, size: int, lacking: list[int]) -> None:
+        """Copy all but the holes. Reading those of a large sparse file would take days."""
+        at = 0
+        while at < size:
+            data = await self._read(source, at, min(STEP_BYTES, size - at), lacking)
+            start, at = at, at + STEP_BYTES
+            if data.strip(b"\0"):
+                await self._files.write(fh, start, data)
+            elif at < size:
+                with suppress(Refused):  # the extents are gone, and the next read counts what is lacking
+                    at = await self._runner.retry(next_data, self._ledger, self._content, source, at, size)
 
     def _begin(self, ino: InodeId) -> tuple[Inode, InodeId, DentryId]:
         """Create the new file, without a name."""

@@ -10,6 +10,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.operations.context import Behaviour
+from cloudverge_client.operations.holes import next_data
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
@@ -111,15 +112,26 @@ class MergeFacts:
         size = await self._size(other)
         if isinstance(wanted, int) and size != await self._size(wanted):
             return False
-        for at in range(0, size, STEP_BYTES):
+        at, inos = 0, (other,) if isinstance(wanted, bytes) else (other, wanted)
+        while at < size:
             if isinstance(wanted, bytes):
-                if wanted in await self._read(other, at, min(STEP_BYTES + len(wanted), size - at)):
+                data = await self._read(other, at, min(STEP_BYTES + len(wanted), size - at))
+                if wanted in data:
                     return True
-                continue
-            length = min(STEP_BYTES, size - at)
-            if await self._read(other, at, length) != await self._read(wanted, at, length):
-                return False
+            else:
+                length = min(STEP_BYTES, size - at)
+                data = await self._read(other, at, length)
+                if data != await self._read(wanted, at, length):
+                    return False
+            at += STEP_BYTES
+            if at < size and not data.strip(
+                b"\0"
+            ):  # reading the holes of a large sparse file would take days
+                at = min([await self._next_data(ino, at, size) for ino in inos])
         return isinstance(wanted, int)
+
+    async def _next_data(self, ino: int, offset: int, size: int) -> int:
+        return await self._runner.retry(next_data, self._ledger, self._content, ino, offset, size)
 
     async def _size(self, ino: int) -> int:
         return self._view.shown(await self._runner.retry(self._view.row, ino)).size

@@ -12,7 +12,7 @@ import shutil
 import stat
 import time
 from collections import defaultdict
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
 from pathlib import Path
 from typing import Final
@@ -20,14 +20,14 @@ from typing import Final
 import trio
 
 from cloudverge_client.localdisk import ROOM_BYTES
-from cloudverge_client.metadata.manyrows import load_all
+from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all, load_regions
 from cloudverge_client.space.heldfiles import HeldFile, HeldFiles
 from cloudverge_client.space.plaincopies import DISK_BLOCK_BYTES, Copies, disk_bytes
 from cloudverge_host.caps import cap
 from cloudverge_host.files import make_folder, sync_path, sync_tree
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.extents import clip
-from cloudverge_protocol.ids import InodeId, SpaceId, region_of
+from cloudverge_protocol.ids import REGION_BYTES, InodeId, SpaceId, region_of
 from cloudverge_protocol.inodes import Extent, Inode
 from cloudverge_protocol.messages import Load, LoadReply
 
@@ -67,16 +67,10 @@ async def lacking_on_servers(held: HeldFiles, ask: Ask, space: SpaceId) -> list[
 
 async def _differing(held: HeldFiles, files: Sequence[HeldFile], ask: Ask, space: SpaceId) -> list[HeldFile]:
     rows, names = dict[int, Inode](), dict[tuple[int, bytes], int]()
-    extents = defaultdict[int, list[Extent]](list)
 
     def take(_: object, reply: LoadReply) -> bool:
         rows.update((row.ino, row) for row in reply.inodes)
         names.update(((entry.parent, entry.name), entry.ino) for entry in reply.dentries)
-        return True
-
-    def take_regions(_: object, reply: LoadReply) -> bool:
-        for ino, _, found in reply.regions:
-            extents[ino] += found
         return True
 
     def is_alike(file: HeldFile) -> bool:
@@ -93,11 +87,30 @@ async def _differing(held: HeldFiles, files: Sequence[HeldFile], ask: Ask, space
     await load_all(ask, inos, lambda part: Load(space, inodes=tuple(part)), take)
     await load_all(ask, places, lambda part: Load(space, dentries=tuple(part)), take)
     sizes = {file.row.ino: file.row.size for file in files if file.row.is_file and is_alike(file)}
-    regions = [(ino, at) for ino, size in sizes.items() if size for at in range(region_of(size - 1) + 1)]
-    await load_all(ask, regions, lambda part: Load(space, regions=tuple(part)), take_regions)
+    extents = await _extents_on_servers(sizes, ask, space)
     return [
         file for file in files if not is_alike(file) or (file.row.is_file and await has_other_bytes(file))
     ]
+
+
+async def _extents_on_servers(
+    sizes: Mapping[InodeId, int], ask: Ask, space: SpaceId
+) -> defaultdict[int, list[Extent]]:
+    """The extents of files of these sizes. Small files share their requests."""
+    extents, regions = defaultdict[int, list[Extent]](list), list[tuple[InodeId, int]]()
+
+    def take(reply: LoadReply) -> bool:
+        for ino, _, found in reply.regions:
+            extents[ino] += found
+        return True
+
+    for ino, size in sizes.items():
+        if size > LOAD_MAX * REGION_BYTES:
+            await load_regions(ask, Load(space), ino, size, take)
+        elif size:
+            regions += ((ino, at) for at in range(region_of(size - 1) + 1))
+    await load_all(ask, regions, lambda part: Load(space, regions=tuple(part)), lambda _, reply: take(reply))
+    return extents
 
 
 def _is_alike(ours: Inode, theirs: Inode | None) -> bool:

@@ -329,16 +329,12 @@ class OnDevice:
         """In threads, because ``to`` may be in this mount."""
         async with await trio.open_file(to, "xb", opener=partial(os.open, mode=0o600)) as file:
             try:
-                for start in range(0, version.size, PART_BYTES):
-                    length = min(PART_BYTES, version.size - start)
-                    if clip(extents, start, start + length):
-                        views = await self._store.views(extents, start, length)
-                        if views is None:
-                            raise ChunkFault(
-                                Code.DAMAGED, "the kept version is damaged, or was just replaced"
-                            )
-                        await file.seek(start)
-                        await file.write(b"".join(views))
+                for start in _parts_with_data(clip(extents, 0, version.size)):
+                    views = await self._store.views(extents, start, min(PART_BYTES, version.size - start))
+                    if views is None:
+                        raise ChunkFault(Code.DAMAGED, "the kept version is damaged, or was just replaced")
+                    await file.seek(start)
+                    await file.write(b"".join(views))
                 await file.truncate(version.size)
             except (OSError, CloudVergeError):
                 await trio.to_thread.run_sync(os.unlink, to)
@@ -387,3 +383,9 @@ class OnDevice:
 
     def _apply_limits(self) -> None:
         self._content.set_limits(Limits(**self._limits))
+
+
+def _parts_with_data(extents: Extents) -> list[int]:
+    """The offsets of the parts of a file that are not only holes."""
+    spans = (range(each.offset - each.offset % PART_BYTES, each.end, PART_BYTES) for each in extents)
+    return sorted({start for span in spans for start in span})

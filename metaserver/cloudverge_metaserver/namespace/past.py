@@ -136,6 +136,7 @@ def load_parts(message: Load) -> dict[int, Load]:
             tuple((present(ino), name) for ino, name in message.dentries if moment_of(ino) == number),
             tuple((present(ino), region) for ino, region in message.regions if moment_of(ino) == number),
             chosen(message.xattrs),
+            message.with_later_regions,
         )
 
     inos = (*message.inodes, *message.xattrs, *(key[0] for key in (*message.dentries, *message.regions)))
@@ -144,12 +145,14 @@ def load_parts(message: Load) -> dict[int, Load]:
 
 def load_then(reply: LoadReply, number: int) -> LoadReply:
     """A reply with the numbers of the inodes in a moment."""
+    later = reply.later_regions
     return replace(
         reply,
         inodes=tuple(inode_then(inode, number) for inode in reply.inodes),
         dentries=_dentries(reply.dentries, number),
         regions=tuple((at_moment(ino, number), region, extents) for ino, region, extents in reply.regions),
         xattrs=tuple((at_moment(ino, number), values) for ino, values in reply.xattrs),
+        later_regions=later and tuple((at_moment(ino, number), region) for ino, region in later),
     )
 
 

@@ -1,9 +1,10 @@
-"""The query of LOAD: one statement, so it sees one state. A reply always fits a frame, or the request is refused."""
+"""The rows of LOAD: one statement, so they are of one state. A reply always fits a frame, or the request is refused."""
 
-from collections.abc import Collection, Mapping
+from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
 from typing import Final
 
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.admission import no_space
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import DENTRY, INODE, Connection, dentry_of, inode_of, unpack_extents
@@ -11,11 +12,12 @@ from cloudverge_metaserver.namespace.listings import is_id
 from cloudverge_metaserver.namespace.past import load_then
 from cloudverge_metaserver.namespace.treewalk import EXTENTS_AT_MOST
 from cloudverge_protocol.errors import Code, ProtocolFault
-from cloudverge_protocol.ids import ID_MAX, InodeId, Seq
+from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SpaceId
 from cloudverge_protocol.messages import Load, LoadReply
 
 FILES_WITH_EXTENTS: Final = 16  # names in a LOAD; with more, the extents of their files must be asked for
 LOAD_BYTES: Final = 6 * 1024 * 1024
+LATER_REGIONS: Final = cap(2000, tiny=3)  # in one page, which the files of a request share
 # Of each kind, the rows beyond the limit are not sent, except the first of them. For lateral and offset, see
 # ``commit.load``. The last column has the extents of files that were asked for by name: they will probably be read.
 _ROWS: Final = f"""
@@ -51,6 +53,12 @@ _ROWS: Final = f"""
         cross join lateral (select * from meta.extents where space = $1 and ino = k.ino and region = 0 offset 0) e
     ) from meta.spaces where space = $1
 """  # noqa: S608
+_LATER: Final = """
+    select k.ino, e.region from unnest($2::bigint[], $3::bigint[]) k(ino, region)
+    cross join lateral (
+        select region from meta.extents where space = $1 and ino = k.ino and region > k.region order by region limit $4
+    ) e order by k.ino, e.region
+"""
 
 
 async def load_moments(connection: Connection, parts: Mapping[int, Load]) -> LoadReply:
@@ -67,7 +75,14 @@ async def load_moments(connection: Connection, parts: Mapping[int, Load]) -> Loa
         tuple(chain.from_iterable(reply.regions for reply in replies)),
         tuple(chain.from_iterable(reply.xattrs for reply in replies)),
         has_first_regions=bool(replies) and all(reply.has_first_regions for reply in replies),
+        later_regions=later_regions_of(replies),
     )
+
+
+def later_regions_of(replies: Iterable[LoadReply]) -> tuple[tuple[InodeId, int], ...] | None:
+    """The later regions of the replies to the parts of one request. None: no part has looked for them."""
+    pages = [reply.later_regions for reply in replies if reply.later_regions is not None]
+    return tuple(chain.from_iterable(pages)) if pages else None
 
 
 async def load(connection: Connection, message: Load) -> LoadReply:
@@ -105,7 +120,18 @@ async def load(connection: Connection, message: Load) -> LoadReply:
         tuple((ino, region, unpack_extents(packed)) for ino, region, packed in regions),
         tuple((ino, tuple(each)) for ino, each in xattrs.items()),
         has_first_regions=has_first,
+        later_regions=await _later(connection, message.space, pairs) if message.with_later_regions else None,
     )
+
+
+async def _later(
+    connection: Connection, space: SpaceId, requested: Iterable[tuple[InodeId, int]]
+) -> tuple[tuple[InodeId, int], ...]:
+    """A page of the regions that follow the requested ones."""
+    highest = dict(sorted(requested))
+    each = max(1, LATER_REGIONS // max(1, len(highest)))
+    rows = await connection.fetch(_LATER, space, *_columns(highest.items()), each)
+    return tuple((ino, region) for ino, region in rows)
 
 
 def _columns(pairs: Collection[tuple[object, object]]) -> tuple[list[object], list[object]]:

@@ -115,13 +115,17 @@ class TreeReply(Message, frozen=True):
 
 
 class Load(Message, frozen=True):
-    """Read single rows: inodes, names, regions of extents (ino, region), and all xattrs of inodes."""
+    """Read single rows: inodes, names, regions of extents (ino, region), and all xattrs of inodes.
+
+    ``with_later_regions``: also ask where the files in ``regions`` go on, so that holes need no requests.
+    """
 
     space: SpaceId
     inodes: tuple[InodeId, ...] = ()
     dentries: tuple[tuple[InodeId, bytes], ...] = ()
     regions: tuple[tuple[InodeId, int], ...] = ()
     xattrs: tuple[InodeId, ...] = ()
+    with_later_regions: bool = False
 
 
 class LoadReply(Message, frozen=True):
@@ -129,6 +133,9 @@ class LoadReply(Message, frozen=True):
 
     ``inodes`` also holds the inodes that the found dentries point to. ``has_first_regions``: ``regions`` also has the
     first region of these inodes, if they have one.
+
+    ``later_regions``: for each file, the next regions that exist after the highest requested one, in order. It is a
+    page, and has at least one region of each file that has more. None: the server has not looked, or is too old.
     """
 
     seq: Seq
@@ -137,6 +144,7 @@ class LoadReply(Message, frozen=True):
     regions: tuple[tuple[InodeId, int, Extents], ...]
     xattrs: tuple[tuple[InodeId, tuple[tuple[bytes, bytes], ...]], ...]
     has_first_regions: bool = False
+    later_regions: tuple[tuple[InodeId, int], ...] | None = None
 
 
 class Feed(Message, frozen=True):
