@@ -9,6 +9,7 @@ import binascii
 import re
 from collections.abc import AsyncIterator, Sequence
 from contextlib import AsyncExitStack, asynccontextmanager, suppress
+from functools import partial
 from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
@@ -29,6 +30,7 @@ from cloudverge_protocol.typed import user_of
 from cloudverge_web.connections import refuse_websocket
 from cloudverge_web.devices import BROWSER, TRUST_S, Device, Devices, Place, signed_out
 from cloudverge_web.languagechoice import answering, asked_language, browser_language, language_cookie
+from cloudverge_web.leaving import READS, while_client_waits
 from cloudverge_web.locks import AllLocks, Locked, is_in_the_way
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
@@ -44,6 +46,7 @@ RULES: Final = RouteRules(
     WEB, absent=lambda path: ANYONE if path.startswith("/add/") else Role.USER | Role.APP
 )
 SAFE: Final = ("GET", "HEAD", "OPTIONS", "PROPFIND")
+LINKS: Final = ("/s/", "/l/")
 # Some clients leave out the last slash of these addresses.
 ROOTS: Final = re.compile("/dav|/remote.php/webdav|/remote.php/dav/files/[^/]+")
 STALL_S: Final = 120.0
@@ -266,17 +269,7 @@ class Doors:
             scope.update(path=scope["path"] + "/", raw_path=scope["raw_path"] + b"/")
         request, state = Request(scope), dict[str, Any](scope.get("state", {}))
         scope["state"] = state
-
-        async def send_safely(message: Message) -> None:
-            if message["type"] == "http.response.start":
-                _add_headers(request, MutableHeaders(scope=message))
-            if message["type"] == "http.response.start" or message.get("more_body"):
-                return await send(message)
-            async with trio.open_nursery() as nursery:  # Hypercorn waits until the rest of the body was taken
-                nursery.start_soon(_drain, receive)
-                await send(message)
-                nursery.cancel_scope.cancel()
-
+        send_safely = partial(_send_safely, request, receive, send)
         async with AsyncExitStack() as stack:
             visit = None
             try:
@@ -291,13 +284,21 @@ class Doors:
                 return await PlainTextResponse(error.message, 503)(scope, receive, send_safely)
             if not any(Role.APP in rule.roles and Role.STRANGER not in rule.roles for rule in rules):
                 stack.enter_context(answering(request, visit.who.language if visit else ""))
-            if visit is None:
-                return await self._app(scope, receive, send_safely)
-            async with self._turns.of(visit.who.key), trio.open_nursery() as nursery:
-                nursery.start_soon(_watch, visit.device, nursery.cancel_scope)
-                await _note_language(request, visit)
-                await self._app(scope, receive, send_safely)
-                nursery.cancel_scope.cancel()
+            # Of the other public pages, some change something with a GET: for example, they finish a sign-in.
+            if request.method in READS and (visit is not None or scope["path"].startswith(LINKS)):
+                await while_client_waits(partial(self._answer, request, visit), receive, send)
+            else:
+                await self._answer(request, visit, receive, send)
+
+    async def _answer(self, request: Request, visit: Visit | None, receive: Receive, send: Send) -> None:
+        send_safely = partial(_send_safely, request, receive, send)
+        if visit is None:
+            return await self._app(request.scope, receive, send_safely)
+        async with self._turns.of(visit.who.key), trio.open_nursery() as nursery:
+            nursery.start_soon(_watch, visit.device, nursery.cancel_scope)
+            await _note_language(request, visit)
+            await self._app(request.scope, receive, send_safely)
+            nursery.cancel_scope.cancel()
 
     async def _identify(self, request: Request, rules: list[Rule]) -> tuple[Device, Who]:
         user, secret = basic_of(request)
@@ -311,6 +312,17 @@ class Doors:
             of_app = "this is the password of an app: sign in with your own password"
             raise Denied(Code.FORBIDDEN, of_app if roles is Role.APP else "this page is for administrators")
         return found
+
+
+async def _send_safely(request: Request, receive: Receive, send: Send, message: Message) -> None:
+    if message["type"] == "http.response.start":
+        _add_headers(request, MutableHeaders(scope=message))
+    if message["type"] == "http.response.start" or message.get("more_body"):
+        return await send(message)
+    async with trio.open_nursery() as nursery:  # Hypercorn waits until the rest of the body was taken
+        nursery.start_soon(_drain, receive)
+        await send(message)
+        nursery.cancel_scope.cancel()
 
 
 def _add_headers(request: Request, headers: MutableHeaders) -> None:
