@@ -1,6 +1,5 @@
 """The work for a sparse file follows its stored regions, and not its size."""
 
-import os
 import shutil
 
 import pytest
