@@ -66,6 +66,7 @@ def test_a_change_finishes_although_its_client_has_left(cluster, fresh):
 @pytest.mark.parametrize("has_begun", [False, True])
 async def test_only_an_answer_that_has_not_begun_is_cancelled(has_begun):
     client, messages = trio.open_memory_channel(2)
+    sent, _ = trio.open_memory_channel(1)
     heard = []
 
     async def answer(receive, send):
@@ -77,5 +78,5 @@ async def test_only_an_answer_that_has_not_begun_is_cancelled(has_begun):
         heard.append(await receive())
 
     client.send_nowait(BODY)
-    await while_client_waits(answer, messages.receive, lambda _: trio.lowlevel.checkpoint())
+    await while_client_waits(answer, messages.receive, sent.send)
     assert heard == ([BODY, GONE] if has_begun else [BODY])
