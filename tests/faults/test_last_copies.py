@@ -181,7 +181,7 @@ def test_without_room_for_the_copies_a_device_stays_offline_with_its_files(clust
     restore(cluster, backup)
     for _ in ("running", "started again"):
         wait_until(lambda: "so this device stays offline" in str(mount.status()), 60, "the status says why")  # noqa: B023
-        assert mount.status()["is_away"]
+        wait_until(lambda: mount.status()["is_away"], 60, "the device counts as offline")  # noqa: B023
         assert try_program("cv", "status", "--check", mount.path).returncode
         assert contents(mount.path) == files
         mount = cluster.mount_again(killed(mount))
