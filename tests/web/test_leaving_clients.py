@@ -9,9 +9,8 @@ from contextlib import contextmanager
 import httpx
 import pytest
 import trio
-import trio.testing
 
-from cloudverge_web.leaving import while_client_waits
+from cloudverge_web.leaving import GRACE_S, while_client_waits
 from cloudverge_web.visits import AT_ONCE
 from tests.fixtures.accounts import PASSWORD
 from tests.fixtures.cluster import Cluster, wait_until
@@ -51,7 +50,7 @@ def test_reads_whose_clients_have_left_do_not_keep_the_turns_of_their_user(clust
     with silent_metaserver(cluster):
         with ThreadPoolExecutor(AT_ONCE) as pool:
             list(pool.map(lambda _: give_up(fresh, method, path, depth="1"), range(AT_ONCE)))
-        assert fresh.get("/ocs/v2.php/search/providers", timeout=3).status_code == 200
+        assert fresh.get("/ocs/v2.php/search/providers", timeout=3 + GRACE_S).status_code == 200
     assert fresh.request(method, path, headers={"depth": "1"}).is_success
 
 
@@ -63,20 +62,23 @@ def test_a_change_finishes_although_its_client_has_left(cluster, fresh):
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize("has_begun", [False, True])
-async def test_only_an_answer_that_has_not_begun_is_cancelled(has_begun):
+@pytest.mark.parametrize("begins", ["never", "before", "soon after"])
+async def test_only_an_answer_that_does_not_begin_soon_is_cancelled(begins, autojump_clock):
     client, messages = trio.open_memory_channel(2)
     sent, _ = trio.open_memory_channel(1)
     heard = []
 
     async def answer(receive, send):
         heard.append(await receive())
-        if has_begun:
+        if begins == "before":
             await send({"type": "http.response.start"})
         client.send_nowait(GONE)
-        await trio.testing.wait_all_tasks_blocked()
+        await trio.sleep(GRACE_S / 2)
+        if begins == "soon after":  # for a client that has closed only its sending half
+            await send({"type": "http.response.start"})
+        await trio.sleep(2 * GRACE_S)
         heard.append(await receive())
 
     client.send_nowait(BODY)
     await while_client_waits(answer, messages.receive, sent.send)
-    assert heard == ([BODY, GONE] if has_begun else [BODY])
+    assert heard == ([BODY] if begins == "never" else [BODY, GONE])

@@ -47,6 +47,8 @@ RULES: Final = RouteRules(
 )
 SAFE: Final = ("GET", "HEAD", "OPTIONS", "PROPFIND")
 LINKS: Final = ("/s/", "/l/")
+# After a restart, a read of an upload loads its copy. An impatient app could never resume if that were cancelled.
+UPLOADS: Final = ("/uploads/", "/remote.php/dav/uploads/")
 # Some clients leave out the last slash of these addresses.
 ROOTS: Final = re.compile("/dav|/remote.php/webdav|/remote.php/dav/files/[^/]+")
 STALL_S: Final = 120.0
@@ -285,7 +287,8 @@ class Doors:
             if not any(Role.APP in rule.roles and Role.STRANGER not in rule.roles for rule in rules):
                 stack.enter_context(answering(request, visit.who.language if visit else ""))
             # Of the other public pages, some change something with a GET: for example, they finish a sign-in.
-            if request.method in READS and (visit is not None or scope["path"].startswith(LINKS)):
+            is_read = request.method in READS and not scope["path"].startswith(UPLOADS)
+            if is_read and (visit is not None or scope["path"].startswith(LINKS)):
                 await while_client_waits(partial(self._answer, request, visit), receive, send)
             else:
                 await self._answer(request, visit, receive, send)

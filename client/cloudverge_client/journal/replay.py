@@ -54,6 +54,10 @@ from cloudverge_protocol.operations import CloneRange, Create, Entry, Operation,
 from cloudverge_protocol.touched import inodes_met, nothing_touched
 
 
+def _new_forms(aside: AsideRecord) -> list[tuple[tuple[int, int] | int, Operation]]:
+    return [*(((each.incarnation, each.number), each.op) for each in aside.new_entries), *aside.new_held]
+
+
 class Verdicts:
     """The state of each entry, from the journal and the metaserver."""
 
@@ -64,7 +68,7 @@ class Verdicts:
         self.aside_holds: set[int] = set()
         self._new_entries: dict[tuple[int, int], Entry] = {}
         self._new_held: dict[int, Operation] = {}
-        self.amended_at = -1  # the position of the last record that has replaced operations
+        self.amended_at: dict[tuple[int, int] | int, int] = {}  # entry or hold -> position of its last change
         self.seen = -1  # the mount knew all changes of the space up to this seq; -1: unknown
         self.last_number: dict[int, int] = {}  # incarnation -> its highest entry number in the journal
         # The proposals that have not become entries: (incarnation, number) -> (inode, segment of the record)
@@ -95,8 +99,7 @@ class Verdicts:
                 ((entry.incarnation, entry.number), entry) for entry in aside.new_entries
             )
             self._new_held.update(aside.new_held)
-            if aside.new_entries or aside.new_held:
-                self.amended_at = found.position
+            self.amended_at.update((key, found.position) for key, _ in _new_forms(aside))
         elif found.kind == SPILL:
             record = decode(SpillRecord, found.payload)
             if not record.spilled.forgets:
@@ -197,7 +200,7 @@ class Replay:
             item = item_of(found)
             assert item is not None
             if (final := self._verdicts.final(item)) is not item:
-                self._doubt_replaced(entry_of(item).op)
+                self._doubt_replaced((item.incarnation, item.number), entry_of(item).op)
             self._take_entry(final, found)
         elif found.kind == HELD:
             self._take_held(decode(HeldRecord, found.payload), found)
@@ -207,8 +210,8 @@ class Replay:
             self._ledger.entries.skip_holds(max((0, *aside.held, *(hold for hold, _ in aside.new_held))))
             for record in aside.added:
                 self._take_held(record, found)
-            for op in (*(entry.op for entry in aside.new_entries), *(op for _, op in aside.new_held)):
-                self._doubt_replaced(op)  # a later record may have replaced it again
+            for key, op in _new_forms(aside):
+                self._doubt_replaced(key, op)  # a later record may have replaced it again
         elif found.kind == SPILL:
             self._take_spill(decode(SpillRecord, found.payload), segment_of(found.position))
         elif found.kind == COMING:
@@ -219,9 +222,9 @@ class Replay:
         elif found.kind == SETTLED:
             self._ledger.holding.settled(decode(SettledRecord, found.payload).ino)
 
-    def _doubt_replaced(self, op: Operation) -> None:
+    def _doubt_replaced(self, key: tuple[int, int] | int, op: Operation) -> None:
         """The local database can have the names of an earlier form of an operation, which the servers never get."""
-        if self._verdicts.amended_at >= self._position:
+        if self._verdicts.amended_at[key] >= self._position:
             self.doubtful.add(op)
 
     def _take_entry(self, item: Item, found: Found) -> None:
@@ -298,7 +301,7 @@ class Replay:
 
     def _take_held(self, accepted: HeldRecord, found: Found) -> None:
         if (record := self._verdicts.final_held(accepted)) is not accepted:
-            self._doubt_replaced(accepted.op)
+            self._doubt_replaced(accepted.hold, accepted.op)
         self._shown(record.op)
         if isinstance(record.op, Write):
             self._ledger.writes.spills.entered(record.op.ino, record.spilled_through)

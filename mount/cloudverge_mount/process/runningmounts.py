@@ -104,13 +104,18 @@ def runtime_folder() -> Path:
     )
 
 
-def own_socket() -> Path:
-    """The control socket of this process. Two containers that share the folder can have the same pids."""
+def own_name() -> str:
+    """A name for the sockets of this process. Two containers that share the folder can have the same pids."""
     try:
         namespace = os.stat("/proc/self/ns/pid").st_ino
     except OSError:
         namespace = 0
-    return runtime_folder() / f"{os.getpid():x}-{namespace & 0xFFF:x}.sock"
+    return f"{os.getpid():x}-{namespace & 0xFFF:x}"
+
+
+def own_socket() -> Path:
+    """The control socket of this process."""
+    return runtime_folder() / f"{own_name()}.sock"
 
 
 @contextmanager

@@ -173,7 +173,8 @@ def unmounted() -> list[Unmounted]:
 
 
 def _is_dead(last: MountRecord, running: Sequence[MountRecord]) -> bool:
-    if is_alive(last) or is_listening(last) or any(each.mountpoint == last.mountpoint for each in running):
+    is_elsewhere = all(each.socket != last.socket for each in running) and is_listening(last)
+    if is_alive(last) or is_elsewhere or any(each.mountpoint == last.mountpoint for each in running):
         return False
     there = mounted_at(Path(last.mountpoint))
     return there is not None and there.kind == "fuse.cloudverge"

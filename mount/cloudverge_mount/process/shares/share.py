@@ -38,7 +38,7 @@ from cloudverge_mount.kernel.mounttable import prepare
 from cloudverge_mount.kernel.watchdog import Watchdog
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.controlsocket import ControlServer
-from cloudverge_mount.process.runningmounts import MountRecord, runtime_folder
+from cloudverge_mount.process.runningmounts import MountRecord, own_name, runtime_folder
 from cloudverge_mount.process.servedspace import ServedSpace
 from cloudverge_mount.process.shares.idlefiles import IdleFiles
 from cloudverge_mount.process.shares.moves import Moves
@@ -81,7 +81,7 @@ class Share:
         self, named: Named, config: MountConfig, folder: Path | None, number: int, household: Household
     ) -> None:
         self.named, self.config, self.folder = named, config, folder
-        self._socket_name = f"{os.getpid()}-{number:x}.s"  # no longer than ``runtime_folder`` allows
+        self._socket_name = f"{own_name()}-{number:x}.s"  # about as long as ``runtime_folder`` allows
         self._household = household
         self.served: ServedSpace | None = None
         self.error: CloudVergeError | None = None  # of the last attempt to open it
