@@ -85,7 +85,7 @@ class LeaseHolder(Protocol):
         """The space is at ``seq`` now."""
 
     def others_changed(self) -> None:
-        """``Leases.others`` has changed."""
+        """``Leases.others`` has changed, or the mount has got rights that tell whether it is alone."""
 
 
 class _Request:
@@ -299,6 +299,7 @@ class Leases(SoleUse):
                 self.known.granted_to_read(unit, version)
         self._granted_at = self._clock()
         self._update()
+        self._holder.others_changed()
         return True
 
     # --- for the answers to recalls ----------------------------------------------------------------------

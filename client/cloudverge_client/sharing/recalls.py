@@ -38,7 +38,7 @@ from cloudverge_client.sharing.remotechanges import RemoteChanges
 from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
 from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 from cloudverge_protocol.operations import Rename
@@ -50,6 +50,7 @@ IDLE_S: Final = 0.002  # but not longer than it has something to do
 PREPARE_S: Final = 0.5  # an operation may load rows for this time before it uses a new lease
 RECONCILE_S: Final = 3.0  # the same for a lent folder, which takes more round trips
 REST_AFTER_S: Final = 60.0  # without a request, if other devices use the space
+ALONE_AFTER_S: Final = REST_AFTER_S + 10  # without a recall
 LOOK_EVERY_S: Final = 1.0
 HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
 KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
@@ -63,7 +64,7 @@ QUICK_BYTES: Final = (
 LOG_CHANGES: Final = 2  # of a late file that is opened for each line; one can be a further save
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
-Known = Callable[[Iterable[int]], tuple[list[int], list[tuple[int, bytes]]]]  # see ``Vfs.cached_by_kernel``
+KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # see ``Vfs.names_in``
 _log = structlog.get_logger()
 
 
@@ -83,8 +84,9 @@ class KernelCaches(Protocol):
     def drop(
         self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None] = ...
     ) -> None: ...
-    async def shorten(self, known: Known) -> None: ...
-    def lengthen(self) -> None: ...
+    def shorten(self, known: KnownNames) -> None: ...
+    async def shortened(self) -> None: ...
+    def lengthen(self, *, others_rest: bool = False) -> None: ...
     def watch(self, foreign: Collection[int]) -> None: ...
     async def forget(self, units: Collection[int]) -> None: ...
 
@@ -104,7 +106,7 @@ class Recalls:
         leases: Leases,
         locks: SharedLocks,
         changes: RemoteChanges,
-        known: Known,
+        known: KnownNames,
         lent: LentFolders,
     ) -> None:
         self.lent = lent
@@ -114,6 +116,7 @@ class Recalls:
         self._leases, self.locks, self._known = leases, locks, known
         self._turn = trio.Lock()
         self._committed_moves = 0
+        self._asked_at = trio.current_time()  # by another mount, or this one has asked for the whole space
         self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
         self._late: dict[int, _Late] = {}
         self.kernel: KernelCaches | None = None
@@ -133,6 +136,18 @@ class Recalls:
                 await self._return(Leaving(set(), is_all=True), rests=True)
             elif len(leases.known.held) > HELD_MAX:
                 await self._return(Leaving(set[int](leases.known.held) - self._used()))
+            elif self._may_be_alone():
+                self._asked_at = trio.current_time()
+                await self._try(partial(leases.acquire, (), (ROOT_INODE,)))
+
+    def _may_be_alone(self) -> bool:
+        """Whether the others seem to rest. Any request then gets the whole space, and the kernel may cache for long."""
+        leases = self._leases
+        if self.kernel is None or leases.has_all or leases.session.contact.is_away:
+            return False
+        if not leases.known.reads or leases.is_idle(REST_AFTER_S):
+            return False
+        return trio.current_time() > self._asked_at + ALONE_AFTER_S
 
     async def rest(self) -> None:
         """Return all rights now. Then no other device waits for this process, even if it is killed."""
@@ -292,12 +307,21 @@ class Recalls:
 
     def others_changed(self) -> None:
         """See ``LeaseHolder``."""
-        if not self._leases.others and self.kernel is not None:
+        leases = self._leases
+        if self.kernel is None:
+            return
+        if not (leases.others or leases.session.confined):  # a guest is not told of others
             self.kernel.lengthen()
+        elif not leases.has_all:
+            self.kernel.shorten(self._known)
+        elif not self._turn.locked():
+            self.kernel.lengthen(others_rest=bool(leases.others) or leases.session.confined)
 
     async def _shorten(self) -> None:
+        self._asked_at = trio.current_time()
         if self.kernel is not None:
-            await self.kernel.shorten(self._known)
+            self.kernel.shorten(self._known)
+            await self.kernel.shortened()
 
     async def _forget(self, units: Collection[int]) -> None:
         if self.kernel is None:
@@ -307,6 +331,7 @@ class Recalls:
             node = self._ledger.rows.node(unit)
             if node is not None and node.row is not None:
                 folders.add(node.row.parent)
+        self.kernel.shorten(self._known)
         await self.kernel.forget(folders)
 
     # --- what is in use ----------------------------------------------------------------------------------
@@ -498,6 +523,6 @@ class Recalls:
         try:
             await store()
         except CloudVergeError as error:
-            _log.info("changes could not be committed for another mount", reason=error.message)
+            _log.info("a request for the sharing of the space has failed", reason=error.message)
             return False
         return True

@@ -67,7 +67,7 @@ class TranslatedCaches(Subscriber):
 
     def __init__(self, kernel: KernelCaches, successors: Successors) -> None:
         self._kernel, self._successors = kernel, successors
-        self.shorten, self.lengthen = kernel.shorten, kernel.lengthen
+        self.shorten, self.shortened, self.lengthen = kernel.shorten, kernel.shortened, kernel.lengthen
         self.drop_misplaced = kernel.drop_misplaced
         self._foreign: Collection[int] | None = None
 

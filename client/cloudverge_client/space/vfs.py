@@ -86,7 +86,7 @@ from cloudverge_protocol.lockrules import Key
 RETRY_EVERY_S: Final = 1.0
 END_MARKS_EVERY_S: Final = 3.0
 LOADING_CALLS: Final = ("lookup", "getattr", "readdir", "readdirplus")
-CACHED_NAMES_MAX: Final = 1_000_000  # of one folder
+NAMES_AT_ONCE: Final = 1000
 OUTDATED: Final = "files may be outdated: the changes of other devices are being read"
 
 _log = structlog.get_logger()
@@ -337,7 +337,7 @@ class Vfs:
                 self.leases,
                 self._locks,
                 self.changes,
-                self.cached_by_kernel,
+                self.names_in,
                 LentFolders(self.ledger, self.runner, self.guard, self.leases, self.shipper, self._locks.own),
             )
         self.successors = Successors()
@@ -587,15 +587,21 @@ class Vfs:
         """The paths of these inodes, without asking the metaserver."""
         return KnownPaths(self.ledger.rows, inos)
 
-    def cached_by_kernel(self, folders: Iterable[int] = ()) -> tuple[list[int], list[tuple[int, bytes]]]:
-        """The open files, and the known names in the root and in ``folders``, which have the kernel's numbers."""
-        rows, found = self.ledger.rows, list[tuple[int, bytes]]()
-        for folder in {int(ROOT_INODE), *folders}:
-            real = self.successors.real(folder)
-            names = {name for name, entry in rows.changed_names(real).items() if entry is not None}
-            names.update(row[1] for row in rows.replica.page(real, 0, CACHED_NAMES_MAX))
-            found += ((folder, name) for name in names)
-        return [ROOT_INODE, *self.handles.inodes()], found
+    def cached_by_kernel(self) -> tuple[list[int], list[tuple[int, bytes]]]:
+        """The open files, and the known names in the root."""
+        names = [(int(ROOT_INODE), name) for part in self.names_in(ROOT_INODE) for name in part]
+        return [ROOT_INODE, *self.handles.inodes()], names
+
+    def names_in(self, folder: int) -> Iterator[list[bytes]]:
+        """The known names in a folder, which has the kernel's number, in parts. Some can come twice."""
+        rows, real, after = self.ledger.rows, self.successors.real(folder), 0
+        # These come first, because they move to the database while the caller waits between two parts.
+        changed = [name for name, entry in rows.changed_names(real).items() if entry is not None]
+        for start in range(0, len(changed), NAMES_AT_ONCE):
+            yield changed[start : start + NAMES_AT_ONCE]
+        while page := rows.replica.page(real, after, NAMES_AT_ONCE):
+            after = page[-1][0]
+            yield [row[1] for row in page]
 
     def abandon(self) -> None:
         """Close the files as they are, without writing to them."""

@@ -6,7 +6,8 @@ Reading order:
 - from requests to ``FileSystem`` calls: handlers, filesizes, refusals, goneinodes, newnames, copiers, slowreads,
   listingsize;
 - events for programs that watch files: replayanswers;
-- the mount: bindings, mount, directmount, kernelcache, innermounts, mountoptions;
+- the mount: bindings, mount, directmount, mountoptions;
+- the kernel's caches: lasting, kernelcache, longnames, innermounts;
 - the directory under it: mounttable, emptymountpoint, watchdog;
 - the sub-package pyfuse, the second binding.
 """

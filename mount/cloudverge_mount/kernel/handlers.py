@@ -20,16 +20,15 @@ from collections.abc import Awaitable, Callable, Sequence
 from functools import partial
 from typing import Final
 
-import trio
-
 from cloudverge_client.metadata.virtualfolders import OTHER_SNAPSHOTS
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Lock, SetattrRequest, StillWritten
 from cloudverge_mount.kernel.copiers import refuse_copier
 from cloudverge_mount.kernel.filesizes import FileSizes
 from cloudverge_mount.kernel.goneinodes import GoneInodes
 from cloudverge_mount.kernel.kernelcache import absence_s, attributes_s
+from cloudverge_mount.kernel.lasting import Lasting
 from cloudverge_mount.kernel.listingsize import ListingSize, Names
-from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
+from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S
 from cloudverge_mount.kernel.newnames import must_hide
 from cloudverge_mount.kernel.protocol import abi, arguments, replies
 from cloudverge_mount.kernel.protocol.abi import Opcode, SetattrValid
@@ -192,14 +191,14 @@ class Handlers:
         return self._gone.answer(found, operation, ino, request.pid)
 
     def _entry(self, request: Request, inode: Inode) -> bytes:
-        cache_s = self._lasting.of(request.node, inode)
+        name_s, cache_s = self._lasting.of(request.node, inode)
         self.sizes.shown(inode)
-        return replies.entry(request.unique, inode, cache_s, attributes_s(inode.mode, cache_s))
+        return replies.entry(request.unique, inode, name_s, attributes_s(inode.mode, cache_s))
 
     def _attributes(self, request: Request, inode: Inode) -> bytes:
         self.sizes.shown(inode)
         return replies.attr(
-            request.unique, inode, attributes_s(inode.mode, self._lasting.of(inode.parent, inode))
+            request.unique, inode, attributes_s(inode.mode, self._lasting.of_attributes(inode.parent, inode))
         )
 
     # --- names -------------------------------------------------------------------------------------------
@@ -266,7 +265,7 @@ class Handlers:
             )
         else:
             await self._files.rename(request.node, body.name, body.new_parent, body.new_name, body.flags)
-        self._lasting.told.update((request.node, body.new_parent))  # a moved name keeps its time in the cache
+        self._lasting.renamed(request.node, body.new_parent)
         return replies.ok(request.unique)
 
     # --- attributes --------------------------------------------------------------------------------------
@@ -278,7 +277,7 @@ class Handlers:
         inode = await self._files.getattr(request.node)
         self.sizes.shown(inode)
         return replies.statx(
-            request.unique, inode, attributes_s(inode.mode, self._lasting.of(inode.parent, inode))
+            request.unique, inode, attributes_s(inode.mode, self._lasting.of_attributes(inode.parent, inode))
         )
 
     async def _setattr(self, request: Request, body: arguments.Setattr) -> bytes:
@@ -356,7 +355,6 @@ class Handlers:
             dirents, turn = Dirents(body.size), lasting.turn
             await self._listing.give(self._names(request, body), body.offset, partial(add, dirents))
             if turn == lasting.turn:
-                lasting.listed_at = trio.current_time()
                 return dirents.reply(request.unique)
 
     async def _readdir(self, request: Request, body: arguments.Readdir) -> bytes:
@@ -366,9 +364,9 @@ class Handlers:
         return await self._list(request, body, partial(self._add_plus, request.node))
 
     def _add_plus(self, folder: int, dirents: Dirents, name: bytes, inode: Inode, cookie: int) -> bool:
-        cache_s = self._lasting.of(folder, inode)
+        name_s, cache_s = self._lasting.of(folder, inode)
         self.sizes.shown(inode)
-        return dirents.add_plus(name, inode, cookie, cache_s, attributes_s(inode.mode, cache_s))
+        return dirents.add_plus(name, inode, cookie, name_s, attributes_s(inode.mode, cache_s))
 
     async def _releasedir(self, request: Request, body: arguments.Release) -> bytes:
         await self._files.releasedir(body.fh)
@@ -394,11 +392,11 @@ class Handlers:
         return self._created(request, inode, fh)
 
     def _created(self, request: Request, inode: Inode, fh: int) -> bytes:
-        cache_s = self._lasting.of(request.node, inode)
+        name_s, cache_s = self._lasting.of(request.node, inode)
         valid_s = attributes_s(inode.mode, cache_s)
         self.sizes.shown(inode)
         self.sizes.writers[fh] = inode.ino
-        return replies.created(request.unique, inode, cache_s, valid_s, fh, abi.FOPEN_KEEP_CACHE)
+        return replies.created(request.unique, inode, name_s, valid_s, fh, abi.FOPEN_KEEP_CACHE)
 
     async def _open(self, request: Request, body: arguments.Open) -> bytes:
         opened = await self._files.open(request.node, body.flags, caller_of(request))

@@ -1,23 +1,22 @@
 """What the kernel may cache of the mount, for how long, and how the mount makes it forget.
 
-While this mount may read a folder, no other mount changes it. So the kernel may keep its names and attributes for a
-long time, and also the information that a name does not exist. Before the mount stops reading a folder, ``forget`` ends
-all of this. ``drop`` ends it for files that another device has changed. There are two exceptions:
+While this mount may read a folder, no other mount changes it. So the kernel may keep its names and attributes, and also
+the information that a name does not exist (``lasting`` says for how long). Before the mount stops reading a folder,
+``forget`` ends all of this. ``drop`` ends it for files that another device has changed. There are two exceptions:
 
 - Attributes of a file with a setuid or setgid bit. A write may clear the bit, and the kernel does not ask again.
 - Names that do not exist in the root, which the kernel does not keep at all.
 
-Since Linux 6.16, the mount can let the kernel look up all names again (``renew_names``), which waits for nothing. But
-it detaches inner mounts, so the mount stops using it when it first finds one. Older kernels and pyfuse3 cannot do it at
-all. Without it, names are kept for a moment only while other devices use the space, and ``forget`` waits until this
-time is over. Before Linux 6.2 and with pyfuse3, the notification about one name detaches inner mounts, too. With the
-option ``innermounts``, names are always kept for a moment only there, so that no notification is needed.
+A name must *expire*, so that the kernel asks whether it is still true. A name that the kernel *drops* counts as
+deleted: getcwd(3) fails below it, open files lose their paths, and inner mounts are detached. ``renew_names`` (Linux
+6.16) drops all names, so it is only the last resort if a folder stays locked. Before Linux 6.2 and with pyfuse3, each
+notification drops its name. With the option ``innermounts``, names are always brief there, so that none is needed.
 
 Linux 6.19 and later keep the information that a name does not exist, even if they are told to forget this name. So
 the kernel may keep that for ``ABSENT_S`` at most.
 
 Other notifications may block in the kernel until the mount has answered a request about the same file. So threads send
-them, and no answer to a recall may depend on them. Notifications about listings are an exception, because the kernel
+them, and no recall waits long for them. Notifications about listings are an exception, because the kernel
 locks these only while it copies them.
 """
 
@@ -33,14 +32,11 @@ from typing import Final
 import structlog
 import trio
 
-from cloudverge_mount.kernel.mount import LONG_S, KernelMount
+from cloudverge_client.waiting import Signal
+from cloudverge_mount.kernel.longnames import BLOCKED_S, KnownNames, LongNames
+from cloudverge_mount.kernel.mount import KernelMount
 
-SHORT_S: Final = 0.05
-SPARE_S: Final = 0.05  # the kernel's clock is coarse
-LISTING_S: Final = 0.01  # a listing that was given earlier than this has reached the kernel's caches
-AGAIN_S: Final = 1.0  # if it has not, it is forgotten after this time
 LOOK_EVERY_S: Final = 0.001
-BLOCKED_S: Final = 2.0  # a notification that takes longer may wait for the recall that waits for it
 WAITING_MAX: Final = 10_000  # batches
 ROOT: Final = 1
 _SETID_OR_KIND: Final = stat.S_IFREG | stat.S_ISUID | stat.S_ISGID
@@ -52,7 +48,6 @@ _SETID_FILES: Final = (
 _NOT_CACHED: Final = (errno.ENOENT, errno.ENOTCONN, errno.ENODEV)  # unknown to the kernel, or unmounted
 
 Names = list[tuple[int, bytes]]
-Known = Callable[[Iterable[int]], tuple[list[int], Names]]
 _log = structlog.get_logger()
 
 
@@ -74,6 +69,11 @@ def waits_in_kernel(thread: int) -> bool:
         return True
 
 
+async def _sleep_until(end: float) -> None:
+    if (left_s := end - time.monotonic()) > 0:
+        await trio.sleep(left_s)
+
+
 class KernelCache:
     """``run`` sends the queued notifications. Call ``end`` before the mount is detached.
 
@@ -89,16 +89,15 @@ class KernelCache:
         self._appends_todo, self._appends = trio.open_memory_channel[tuple[int, int, Callable[[], None]]](
             WAITING_MAX
         )
-        self._is_due_again = trio.Event()
-        self._may_be_told = False  # names of a listing may have reached the kernel after ``renew_names``
-        self._known: Known = lambda folders: ([], [])
+        self._long_names = LongNames(kernel.lasting, self._send_names)
+        self._unsent = 0  # batches of names
+        self._sent = Signal()
+        self._settled_at = 0.0  # when the names of ``drop`` have expired that no notification reaches
         self._expects_inner_mounts = expects_inner_mounts
         self._has_renewal = kernel.has_epochs
         self._is_always_brief = expects_inner_mounts and not kernel.has_expiry
-        self._is_brief = self._is_always_brief
         self._ended = False
-        if self._is_always_brief:
-            kernel.lasting.cache_s = SHORT_S
+        kernel.lasting.is_brief = self._is_always_brief
         self._can_renew(may_look=False)
 
     # --- inner mounts ------------------------------------------------------------------------------------
@@ -121,11 +120,10 @@ class KernelCache:
             self._kernel.inner_mounts.find()
 
     def _can_renew(self, *, may_look: bool = True) -> bool:
-        """Whether ``renew_names`` exists and is harmless now. One inner mount ends that for good: more may follow."""
+        """Whether ``renew_names`` exists and detaches nothing. One inner mount ends that for good: more may follow."""
         inner = self._kernel.inner_mounts
         if self._has_renewal and (self._expects_inner_mounts or inner.seen or (may_look and inner.find())):
             self._has_renewal = False
-            self._kernel.lasting.absent_s = SHORT_S
         return self._has_renewal
 
     # --- how long ----------------------------------------------------------------------------------------
@@ -134,85 +132,52 @@ class KernelCache:
         """The units that other mounts may change now, as they change: the kernel keeps nothing of them."""
         self._kernel.lasting.foreign = foreign
 
-    async def shorten(self, known: Known) -> None:
-        """Other devices use the space. ``known`` returns the open files, and the names in the root and some folders.
-
-        The mount should still be able to answer every request, because this may wait for them, up to ``BLOCKED_S``.
-        """
-        self._known = known
-        if self._is_brief or self._can_renew():
-            return
+    def shorten(self, known: KnownNames) -> None:
+        """Other devices use the space: names become brief, and the long-lived ones expire in the background."""
         lasting = self._kernel.lasting
-        self._is_brief = True
-        lasting.cache_s = SHORT_S
-        # A name that only expires leaves the names below it in the cache, so each one needs its own notification.
-        inodes, names = known(lasting.told if self._kernel.has_expiry else ())
-        lasting.told.clear()
-        self.drop(inodes, [])
-        self.look_for_inner_mounts()
-        await self._send_names_until_blocked(names)
-        await self._forget_listings(lasting.listed | {ROOT})
-        await trio.sleep(max(0.0, lasting.absent_until - time.monotonic()))
+        if not lasting.is_brief:
+            lasting.is_brief = True
+            if not self._kernel.has_expiry:
+                self.look_for_inner_mounts()
+            self._long_names.begin(known)
 
-    async def _send_names_until_blocked(self, names: Names) -> None:
-        """If a notification is blocked, its thread goes on alone."""
-        sent = 0
+    async def shortened(self) -> None:
+        """Give ``shorten`` a moment to finish, while calls need no leases yet and so release their folders."""
+        await self._long_names.wait()
 
-        def send() -> None:
-            nonlocal sent
-            for name in names:
-                self._send_names([name])
-                sent += 1
-
-        async def watch(waiting: trio.CancelScope) -> None:
-            before = -1
-            while before != sent:
-                before = sent
-                await trio.sleep(BLOCKED_S)
-            waiting.cancel()
-
-        async with trio.open_nursery() as nursery:
-            nursery.start_soon(watch, nursery.cancel_scope)
-            await trio.to_thread.run_sync(send, abandon_on_cancel=True)
-            nursery.cancel_scope.cancel()
-
-    def lengthen(self) -> None:
-        """No other device uses the space any more."""
-        if not self._is_always_brief:
-            self._is_brief = False
-            self._kernel.lasting.cache_s = LONG_S
+    def lengthen(self, *, others_rest: bool = False) -> None:
+        """The mount is alone. ``others_rest``: but other devices may soon want to use the space again."""
+        if self._kernel.has_expiry or not (others_rest or self._is_always_brief):
+            self._kernel.lasting.is_brief = False
 
     # --- forgetting --------------------------------------------------------------------------------------
 
     async def forget(self, units: Collection[int]) -> None:
         """Return when the kernel asks for the names and listings of these folders again; 0: of all folders.
 
-        The mount must have stopped answering from them.
+        The mount must have stopped answering from them, and have called ``shorten``.
         """
         lasting = self._kernel.lasting
         is_all = 0 in units
         lasting.turn += 1
-        if is_all or not lasting.told.isdisjoint(units):
-            await self._forget_names()
+        await self._forget_names(units)
         listed = {*lasting.listed, ROOT} if is_all else lasting.listed.intersection(units)
         if listed or ROOT in units:
             await self._forget_listings(listed | ({ROOT} & {*units}))
 
-    async def _forget_names(self) -> None:
+    async def _forget_names(self, units: Collection[int]) -> None:
         lasting = self._kernel.lasting
-        if self._has_renewal:
-            listed_s = trio.current_time() - lasting.listed_at
-            if listed_s < LISTING_S:
-                await trio.sleep(LISTING_S - listed_s)
-                self._may_be_told = True
-                self._is_due_again.set()
+        lasting.handed_over(units)
+        if lasting.long and not await self._long_names.end_in(units):
             if self._can_renew():
+                _log.warning("a folder stayed locked, so open files may be shown as deleted")
                 self._try(self._kernel.renew_names)
-                lasting.told.clear()
-                return
-        if self._kernel.has_epochs:  # an inner mount may have appeared since the last ``shorten``
-            await self.shorten(self._known)
-        await trio.sleep(SHORT_S + SPARE_S)
+                self._long_names.all_ended()
+            else:
+                _log.warning(
+                    "a folder stayed locked, so the kernel may show outdated names until its call ends"
+                )
+        await _sleep_until(lasting.expiry(units))
 
     async def _forget_listings(self, folders: set[int]) -> None:
         """The root is among them, if necessary: the kernel never looks its name up, so it would keep the attributes."""
@@ -236,14 +201,19 @@ class KernelCache:
 
     def _drop_names(self, names: Names) -> None:
         kernel = self._kernel
-        is_told = self._may_be_told or not kernel.lasting.told.isdisjoint(folder for folder, _ in names)
-        if self._has_renewal and not is_told and not kernel.is_revoked:
-            return  # each needless renewal could meet a filesystem that is just being mounted
-        if (kernel.is_revoked and kernel.has_epochs) or self._can_renew():
+        if kernel.is_revoked and kernel.has_epochs:
             self._try(kernel.renew_names)
-        else:
+            return
+        if not kernel.has_expiry:
             self.look_for_inner_mounts()
-            self._names_todo.send_nowait(names)
+        self._names_todo.send_nowait(names)
+        self._unsent += 1
+        self._settled_at = max(self._settled_at, kernel.lasting.expiry({folder for folder, _ in names}))
+
+    async def settled(self) -> None:
+        """Return when programs see the names of all earlier calls of ``drop``, unless a folder stays locked."""
+        await self._sent.until(lambda: not self._unsent, BLOCKED_S)
+        await _sleep_until(self._settled_at)
 
     def drop_misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         """Drop the pages into which the kernel has copied an append that it has not got an answer for.
@@ -262,7 +232,7 @@ class KernelCache:
         async with trio.open_nursery() as nursery:
             nursery.start_soon(self._run_names)
             nursery.start_soon(self._run_appends)
-            nursery.start_soon(self._renew_again)
+            nursery.start_soon(self._long_names.run)
             async for inodes, done in self._files:
                 try:
                     await trio.to_thread.run_sync(self._send_files, inodes, abandon_on_cancel=True)
@@ -272,6 +242,8 @@ class KernelCache:
     async def _run_names(self) -> None:
         async for names in self._names:
             await trio.to_thread.run_sync(self._send_names, names, abandon_on_cancel=True)
+            self._unsent -= 1
+            self._sent.notify()
 
     async def _run_appends(self) -> None:
         async for ino, offset, done in self._appends:
@@ -298,15 +270,6 @@ class KernelCache:
             await trio.to_thread.run_sync(send, abandon_on_cancel=True)
             nursery.cancel_scope.cancel()
 
-    async def _renew_again(self) -> None:
-        while True:
-            await self._is_due_again.wait()
-            self._is_due_again = trio.Event()
-            await trio.sleep(AGAIN_S)
-            if self._can_renew():
-                self._try(self._kernel.renew_names)
-            self._may_be_told = self._is_due_again.is_set()
-
     def end(self) -> None:
         """Send no more notifications."""
         self._ended = True
@@ -315,7 +278,7 @@ class KernelCache:
         for ino in inodes:
             self._try(partial(self._kernel.invalidate_inode, ino))
 
-    def _send_names(self, names: Names) -> None:
+    def _send_names(self, names: Iterable[tuple[int, bytes]]) -> None:
         for parent, name in names:
             self._try(partial(self._kernel.invalidate_entry, parent, name))
 

@@ -5,9 +5,8 @@ The process must never access its own mountpoint (see ``mounttable``).
 
 import contextlib
 import re
-import time
 from abc import ABC, abstractmethod
-from collections.abc import Callable, Container, Iterable
+from collections.abc import Callable, Iterable
 from pathlib import Path
 from typing import ClassVar, Final
 
@@ -16,13 +15,12 @@ import trio
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.emptymountpoint import guarded
 from cloudverge_mount.kernel.innermounts import InnerMounts
+from cloudverge_mount.kernel.lasting import Lasting
 from cloudverge_mount.kernel.mountoptions import AUTO_UNMOUNT, MountOptions
 from cloudverge_mount.kernel.mounttable import connection_of, unmount_command
 from cloudverge_mount.kernel.replayanswers import ReplayAnswers
 from cloudverge_mount.kernel.watchdog import Watchdog
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.moments import VIRTUAL_START
 
 READ_AHEAD_KB: Final = 1024  # with the kernel's default, there are eight times as many requests
 DEFAULT_READ_AHEAD_KB: Final = 128
@@ -30,8 +28,6 @@ DISTANT_S: Final = 0.008  # of a round trip to the servers
 BACKGROUND_MAX: Final = 64  # asynchronous reads at a time; the kernel's default is 12
 REQUEST_TIMEOUT_S: Final = 28.0  # a call may take 30 s, and the mount checks the time once a second
 SLOW_REQUEST_TIMEOUT_S: Final = 600.0  # for requests that end by their own rule of progress
-LONG_S: Final = 3600.0  # how long the kernel may keep what does not change
-ABSENT_S: Final = 0.5  # the same for a missing name, which the kernel cannot always be made to forget
 SUBTYPE: Final = "cloudverge"  # mount(8) calls mount.fuse.SUBTYPE to remount
 UNMOUNT_WAIT_S: Final = 10.0
 DETACHED_WAIT_S: Final = 0.5  # for programs with open files after a lazy unmount
@@ -54,44 +50,6 @@ def fuse_options(options: MountOptions, space_name: str, uid: int) -> set[str]:
     return chosen
 
 
-class Lasting:
-    """What the kernel may keep of the replies that it gets now. ``KernelCache`` changes it."""
-
-    __slots__ = ("absent_s", "absent_until", "cache_s", "foreign", "listed", "listed_at", "told", "turn")
-
-    def __init__(self) -> None:
-        self.cache_s = LONG_S  # names and attributes
-        self.absent_s = ABSENT_S  # missing names
-        self.absent_until = 0.0  # when the last of them expires, by ``time.monotonic``
-        self.foreign: Container[int] = ()  # folders and files that other mounts may change now; 0: all
-        self.told: set[int] = set()  # folders of which it may know names
-        self.listed: set[int] = set()  # folders whose listings it may have
-        self.listed_at = 0.0  # when the last listing was given, by the clock of trio
-        self.turn = 0  # how often it was told to forget everything
-
-    def of(self, folder: int, inode: Inode) -> float:
-        """How long the kernel may keep this name in ``folder``, and the attributes of ``inode``."""
-        if max(inode.ino, folder) >= VIRTUAL_START:
-            return 0.0  # the mount changes them by itself
-        home = inode.parent  # of a file; its hard links can be in other folders
-        foreign = self.foreign
-        if foreign and (folder in foreign or home in foreign or inode.ino in foreign or 0 in foreign):
-            return 0.0
-        self.told.add(folder)
-        self.told.add(home)
-        return self.cache_s
-
-    def of_absent(self, folder: int) -> float:
-        """How long the kernel may remember that a name does not exist in ``folder``."""
-        if folder in self.foreign or 0 in self.foreign or folder >= VIRTUAL_START:
-            return 0.0
-        self.told.add(folder)
-        if self.cache_s < self.absent_s:
-            return self.cache_s
-        self.absent_until = time.monotonic() + ABSENT_S
-        return self.absent_s
-
-
 class KernelMount(ABC):
     """``attach``, then ``serve`` until it is unmounted, then ``detach``."""
 
@@ -107,7 +65,7 @@ class KernelMount(ABC):
         self._progress: Callable[[str], int] = lambda call: 0
         self.missing: tuple[str, ...] = ()  # features that this kernel does not have
         self.has_epochs = False  # ``renew_names`` works
-        self.has_expiry = False  # ``invalidate_entry`` leaves inner mounts in place
+        self.has_expiry = False  # ``invalidate_entry`` leaves paths and inner mounts in place
         self.inner_mounts = InnerMounts(lambda: self.device)
         self.has_acls = False  # the file system keeps ACLs, and applies umasks
         self.replay: ReplayAnswers | None = None  # None: the binding cannot create events
@@ -164,8 +122,9 @@ class KernelMount(ABC):
         """Make the kernel forget a name. May block. Raises OSError."""
 
     def renew_names(self) -> None:
-        """Let the kernel look up every name again at its next use, which detaches all inner mounts.
+        """Let the kernel look up every name again at its next use.
 
+        Until the answer, the name counts as deleted: getcwd(3) fails, and inner mounts are detached.
         Needs ``has_epochs``. Raises OSError.
         """
         raise NotImplementedError

@@ -147,9 +147,7 @@ class MountProcess:
 
     def _control_at(self, path: str) -> ControlServer:
         own = self._own
-        return ControlServer(
-            Path(path), self._status, self._progress, own.space.sync, self._end, own.handlers()
-        )
+        return ControlServer(Path(path), self._status, self._progress, own.sync, self._end, own.handlers())
 
     def _list_shares(self, shares: tuple[MountRecord, ...]) -> None:
         """Raises OSError."""

@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, ParamSpec, Self, TypeVar
 
 import trio
 
@@ -44,6 +44,7 @@ from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import InodeId, ServerId
 
+P = ParamSpec("P")
 T = TypeVar("T")
 INNER_MOUNTS_MAX: Final = 10  # that the status names
 OF_THE_SERVERS: Final = (ProblemKind.OFFLINE, ProblemKind.SIGN_IN, ProblemKind.UPLOAD)
@@ -211,10 +212,22 @@ class ServedSpace:
     def handlers(self) -> dict[str, Handler]:
         """For the requests of the control socket that are about files."""
         space = self.space
+        past = PastRequests(space.vfs, space.meta).handlers
         return {
-            **PastRequests(space.vfs, space.meta).handlers,
+            **{name: partial(self._and_show, handler) for name, handler in past.items()},
             **(space.on_device.handlers if space.on_device else {}),
         }
+
+    async def sync(self) -> None:
+        """Send all that is pending. Raises CloudVergeError."""
+        await self._and_show(self.space.sync)
+
+    async def _and_show(self, action: Callable[P, Awaitable[T]], *arguments: P.args, **named: P.kwargs) -> T:
+        """The next command of a script must find a restored file, although the kernel knew its name as missing."""
+        result = await action(*arguments, **named)
+        if self._kernel_cache is not None:
+            await self._kernel_cache.settled()
+        return result
 
     # --- status ------------------------------------------------------------------------------------------
 

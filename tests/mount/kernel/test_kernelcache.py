@@ -1,20 +1,23 @@
 """What the mount tells the kernel after a change on another device, and before it returns a space."""
 
+import contextlib
 import errno
 import threading
 import time
 
 import pytest
 import trio
+import trio.testing
+from msgspec.structs import replace
 
-from cloudverge_mount.kernel import kernelcache
+from cloudverge_mount.kernel import kernelcache, longnames
 from cloudverge_mount.kernel.innermounts import InnerMounts
-from cloudverge_mount.kernel.kernelcache import ROOT, SHORT_S, SPARE_S, KernelCache
-from cloudverge_mount.kernel.mount import ABSENT_S, LONG_S, Lasting
+from cloudverge_mount.kernel.kernelcache import ROOT, KernelCache
+from cloudverge_mount.kernel.lasting import ABSENT_S, LONG_S, SHORT_S, SPARE_S, Lasting
 from cloudverge_protocol.inodes import Inode
 
 pytestmark = pytest.mark.trio
-FOLDER, FILE = 2000, 2001
+FOLDER, FILE, OTHER = 2000, 2001, 2002
 FILE_ROW = Inode(FILE, 0o100644, 0, 0, 1, 0, 0, 0, 0, 0, parent=FOLDER)
 NAMES = [(FOLDER, b"new"), (FOLDER, b"other")]
 OUTER = "30 1 0:50 / /cloud rw - fuse.cloudverge cloudverge:ann rw\n"
@@ -34,8 +37,6 @@ class Kernel:
 
     def invalidate_entry(self, parent, name):
         self.told.append((parent, name))
-        if name == b"other":
-            self.is_done.set()
         raise OSError(errno.ENOENT, "not cached")
 
     def invalidate_inode(self, ino):
@@ -43,95 +44,194 @@ class Kernel:
 
     def renew_names(self):
         self.told.append("all names")
-        self.is_done.set()
 
 
-async def told_to(kernel, names):
-    """What this kernel is told if the names and a file have changed."""
-    cache, dropped = KernelCache(kernel), trio.Event()
-    kernel.lasting.of(FOLDER, FILE_ROW)
+def known(folder):
+    return [[name for _, name in NAMES]] if folder == FOLDER else [[b"elsewhere"]]
+
+
+@contextlib.asynccontextmanager
+async def running(kernel, **options):
+    cache = KernelCache(kernel, **options)
     async with trio.open_nursery() as nursery:
         nursery.start_soon(cache.run)
-        cache.drop([FILE], names, dropped.set)
-        await dropped.wait()
-        assert not names or await trio.to_thread.run_sync(kernel.is_done.wait, 5)
+        yield cache
         nursery.cancel_scope.cancel()
-    return kernel.told
 
 
-async def test_a_kernel_with_epochs_looks_all_names_up_again():
+@contextlib.contextmanager
+def locked(kernel, folder):
+    """A call holds the kernel's lock on this folder within the block."""
+    send, is_free = kernel.invalidate_entry, threading.Event()
+
+    def wait_and_send(parent, name):
+        if parent == folder:
+            is_free.wait(30)
+        send(parent, name)
+
+    kernel.invalidate_entry = wait_and_send
+    try:
+        yield
+    finally:
+        is_free.set()
+
+
+async def until(holds):
+    with trio.fail_after(20):
+        while not holds():  # noqa: ASYNC110
+            await trio.sleep(0.005)
+
+
+@pytest.mark.parametrize("has_epochs", [True, False])
+async def test_the_kernel_is_told_each_changed_name_and_keeps_all_others(has_epochs):
+    kernel, dropped = Kernel(has_epochs=has_epochs), trio.Event()
+    async with running(kernel) as cache:
+        cache.drop([FILE], NAMES, dropped.set)
+        await dropped.wait()
+        await cache.settled()
+    assert set(kernel.told) == {*NAMES, FILE}
+
+
+async def test_a_changed_name_has_settled_only_when_the_kernel_no_longer_knows_it_as_missing():
     """Linux 6.19 and later keep a missing name that they are told to forget."""
-    assert await told_to(Kernel(has_epochs=True), NAMES) == ["all names", FILE]
-    assert await told_to(Kernel(has_epochs=True), []) == [FILE]
-
-
-async def test_an_older_kernel_is_told_each_name():
-    assert set(await told_to(Kernel(has_epochs=False), NAMES)) == {*NAMES, FILE}
+    kernel, began = Kernel(has_epochs=True), time.monotonic()
+    assert kernel.lasting.of_absent(FOLDER) == ABSENT_S
+    async with running(kernel) as cache:
+        cache.drop([], NAMES)
+        await cache.settled()
+    assert time.monotonic() >= began + ABSENT_S
 
 
 async def test_before_the_mount_stops_reading_a_folder_the_kernel_forgets_its_names_and_listing():
     kernel = Kernel(has_epochs=True)
     cache = KernelCache(kernel)
-    await cache.forget([FOLDER])
-    assert kernel.told == [], "it knows nothing of this folder"
     kernel.lasting.of(FOLDER, FILE_ROW)
     kernel.lasting.listed.add(FOLDER)
+    cache.shorten(known)
+    await cache.forget([OTHER])
+    assert kernel.told == [], "it knows nothing of this folder"
     await cache.forget([FOLDER])
-    assert kernel.told == ["all names", FOLDER]
+    assert kernel.told == [*NAMES, FOLDER]
     await cache.forget([FOLDER])
-    assert kernel.told == ["all names", FOLDER], "it has asked for nothing since"
+    assert kernel.told == [*NAMES, FOLDER], "it has asked for nothing since"
     await cache.forget([0])
-    assert kernel.told[2:] == ["all names", ROOT]
+    assert kernel.told[3:] == [ROOT]
 
 
 async def test_the_kernel_keeps_nothing_of_what_other_mounts_may_change():
     kernel = Kernel(has_epochs=True)
     foreign = {FOLDER: 1}
     KernelCache(kernel).watch(foreign)
-    assert kernel.lasting.of(FOLDER, FILE_ROW) == 0
+    assert kernel.lasting.of(FOLDER, FILE_ROW) == (0, 0)
     assert kernel.lasting.of_absent(FOLDER) == 0
-    assert kernel.lasting.of(ROOT, FILE_ROW) == 0, "a link to a file of this folder"
+    assert kernel.lasting.of(ROOT, FILE_ROW) == (0, 0), "a link to a file of this folder"
     foreign.clear()
-    assert kernel.lasting.of(ROOT, FILE_ROW) == LONG_S
+    assert kernel.lasting.of(ROOT, FILE_ROW) == (LONG_S, LONG_S)
     foreign[FILE] = 2
-    assert kernel.lasting.of(ROOT, FILE_ROW) == 0
+    assert kernel.lasting.of(ROOT, FILE_ROW) == (0, 0)
 
 
-async def test_a_listing_that_was_just_given_is_forgotten_again_later(monkeypatch, autojump_clock):
-    """The kernel may enter its names into the caches only after it was told to forget them."""
-    monkeypatch.setattr(kernelcache, "AGAIN_S", 0.01)
-    kernel = Kernel(has_epochs=True)
-    cache = KernelCache(kernel)
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(cache.run)
-        kernel.lasting.listed_at = trio.current_time()
-        await cache.forget([0])
-        await trio.sleep(0.1)
-        nursery.cancel_scope.cancel()
-    assert kernel.told.count("all names") == 2
-
-
-async def test_an_older_kernel_keeps_names_for_a_moment_only_while_others_use_the_space():
-    kernel = Kernel(has_epochs=False)
-    cache = KernelCache(kernel)
-    assert kernel.lasting.of(FOLDER, FILE_ROW) == LONG_S
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(cache.run)
-        await cache.shorten(lambda folders: ([FILE], NAMES))
-        nursery.cancel_scope.cancel()
-    assert kernel.lasting.of(FOLDER, FILE_ROW) == SHORT_S
-    assert set(NAMES) <= set(kernel.told), "it may have kept them for long"
-    began = trio.current_time()
+@pytest.mark.parametrize("has_epochs", [True, False])
+async def test_while_others_use_the_space_names_are_so_brief_that_a_recall_waits_for_their_end(has_epochs):
+    kernel = Kernel(has_epochs=has_epochs)
+    cache, began = KernelCache(kernel), time.monotonic()
+    cache.shorten(known)
+    assert kernel.lasting.of(FOLDER, FILE_ROW) == (SHORT_S, LONG_S)
+    assert kernel.lasting.of(OTHER, FILE_ROW)[0] == 0, (
+        "a recall of the file's folder would not wait for this link"
+    )
     await cache.forget([FOLDER])
-    assert trio.current_time() >= began + SHORT_S + SPARE_S
-    cache.lengthen()
-    assert kernel.lasting.of(FOLDER, FILE_ROW) == LONG_S
-
-
-async def test_changes_in_a_folder_that_the_kernel_knows_nothing_of_renew_no_names():
-    kernel = Kernel(has_epochs=True)
-    KernelCache(kernel).drop([], NAMES)
+    assert time.monotonic() >= began + SHORT_S + SPARE_S
     assert kernel.told == []
+    cache.lengthen()
+    assert kernel.lasting.of(FOLDER, FILE_ROW) == (LONG_S, LONG_S)
+
+
+async def test_a_folder_that_devices_change_in_turns_is_handed_over_without_a_wait(monkeypatch):
+    monkeypatch.setattr("cloudverge_mount.kernel.lasting.CONTENDED_S", 600)
+    kernel = Kernel(has_epochs=True)
+    cache = KernelCache(kernel)
+    cache.shorten(known)
+    await cache.forget([FOLDER])
+    assert kernel.lasting.of(FOLDER, FILE_ROW)[0] == kernel.lasting.of_absent(FOLDER) == 0
+    assert kernel.lasting.of_absent(OTHER) == SHORT_S
+    with trio.testing.assert_no_checkpoints():
+        await cache.forget([FOLDER])
+
+
+async def test_a_recall_waits_for_a_missing_name_from_the_time_alone():
+    kernel, began = Kernel(has_epochs=True), time.monotonic()
+    cache = KernelCache(kernel)
+    kernel.lasting.of_absent(FOLDER)
+    cache.shorten(known)
+    await cache.forget([FOLDER])
+    assert time.monotonic() >= began + ABSENT_S
+
+
+async def test_a_renamed_name_keeps_its_time_in_the_new_folder():
+    kernel = Kernel(has_epochs=True)
+    cache, lasting = KernelCache(kernel), kernel.lasting
+    lasting.of(FOLDER, FILE_ROW)
+    cache.shorten(known)
+    lasting.of(FOLDER, FILE_ROW)
+    lasting.renamed(FOLDER, OTHER)
+    assert lasting.expiry([OTHER]) == lasting.expiry([FOLDER]) > 0
+    await cache.forget([OTHER])
+    assert kernel.told == [(OTHER, b"elsewhere")]
+
+
+async def test_the_recall_of_a_folder_ends_the_hard_links_to_its_files():
+    kernel = Kernel(has_epochs=True)
+    cache = KernelCache(kernel)
+    kernel.lasting.of(OTHER, FILE_ROW)
+    cache.shorten(known)
+    await cache.forget([FOLDER])
+    assert kernel.told == [(OTHER, b"elsewhere")]
+
+
+async def test_long_lived_names_expire_in_the_background_and_recent_ones_twice(monkeypatch):
+    """The kernel may enter a name into its cache only after it was told to forget it."""
+    monkeypatch.setattr(longnames, "AGAIN_S", 0.2)
+    kernel = Kernel(has_epochs=True)
+    kernel.lasting.of(FOLDER, FILE_ROW)
+    async with running(kernel) as cache:
+        cache.shorten(known)
+        await until(lambda: len(kernel.told) == 4)
+    assert (sorted(kernel.told), kernel.lasting.long) == (sorted(NAMES * 2), {})
+
+
+async def test_a_locked_folder_delays_neither_other_folders_nor_their_recalls(monkeypatch):
+    monkeypatch.setattr(longnames, "BLOCKED_S", 0.01)
+    kernel = Kernel(has_epochs=True)
+    kernel.lasting.of(FOLDER, FILE_ROW)
+    kernel.lasting.of(OTHER, replace(FILE_ROW, parent=OTHER))
+    async with running(kernel) as cache:
+        with locked(kernel, OTHER):
+            cache.shorten(known)
+            await cache.shortened()
+            await until(lambda: FOLDER not in kernel.lasting.long)
+            await cache.forget([FOLDER])
+            assert (set(kernel.told), set(kernel.lasting.long)) == (set(NAMES), {OTHER})
+        await until(lambda: not kernel.lasting.long)
+
+
+@pytest.mark.parametrize(
+    ("table", "options", "told"),
+    [(OUTER, {}, ["all names"]), (OUTER + INNER, {}, []), (OUTER, {"expects_inner_mounts": True}, [])],
+)
+async def test_if_a_recalled_folder_stays_locked_all_names_are_dropped_unless_that_harms_inner_mounts(
+    monkeypatch, table, options, told
+):
+    monkeypatch.setattr(longnames, "BLOCKED_S", 0.1)
+    kernel = Kernel(has_epochs=True)
+    cache = KernelCache(kernel, **options)
+    kernel.lasting.of(FOLDER, FILE_ROW)
+    kernel.table = table
+    cache.shorten(known)
+    with locked(kernel, FOLDER):
+        await cache.forget([FOLDER])
+        assert kernel.told == told
+    assert cache.keeps_inner_mounts == ("once-seen" if told else "always")
 
 
 async def test_after_a_revocation_all_names_are_dropped_even_with_an_inner_mount():
@@ -141,58 +241,33 @@ async def test_after_a_revocation_all_names_are_dropped_even_with_an_inner_mount
     assert kernel.told == ["all names"]
 
 
-async def test_with_an_inner_mount_a_change_lets_only_its_names_expire():
-    kernel = Kernel(has_epochs=True)
-    kernel.table += INNER
-    assert set(await told_to(kernel, NAMES)) == {*NAMES, FILE}
-
-
-async def test_an_inner_mount_that_appears_during_a_recall_ends_the_renewal_of_names():
-    kernel = Kernel(has_epochs=True)
-    cache = KernelCache(kernel)
-    kernel.lasting.of(FOLDER, FILE_ROW)
-    await cache.shorten(lambda folders: ([], [name for name in NAMES if name[0] in folders]))
-    assert (kernel.told, cache.keeps_inner_mounts) == ([], "once-seen")
-    kernel.table += INNER
-    await cache.forget([FOLDER])
-    assert "all names" not in kernel.told
-    assert set(NAMES) <= set(kernel.told), "names below the root, too"
-    assert (kernel.lasting.of(FOLDER, FILE_ROW), cache.keeps_inner_mounts) == (SHORT_S, "always")
-
-
 async def test_a_kernel_that_cannot_let_names_expire_is_told_none_if_inner_mounts_are_expected():
     kernel = Kernel(has_epochs=False)
     cache = KernelCache(kernel, expects_inner_mounts=True)
     cache.lengthen()
-    assert kernel.lasting.of(FOLDER, FILE_ROW) == kernel.lasting.of_absent(FOLDER) == SHORT_S
-    await cache.shorten(lambda folders: ([], NAMES))
+    assert kernel.lasting.of(FOLDER, FILE_ROW)[0] == kernel.lasting.of_absent(FOLDER) == SHORT_S
+    cache.shorten(known)
+    await cache.forget([FOLDER])
     assert (kernel.told, cache.keeps_inner_mounts) == ([], "always")
+
+
+@pytest.mark.parametrize(("has_expiry", "name_s"), [(True, LONG_S), (False, SHORT_S)])
+async def test_beside_resting_devices_names_are_long_lived_only_if_they_can_expire(has_expiry, name_s):
+    kernel = Kernel(has_epochs=False, has_expiry=has_expiry)
+    cache = KernelCache(kernel)
+    cache.shorten(known)
+    cache.lengthen(others_rest=True)
+    assert kernel.lasting.of(FOLDER, FILE_ROW)[0] == name_s
 
 
 async def test_an_inner_mount_that_the_kernel_has_detached_is_still_reported():
     kernel = Kernel(has_epochs=False)
     cache = KernelCache(kernel)
     kernel.table += INNER
-    await cache.shorten(lambda folders: ([], NAMES))
+    cache.shorten(known)
     kernel.table = OUTER
     cache.look_for_inner_mounts()
     assert (cache.keeps_inner_mounts, cache.endangered_mounts) == ("no", ["project/private"])
-
-
-async def test_the_first_recall_waits_until_the_kernel_has_forgotten_missing_names():
-    kernel = Kernel(has_epochs=False, has_expiry=True)
-    assert kernel.lasting.of_absent(FOLDER) == ABSENT_S
-    await KernelCache(kernel).shorten(lambda folders: ([], []))
-    assert time.monotonic() >= kernel.lasting.absent_until > 0
-
-
-async def test_a_notification_that_is_blocked_in_the_kernel_does_not_block_a_recall(monkeypatch):
-    monkeypatch.setattr(kernelcache, "BLOCKED_S", 0.01)
-    kernel = Kernel(has_epochs=False)
-    kernel.invalidate_entry = lambda parent, name: kernel.told.append(kernel.is_done.wait(30))
-    await KernelCache(kernel).shorten(lambda folders: ([], NAMES))
-    assert kernel.told == [ROOT]
-    kernel.is_done.set()
 
 
 @pytest.mark.parametrize("is_locked", [False, True])

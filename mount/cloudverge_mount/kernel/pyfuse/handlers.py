@@ -34,8 +34,9 @@ from cloudverge_client.waiting import Rounds
 from cloudverge_mount.kernel.copiers import refuse_copier
 from cloudverge_mount.kernel.goneinodes import AFTER_A_LOOKUP, GoneInodes
 from cloudverge_mount.kernel.kernelcache import attributes_s
+from cloudverge_mount.kernel.lasting import Lasting
 from cloudverge_mount.kernel.listingsize import ListingSize
-from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S, Lasting
+from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S
 from cloudverge_mount.kernel.newnames import must_hide
 from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
 from cloudverge_mount.kernel.pyfuse.mappedpages import MappedSizes
@@ -89,6 +90,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._files: FileSystem = files
         self._timeout_s = timeout_s
         self._lasting = lasting or Lasting()
+        self._folders: dict[int, int] = {}  # that are open, by their handles
         self._listing = ListingSize()
         self._reads = SlowReads()
         self._sizes = MappedSizes()
@@ -137,7 +139,8 @@ class PyfuseHandlers(pyfuse3.Operations):
             return errno.EACCES
         return errno.ETIMEDOUT if scope.cancel_called else 0
 
-    def _entry(self, inode: Inode) -> EntryAttributes:
+    def _entry(self, inode: Inode, folder: int | None = None) -> EntryAttributes:
+        """Without ``folder``, the reply has only attributes."""
         self._sizes.shown(inode)
         entry = EntryAttributes()
         entry.st_ino = inode.ino
@@ -152,8 +155,10 @@ class PyfuseHandlers(pyfuse3.Operations):
         entry.st_atime_ns = inode.atime_ns
         entry.st_mtime_ns = inode.mtime_ns
         entry.st_ctime_ns = inode.ctime_ns
-        cache_s = self._lasting.of(inode.parent, inode)
-        entry.entry_timeout = cache_s
+        if folder is None:
+            cache_s = self._lasting.of_attributes(inode.parent, inode)
+        else:
+            entry.entry_timeout, cache_s = self._lasting.of(folder, inode)
         entry.attr_timeout = attributes_s(inode.mode, cache_s)
         return entry
 
@@ -173,7 +178,7 @@ class PyfuseHandlers(pyfuse3.Operations):
             found = await self._files.lookup(parent_inode, name)
             if found.ino >= VIRTUAL_START and await must_hide(found, name, ctx.pid):
                 return self._absent()
-            return self._entry(found)
+            return self._entry(found, parent_inode)
         except CloudVergeError as error:
             if error.code != Code.NOT_FOUND:
                 raise
@@ -185,20 +190,22 @@ class PyfuseHandlers(pyfuse3.Operations):
     async def mknod(
         self, parent_inode: int, name: bytes, mode: int, rdev: int, ctx: RequestContext
     ) -> EntryAttributes:
-        return self._entry(await self._files.mknod(parent_inode, name, mode, rdev, _caller(ctx)))
+        return self._entry(
+            await self._files.mknod(parent_inode, name, mode, rdev, _caller(ctx)), parent_inode
+        )
 
     async def mkdir(self, parent_inode: int, name: bytes, mode: int, ctx: RequestContext) -> EntryAttributes:
-        return self._entry(await self._files.mkdir(parent_inode, name, mode, _caller(ctx)))
+        return self._entry(await self._files.mkdir(parent_inode, name, mode, _caller(ctx)), parent_inode)
 
     async def symlink(
         self, parent_inode: int, name: bytes, target: bytes, ctx: RequestContext
     ) -> EntryAttributes:
-        return self._entry(await self._files.symlink(parent_inode, name, target, _caller(ctx)))
+        return self._entry(await self._files.symlink(parent_inode, name, target, _caller(ctx)), parent_inode)
 
     async def link(
         self, inode: int, new_parent_inode: int, new_name: bytes, ctx: RequestContext
     ) -> EntryAttributes:
-        return self._entry(await self._files.link(inode, new_parent_inode, new_name))
+        return self._entry(await self._files.link(inode, new_parent_inode, new_name), new_parent_inode)
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: RequestContext) -> None:
         refuse_copier(parent_inode, ctx.pid)
@@ -222,6 +229,7 @@ class PyfuseHandlers(pyfuse3.Operations):
             await self._files.rename_with_whiteout(*names, flags & ~RENAME_WHITEOUT, _caller(ctx))
         else:
             await self._files.rename(*names, flags)
+        self._lasting.renamed(parent_inode_old, parent_inode_new)
 
     # --- attributes --------------------------------------------------------------------------------------
 
@@ -291,7 +299,7 @@ class PyfuseHandlers(pyfuse3.Operations):
         self._sizes.heard_from(ctx.pid)
         if flags & os.O_TRUNC:
             self._sizes.emptying(fh, inode.ino, ctx.pid)
-        return FileInfo(fh=fh, keep_cache=True), self._entry(inode)
+        return FileInfo(fh=fh, keep_cache=True), self._entry(inode, parent_inode)
 
     async def open(self, inode: int, flags: int, ctx: RequestContext) -> FileInfo:
         opened = await self._files.open(inode, flags, _caller(ctx))
@@ -351,15 +359,18 @@ class PyfuseHandlers(pyfuse3.Operations):
     # --- folders -----------------------------------------------------------------------------------------
 
     async def opendir(self, inode: int, ctx: RequestContext) -> int:
-        return await self._files.opendir(inode)
+        fh = await self._files.opendir(inode)
+        self._folders[fh] = inode
+        return fh
 
     async def readdir(self, fh: int, start_id: int, token: ReaddirToken) -> None:
         def add(name: bytes, inode: Inode, cookie: int) -> bool:
-            return bool(pyfuse3.readdir_reply(token, name, self._entry(inode), cookie))
+            return bool(pyfuse3.readdir_reply(token, name, self._entry(inode, self._folders[fh]), cookie))
 
         await self._listing.give(partial(self._files.readdir, fh), start_id, add)
 
     async def releasedir(self, fh: int) -> None:
+        self._folders.pop(fh, None)
         await self._files.releasedir(fh)
 
     async def fsyncdir(self, fh: int, datasync: bool) -> None:

@@ -33,7 +33,8 @@ from cloudverge_client.status import (
     problems,
 )
 from cloudverge_mount.kernel.directmount import DirectMount
-from cloudverge_mount.kernel.mount import LONG_S, REQUEST_TIMEOUT_S, fuse_options
+from cloudverge_mount.kernel.lasting import LONG_S
+from cloudverge_mount.kernel.mount import REQUEST_TIMEOUT_S, fuse_options
 from cloudverge_mount.kernel.mounttable import prepare
 from cloudverge_mount.kernel.watchdog import Watchdog
 from cloudverge_mount.process.config import MountConfig
@@ -246,7 +247,7 @@ class Share:
     async def _sync(self) -> None:
         if self.served is not None or (self.folder is not None and has_unsent(self.folder)):
             served = await self._await_opening()
-            await served.while_open(served.space.sync)
+            await served.while_open(served.sync)
 
     async def status(self) -> MountStatus:
         """As that of a mount. It does not open the share."""
