@@ -17,6 +17,7 @@ the view. If it is a journal entry, the metaserver will refuse it too, and it is
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
 from contextlib import asynccontextmanager, suppress
 from itertools import islice
+from typing import Final
 
 import structlog
 import trio
@@ -28,6 +29,7 @@ from cloudverge_client.journal.reconcile import Reconciler
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_protocol.errors import CloudVergeError, Refused
 from cloudverge_protocol.ids import InodeId
@@ -66,14 +68,20 @@ class Gate:
 
 
 SLICE = 500  # operations whose rows are loaded together
+KERNEL_WITHIN_S: Final = 1.0  # if it takes longer to drop a part, it may wait for a request at the gate
+
+DropInKernel = Callable[[set[int], set[tuple[int, bytes]]], trio.Event]
 
 _log = structlog.get_logger()
 
 
 class Rebase:
-    """Rebuilds rows of the local view."""
+    """Rebuilds rows of the local view. ``drop_in_kernel``: see ``InodeView``."""
 
-    def __init__(self, ledger: Ledger, loader: Loader, writer: ReplicaWriter) -> None:
+    def __init__(
+        self, ledger: Ledger, loader: Loader, writer: ReplicaWriter, gate: Gate, drop_in_kernel: DropInKernel
+    ) -> None:
+        self._gate, self._drop_in_kernel = gate, drop_in_kernel
         self._ledger = ledger
         self._loader = loader
         self._writer = writer
@@ -85,11 +93,13 @@ class Rebase:
         kept: Collection[int] = (),
         prepare: Callable[[], None] = lambda: None,
         lacking: Iterable[Operation] = (),
+        stale: StaleRows | None = None,
     ) -> list[Held]:
         """Rebuild these rows, except those of ``kept`` inodes. Returns the waiting operations that are refused now.
 
         ``reconciler`` fits the operations to what others have done. The caller must then store its changes.
         ``prepare`` can supply rows once the old ones are forgotten. ``lacking``: committed operations to apply first.
+        ``stale``: further rows to rebuild. This method drops them in the kernel, and the caller drops the others.
         """
         all_touched = nothing_touched()
         all_touched.include(*touched)
@@ -97,7 +107,9 @@ class Rebase:
             all_touched.add(op)
         if self._ledger.unbuilt is not None:
             all_touched.include(*self._ledger.unbuilt)
-        if not all_touched.inodes:
+        if stale is not None:
+            all_touched.inodes.update(self._ledger.pendings, self._ledger.rows.orphans)
+        elif not all_touched.inodes:
             return []
         all_touched.inodes.difference_update(kept)
         self._loader.generation += 1
@@ -106,6 +118,8 @@ class Rebase:
         self._ledger.unbuilt = all_touched
         await self._writer.forget(all_touched.inodes, all_touched.names)
         self._loader.generation += 1
+        if stale is not None:
+            await self._forget_in_parts(stale, kept)
         prepare()
         for op in lacking:
             with suppress(Refused):
@@ -115,6 +129,25 @@ class Rebase:
         await self._prune_orphans(all_touched.inodes)
         self._ledger.unbuilt = None
         return refused
+
+    async def _forget_in_parts(self, stale: StaleRows, kept: Collection[int]) -> None:
+        """Each part waits for the kernel, or the queue of its notifications would hold all rows."""
+        rows, dropped = self._ledger.rows, None
+        for inodes, names in stale.parts(rows.replica):
+            inodes.difference_update(kept)
+            known = rows.known_among(inodes)
+            self._loader.generation += 1
+            self._loader.forgot(known)
+            self._ledger.subscribers.forgetting(known)
+            try:
+                await self._writer.drop(inodes, names)
+            finally:  # after a cancellation, the database may not have these rows for the next attempt
+                self._loader.generation += 1
+                is_blocked = dropped is not None and not dropped.is_set()
+                dropped = self._drop_in_kernel(inodes, names)
+            self._gate.advance()
+            with trio.move_on_after(0 if is_blocked else KERNEL_WITHIN_S):
+                await dropped.wait()
 
     def _uncommitted(self) -> Iterator[tuple[Operation, Held | Item]]:
         for item in self._ledger.outbox:

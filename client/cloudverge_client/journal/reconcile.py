@@ -13,6 +13,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import Item
+from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import (
@@ -47,6 +48,7 @@ class Others:
     def __init__(self, seq: int, *, is_complete: bool = True) -> None:
         self.seq, self.is_complete = seq, is_complete
         self.touched: Touched = nothing_touched()
+        self.stale: StaleRows | None = None  # further touched rows, if there are very many
         self.contents: set[int] = set()  # files whose bytes were changed or deleted, and deleted folders
         self.written: set[int] = set()  # files whose bytes were changed
         self.attributed: set[int] = set()  # inodes whose attributes were set

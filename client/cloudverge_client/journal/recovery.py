@@ -4,8 +4,8 @@
 2. Open the local database if it matches the history of the space and the journal. Otherwise create a new one: it is
   only a cache, and the journal does not need it.
 3. Read the oplog since the seq of the database, and forget the rows that others have changed. Our own entries are in
-  the journal or the database. If the oplog is too long or ends in RESYNC, or contains unknown entries of ours, create
-  a new database.
+  the journal or the database. If the oplog ends in RESYNC, or contains unknown entries of ours, create a new
+  database.
 4. Rebuild the rows (``rebase``), and verify the dirty bytes. Operations whose bytes are lost are set aside.
 
 Entries that were not sent keep their numbers. Entries up to the metaserver's high water are committed.
@@ -26,15 +26,17 @@ from cloudverge_client.journal.replay import Replay, Verdicts
 from cloudverge_client.journal.segments import Journal
 from cloudverge_client.metadata.database import FORMAT, Replica
 from cloudverge_client.metadata.manyrows import load_all
+from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
 from cloudverge_protocol.messages import Feed, FeedReply, Load, LoadReply
 from cloudverge_protocol.moments import PURGED
+from cloudverge_protocol.operations import LogEntry
 from cloudverge_protocol.touched import inodes_met
 
-FOREIGN_MAX: Final = 20_000  # operations of others; for more, a new database is cheaper
+FOREIGN_MAX: Final = 20_000  # operations of others; of more, only the touched rows are remembered
 NO_ROOM: Final = ("SQLITE_FULL", "SQLITE_IOERR_SHMOPEN", "SQLITE_IOERR_SHMSIZE")
 
 _log = structlog.get_logger()
@@ -193,11 +195,16 @@ class CatchUp:
             self._has_lost_entries |= incarnation < spare and number > known.get(incarnation, 0)
         return self._has_lost_entries
 
-    async def foreign(self, since: int, known: dict[int, int] | None = None, seen: int = 0) -> Others | None:
-        """What others have changed since ``seq``. None: a new database is needed.
+    async def foreign(
+        self, since: int, known: dict[int, int] | None = None, seen: int = 0, *, may_be_long: bool = True
+    ) -> Others | None:
+        """What others have changed since ``seq``. None: the oplog does not tell it, so any row may be outdated.
 
         ``known``: the highest entry number in the journal or the database for each of our incarnations. None for a
         running mount, which knows all its entries. ``seen``: changes by others up to this seq are left out.
+
+        After more than ``FOREIGN_MAX`` changes, the result is not complete: it has only the ``stale`` rows, and the
+        caller must ``compare``. Without ``may_be_long``, it is None then.
         """
         others, count = Others(since), 0
         if known is not None or self._resumed is not None:
@@ -220,21 +227,35 @@ class CatchUp:
                 others.seq = entry.seq
                 others.has_purge |= entry.op == PURGED
                 if entry.session == self._rights.session:
-                    others.add_own(entry)
-                    if known is not None and entry.number > known.get(entry.incarnation, 0):
+                    if not self._take_own(others, entry, known):
                         return None
-                    if self._is_lost(entry.incarnation, entry.number):
-                        return None
-                    if (entry.incarnation, entry.number) in self._unseen:
-                        others.add(entry)
                 elif entry.seq > seen:
                     others.add(entry)
                     count += 1
             if not reply.entries or others.seq >= reply.seq:
                 others.seq = max(others.seq, reply.seq)
-                return others
+                return others if others.stale is None else self._packed(others)
             if count > FOREIGN_MAX:
-                return None
+                if not may_be_long:
+                    return None
+                others, count = self._packed(others), 0
+
+    def _take_own(self, others: Others, entry: LogEntry, known: dict[int, int] | None) -> bool:
+        """Returns False if the rows lack this entry of this mount."""
+        others.add_own(entry)
+        if (entry.incarnation, entry.number) in self._unseen:
+            others.add(entry)
+        is_unknown = known is not None and entry.number > known.get(entry.incarnation, 0)
+        return not is_unknown and not self._is_lost(entry.incarnation, entry.number)
+
+    @staticmethod
+    def _packed(others: Others) -> Others:
+        """Keep only which rows were touched. A part of the other facts would mislead the reconciling."""
+        packed = Others(others.seq, is_complete=False)
+        packed.committed, packed.has_purge = others.committed, others.has_purge
+        packed.stale = others.stale or StaleRows()
+        packed.stale.add(others.touched)
+        return packed
 
     async def page_after(self, seq: int) -> FeedReply | None:
         """A page of the oplog. None if it has expired, or this device may not read it. Raises Unavailable."""
@@ -275,7 +296,7 @@ class CatchUp:
     def note_committed(self, others: Others) -> None:
         """Note what this mount had committed when its session was opened."""
         for incarnation, number in self._rights.high_water.items():
-            others.committed[incarnation] = number
+            others.committed[incarnation] = max(number, others.committed.get(incarnation, 0))
 
 
 def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position: int) -> Replay:

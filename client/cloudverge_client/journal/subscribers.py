@@ -31,7 +31,10 @@ class Subscriber:
         self.note(touched)
 
     def missed(self, known: Touched) -> None:
-        """The metaserver cannot tell what others have changed. ``known`` has all rows, and ``note`` follows."""
+        """The metaserver cannot tell what others have changed. ``note`` follows with ``known``.
+
+        It has all rows, or only the cached ones if there are very many. Then ``outdated`` names the rest.
+        """
 
     def taken_in(self) -> None:
         """The rows are as new as all noted changes."""

@@ -335,13 +335,9 @@ class Rows:
         self.changes.add_older(self._flushing)
         self._flushing = Changes()
 
-    def everything(self, start: int = 0) -> tuple[set[int], set[tuple[int, bytes]]]:
-        """All known inodes and names. Those that are known to be absent are only in memory.
-
-        Stored rows of inodes below ``start`` may be left out.
-        """
-        inodes, names = self.replica.everything(start)
-        return inodes.union(self._nodes, self._old_nodes), names.union(self._names, self._old_names)
+    def cached(self) -> tuple[set[int], set[tuple[int, bytes]]]:
+        """The inodes and names in the caches. Some that are known to be absent are nowhere else."""
+        return {*self._nodes, *self._old_nodes}, {*self._names, *self._old_names}
 
     def forget(self, inodes: set[int], names: Iterable[tuple[int, bytes]]) -> None:
         """Forget these rows. SQLite does not have them any more."""

@@ -25,7 +25,7 @@ from cloudverge_host.files import sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
-from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
+from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.packedextents import MARK, PackedExtents
 
 EXTENTS: Final = 1
@@ -36,6 +36,7 @@ HAS_XATTRS: Final = 8
 FORMAT: Final = 4  # of rows and tables; a database of another format is replaced
 WAL_BYTES_MAX: Final = 16 * 1024 * 1024
 CACHE_KIB: Final = 4096
+NUMBERS_END: Final = (1 << 63) - 1  # above all inodes
 
 _SCHEMA: Final = """
 create table state (key text primary key, value) without rowid;
@@ -49,10 +50,10 @@ create table region (ino integer not null, region integer not null, extents blob
 create table xattr (ino integer primary key, row blob not null);
 create table orphan (ino integer primary key);
 """
-_PAST_NAMES: Final = (
+_NAMES_AFTER: Final = (
     "select parent, name from dentry where (parent, name) > (?, ?) and parent < ? order by 1, 2 limit ?"
 )
-_PAST_INODES: Final = "select ino from inode where ino > ? and ino < ? order by ino limit ?"
+_INODES_AFTER: Final = "select ino from inode where ino > ? and ino < ? order by ino limit ?"
 
 Listed = tuple[int, bytes, int, int, bytes | None, int]  # dentry, name, ino, kind, row, known
 
@@ -226,22 +227,29 @@ class Replica:
             (json.dumps(list(inos)),),
         ).fetchall()
 
-    def everything(self, start: int = 0) -> tuple[set[int], set[tuple[int, bytes]]]:
-        """All stored inodes from the number ``start`` on, and the names in them."""
-        inodes = {row[0] for row in self._select("select ino from inode where ino >= ?", (start,))}
-        names = self._select("select parent, name from dentry where parent >= ?", (start,))
-        return inodes, {(row[0], row[1]) for row in names}
+    def parents(self) -> set[int]:
+        """The folders with at least one stored name."""
+        return {row[0] for row in self._select("select distinct parent from dentry")}
 
-    def past_rows(self, count: int) -> Iterator[tuple[set[int], set[tuple[int, bytes]]]]:
-        """The stored inodes and names of the past, in parts that ``forget`` takes. Each part is read when it is due."""
-        last: tuple[int, bytes] = PRESENT_END, b""
-        while names := [(row[0], row[1]) for row in self._select(_PAST_NAMES, (*last, VIRTUAL_START, count))]:
-            yield {parent for parent, _ in names}, set(names)
+    def names_in_parts(
+        self, count: int, start: int = 0, end: int = NUMBERS_END
+    ) -> Iterator[list[tuple[int, bytes]]]:
+        """The stored names of the folders in ``range(start, end)``, sorted. Each part is read when it is due."""
+        last: tuple[int, bytes] = start, b""
+        while names := self._select(_NAMES_AFTER, (*last, end, count)).fetchall():
+            yield names
             last = names[-1]
-        after = PRESENT_END - 1
-        while inodes := {row[0] for row in self._select(_PAST_INODES, (after, VIRTUAL_START, count))}:
-            yield inodes, set()
+
+    def rows_in_parts(
+        self, count: int, start: int = 0, end: int = NUMBERS_END
+    ) -> Iterator[tuple[set[int], set[tuple[int, bytes]]]]:
+        """The same for names and then inodes, in parts that ``forget`` takes."""
+        for names in self.names_in_parts(count, start, end):
+            yield {parent for parent, _ in names}, set(names)
+        after = start - 1
+        while inodes := {row[0] for row in self._select(_INODES_AFTER, (after, end, count))}:
             after = max(inodes)
+            yield inodes, set()
 
     # --- writing (worker thread) -------------------------------------------------------------------------
 

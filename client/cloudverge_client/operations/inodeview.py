@@ -113,8 +113,8 @@ class InodeView:
         regions = range(region_of(start), region_of(end - 1) + 1)
         return sum(bytes_within(self._ledger.rows.extents(row.ino, region), start, end) for region in regions)
 
-    def drop_in_kernel(self, inodes: Collection[int], names: Collection[tuple[int, bytes]]) -> None:
-        """Make the kernel forget what others have changed. Until it has, ``fresh_row`` waits."""
+    def drop_in_kernel(self, inodes: Collection[int], names: Collection[tuple[int, bytes]]) -> trio.Event:
+        """Make the kernel forget what others have changed. Until the returned event, ``fresh_row`` waits."""
         event = trio.Event()
         self._dropping.update(dict.fromkeys(inodes, event))
 
@@ -125,6 +125,7 @@ class InodeView:
             event.set()
 
         self._ledger.subscribers.outdated(list(inodes), list(names), done)
+        return event
 
     async def settled(self, ino: int) -> None:
         """Wait until the kernel has no outdated pages of the file."""

@@ -123,6 +123,10 @@ class Handles:
         """Whether this inode stays for this mount if another one deletes it."""
         return ino in self._opens or ino in self._reported
 
+    def all_to_reap(self) -> set[int]:
+        """The inodes for which ``must_reap`` is true."""
+        return {*self._opens, *self._reported}
+
     def written(self) -> set[int]:
         """The files that programs are writing."""
         return {handle.ino for handle in self._files.values() if handle.is_written}

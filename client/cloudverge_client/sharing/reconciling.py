@@ -260,7 +260,8 @@ class Reconciling:
             {ino: new for ino, new in successors.items() if placing.chain(new)}
         )
         insisting = Insisting(others, self._outcome(others), self._ledger.rows)
-        await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))
+        install = partial(self._install, survey.theirs)
+        await self._rebase.rebase(others.touched, insisting, (), install, stale=others.stale)
         self._ledger.entries.release_all(self._ledger.holding.all_ready())
         for ino in survey.mine.inodes:
             if not self._ledger.holding.waits_for(ino):

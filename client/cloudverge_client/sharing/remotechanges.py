@@ -6,6 +6,9 @@ uncommitted operation of this mount meets them, because another mount could chan
 the right to. After a time without the servers this is not certain, nor in a lent folder (``lentfolders``): then all
 uncommitted operations are applied again (``journal/rebuild``).
 
+Very many changes, or all rows if the oplog has a gap, are ``StaleRows``. Nothing is forgotten until the oplog has been
+read to its end. Then the rebuilding forgets them in parts, and only after the last one does ``Ledger.seq`` move on.
+
 Until the kernel has dropped the pages of a changed file, ``InodeView.fresh_row`` delays requests for its attributes.
 Otherwise the kernel would show zeroes between the old last page and a new, longer size.
 """
@@ -32,6 +35,7 @@ from cloudverge_client.metadata.database import LISTED
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -53,6 +57,7 @@ RETRY: Final = RetryPolicy(1.0)
 PAUSE_S: Final = 0.2  # between two looks at the changes of others
 NAMES_MAX: Final = 200  # changed names of a folder; with more, its listing is loaded again
 PAST_AT_ONCE: Final = 10_000  # rows that are forgotten
+GAP_ROWS_MAX: Final = 50_000  # known rows that are renewed at once after a gap; more are ``StaleRows``
 ROWS_MAX: Final = 2000  # loaded again at once
 NOTED_MAX: Final = 5000  # batches of others; with more, the oplog is read
 CHANGED_ELSEWHERE: Final = "the space was changed elsewhere meanwhile"
@@ -96,6 +101,7 @@ class RemoteChanges(Subscriber):
         self._behind = trio.Event()
         self._noted: dict[int, Change] = {}  # by their first seq
         self._unsettled = nothing_touched()  # rows that an unfinished reconciling has to rebuild
+        self._stale: StaleRows | None = None  # further such rows
         self._has_all_names = True  # of the folders that others have changed
         self.is_outdated = False  # the session was opened again, and changes by others are not read yet
         self._in_use: set[int] = set()  # see ``spare_databases``
@@ -185,11 +191,11 @@ class RemoteChanges(Subscriber):
         oplog does not tell the changes, because then all rows are forgotten.
         """
         if not self._must_fit():
-            others = await self._read_oplog()
-            if others.is_complete and self._leases.is_valid() and not self._meets_unleased(others.touched):
+            others = await self._foreign(may_be_long=False)
+            if others is not None and self._leases.is_valid() and not self._meets_unleased(others.touched):
                 return others.touched, others.seq
             # Then it does not tell whether the last batch was committed.
-            if not (others.is_complete or self._must_fit()):
+            if others is None and not self._must_fit():
                 await self._shipper.ship_once()
         async with self._shipper.paused():  # no operation may be on its way while they are changed
             others = await self._read_oplog()
@@ -205,7 +211,7 @@ class RemoteChanges(Subscriber):
     def _must_fit(self) -> bool:
         """Whether uncommitted operations of this mount may have to be applied again."""
         is_unsure = self._ledger.cover.is_doubtful or self._catch_up.is_resumed
-        return is_unsure or self._ledger.unbuilt is not None or bool(self._in_use)
+        return is_unsure or self._ledger.unbuilt is not None or bool(self._in_use or self._stale)
 
     def _meets_unleased(self, touched: Touched) -> bool:
         """Whether this mount relies on these rows, although others were free to change them."""
@@ -226,13 +232,15 @@ class RemoteChanges(Subscriber):
 
     async def _reconcile(self, others: Others) -> bool:
         """Fit the uncommitted work of this mount to what others have done. Returns whether the rows were rebuilt."""
-        is_unbuilt = self._ledger.unbuilt is not None
+        if self._stale is not None and (others.stale is None or self._stale.is_all):
+            others.stale = self._stale
+        is_unbuilt = self._ledger.unbuilt is not None or others.stale is not None
         if not others.touched.inodes and not is_unbuilt:
             return False
-        self._ledger.subscribers.note(others.touched)
+        await self._announce(others)
         others.touched.include(*self._unsettled)
         is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
-        self._unsettled = others.touched
+        self._unsettled, self._stale = others.touched, others.stale
         try:
             is_rebuilt = await self.reconciling.run(
                 others, must_rebuild=lambda: is_unbuilt or self._meets_own(others.touched)
@@ -244,16 +252,32 @@ class RemoteChanges(Subscriber):
             async with self._gate.shut():
                 self._copies.check(others)
                 await self.fit_own(others, label, copies)
-        self._unsettled = nothing_touched()
+        self._unsettled, self._stale = nothing_touched(), None
         if is_rebuilt:
             self._view.drop_in_kernel(others.touched.inodes, others.touched.names)
+        if others.stale is not None:
+            await self._load_open_files()
         return is_rebuilt
+
+    async def _announce(self, others: Others) -> None:
+        """Tell the subscribers, while the old rows are still there."""
+        self._ledger.subscribers.note(others.touched)
+        if others.stale is None:
+            return
+        for part in () if others.stale.is_all else others.stale.parts(self._ledger.rows.replica):
+            self._ledger.subscribers.note(part)
+            await trio.lowlevel.checkpoint()
+        others.touched.inodes.update(self._own_inodes())  # the reconciling does not look into the parts
+
+    async def _load_open_files(self) -> None:
+        """Keep those that others have deleted. Without its row, an open file would also count as changed."""
+        wanted = self._handles.all_to_reap() - self._ledger.rows.orphans
+        with suppress(CloudVergeError):  # the changes are taken in, and must not be reconciled again
+            await self._loader.inodes(sorted(wanted))
+            self._orphans.deleted_elsewhere(wanted - self._ledger.rows.orphans)
 
     async def begin(self, others: Others) -> None:
         """After a start with this device's own view: reconcile now, or as soon as the file contents work."""
-        if not others.is_complete:
-            await self._writer.write()
-            others.touched.include(*self._ledger.rows.everything())
         with suppress(NoPlan):
             if await self.reconciling.run_on_names(others):
                 self._ledger.seq = others.seq
@@ -261,7 +285,7 @@ class RemoteChanges(Subscriber):
                     self._ledger.rights.contact.is_away
                 )  # nothing may be left to doubt
                 return
-        self._unsettled, self.is_outdated = others.touched, True
+        self._unsettled, self._stale, self.is_outdated = others.touched, others.stale, True
         self._behind.set()
 
     async def fit_own(
@@ -273,7 +297,7 @@ class RemoteChanges(Subscriber):
         """
         own = list(uncommitted(self._ledger, others))
         reconciler = Reconciler(others, own, label, self._above(own), copies)
-        refused = await self.rebase.rebase(others.touched, reconciler, kept)
+        refused = await self.rebase.rebase(others.touched, reconciler, kept, stale=others.stale)
         amend(self._ledger, reconciler.entries, reconciler.held)
         if reconciler.entries or reconciler.held:  # the kernel knows the results of the old operations
             others.touched.names.update(place for op in own for place in names_met(op))
@@ -319,12 +343,11 @@ class RemoteChanges(Subscriber):
     async def forget_past(self) -> None:
         """Rows of the past never change, so they are cached for good. A purge is the exception."""
         await self._writer.write()
-        known, places = self._ledger.rows.everything(
-            VIRTUAL_START
-        )  # those in memory, which can be absent ones
+        known, places = self._ledger.rows.cached()
         names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
         inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
-        for stored in self._ledger.rows.replica.past_rows(PAST_AT_ONCE):  # a restore can have read millions
+        # A restore can have read millions.
+        for stored in self._ledger.rows.replica.rows_in_parts(PAST_AT_ONCE, PRESENT_END, VIRTUAL_START):
             await self._forget_past_rows(*stored)
             inodes, names = inodes - stored[0], names - stored[1]
         await self._forget_past_rows(inodes.union(parent for parent, _ in names), names)
@@ -335,37 +358,69 @@ class RemoteChanges(Subscriber):
         self._loader.generation += 1
         self._view.drop_in_kernel(inodes, names)
 
+    async def _foreign(self, *, may_be_long: bool) -> Others | None:
+        seq = self._ledger.seq
+        found = await self._catch_up.foreign(min(seq, self._acknowledged), seen=seq, may_be_long=may_be_long)
+        if found is not None and found.has_purge:
+            await self.forget_past()
+        return found
+
     async def _read_oplog(self) -> Others:
-        found = await self._catch_up.foreign(min(self._ledger.seq, self._acknowledged), seen=self._ledger.seq)
-        if found is not None:
-            if found.has_purge:
-                await self.forget_past()
-            return found
+        others = await self._foreign(may_be_long=True)
+        if others is None:
+            return await self._bridge_gap()
+        if others.stale is not None:
+            await self._compare(others)
+            if others.stale.is_all:
+                await self._touch_all(others)
+        return others
+
+    async def _bridge_gap(self) -> Others:
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         latest = (await self._loader.look((ROOT_INODE,), ())).seq
         self._loader.generation += 1  # replies that are under way may be older
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
-        if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
-            await self._catch_up.compare(others, self._ledger, self._ledger.seq)
-        else:
-            self._catch_up.note_committed(others)
-            # From the seq of the last renewal, each look would find the same gap again. But a restore of the servers
-            # must stay a gap, until the session has been opened anew.
-            if others.seq < latest < others.seq + RESTORE_JUMP:
-                others.seq = latest
-        await self._writer.write()
-        others.touched = Touched(*self._ledger.rows.everything())
-        self._ledger.subscribers.missed(others.touched)
+        # From the seq of the last renewal, each look would find the same gap again. But a restore of the servers
+        # must stay a gap, until the session has been opened anew.
+        if not await self._compare(others) and others.seq < latest < others.seq + RESTORE_JUMP:
+            others.seq = latest
+        await self._touch_all(others)
         return others
 
-    def _meets_own(self, touched: Touched) -> bool:
-        """Whether uncommitted operations of this mount need these rows."""
+    async def _compare(self, others: Others) -> bool:
+        """Find out which files of this mount others have changed. Returns False if its leases rule that out."""
+        if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
+            await self._catch_up.compare(others, self._ledger, self._ledger.seq)
+            return True
+        self._catch_up.note_committed(others)
+        return False
+
+    async def _touch_all(self, others: Others) -> None:
+        """Count all known rows as changed."""
+        await self._writer.write()
+        rows, every, stored = self._ledger.rows, StaleRows(is_all=True), nothing_touched()
+        others.touched = Touched(*rows.cached())
+        for part in every.parts(rows.replica):
+            stored.include(*part)
+            if len(stored.inodes) + len(stored.names) > GAP_ROWS_MAX:
+                others.stale = every
+                break
+        else:
+            others.touched.include(*stored)
+        self._ledger.subscribers.missed(others.touched)
+
+    def _own_inodes(self) -> set[int]:
+        """Those that uncommitted operations of this mount need."""
         own = set(self._ledger.pendings)
         for item in self._ledger.outbox:
             own.update(inodes_met(entry_of(item).op))
         for held in self._ledger.holding.held.values():
             own.update(held.met)
-        return not own.isdisjoint(touched.inodes)
+        return own
+
+    def _meets_own(self, touched: Touched) -> bool:
+        """Whether uncommitted operations of this mount need these rows."""
+        return not self._own_inodes().isdisjoint(touched.inodes)
 
     def _check(self, touched: Touched) -> None:
         """Raise Unavailable if a program has changed these rows meanwhile, without a lease."""

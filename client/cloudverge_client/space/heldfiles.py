@@ -3,9 +3,11 @@
 The rows must not change meanwhile. Methods raise CloudVergeError if the database of pinned bytes cannot be read.
 """
 
+import heapq
 import stat
 from collections.abc import AsyncGenerator, Callable, Collection, Iterable, Iterator, Mapping
 from dataclasses import dataclass, field
+from itertools import chain, groupby
 from pathlib import Path
 from typing import Final, NamedTuple
 
@@ -63,13 +65,14 @@ class HeldFiles:
         await self.cache.scanned()
         versions = [] if self.store.is_empty else await self.store.read(Tables.whole)
         kept = {(InodeId(each.folder), each.name): each for each in versions}
-        places = {*self.rows.replica.everything()[1], *kept}
+        places: set[tuple[int, bytes]] = {*kept}
         for changes in (self.rows.being_written, self.rows.changes):
             places.update((folder, name) for folder, names in changes.names.items() for name in names)
         folders = {folder for folder, _ in places} | {pin.ino for pin in self.pins if pin.is_dir}
-        paths = KnownPaths(self.rows, map(InodeId, folders))
+        paths = KnownPaths(self.rows, map(InodeId, folders | self.rows.replica.parents()))
+        stored = chain.from_iterable(self.rows.replica.names_in_parts(NAMES_AT_ONCE))
         pinned, found = set(self._pinned_paths(paths)), list[HeldFile]()
-        for count, (folder, name) in enumerate(sorted(places)):
+        for count, ((folder, name), _) in enumerate(groupby(heapq.merge(stored, sorted(places)))):
             if not count % NAMES_AT_ONCE:
                 await self._pause()
             if folder < PRESENT_END:

@@ -25,6 +25,7 @@ from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.cache import Rows
 from cloudverge_client.metadata.database import Replica
 from cloudverge_client.metadata.databasewriter import UNBUILT, ReplicaWriter
+from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.openfiles import WAITED
@@ -119,6 +120,7 @@ class _Start:
         catch_up.note_torn(replay.torn)
         catch_up.add_withdrawn(others)
         if not others.is_complete:
+            others.stale = others.stale or StaleRows(is_all=True)
             await catch_up.compare(others, ledger, self._seen)
         recovery.forget_clean(ledger)
         must_reconcile = self._must_reconcile(ledger, others)
@@ -197,7 +199,7 @@ class _Start:
         replica.close()
         known = max(self._seen, self._verdicts.seen)
         self._seen = min(known, self._rights.seq) if known >= 0 else int(self._rights.seq)
-        found = await catch_up.foreign(self._seen)
+        found = await catch_up.foreign(self._seen, may_be_long=False)
         replica = self._replica = recovery.new_replica(self._path)
         return replica, found or Others(self._rights.seq, is_complete=False)
 
@@ -288,8 +290,6 @@ class _Start:
             await vfs.changes.reconciling.restore_view(others, replay.doubtful, replay.unsaved)
         else:
             others.touched.include(*replay.doubtful)
-            if not others.is_complete:
-                others.touched.include(*vfs.ledger.rows.everything())
             kept = await vfs.copies.restore(others)
             await vfs.changes.fit_own(others, label_now(vfs.ledger.clock_ns()), {}, kept)
         vfs.guard.doubt()

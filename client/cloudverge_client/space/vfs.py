@@ -152,7 +152,9 @@ class Vfs:
         self.loader = Loader(
             ledger.rows, setup.meta, ledger.rights.space, self.writer.relief, (owners.uid, owners.gid)
         )
-        self.rebase = Rebase(ledger, self.loader, self.writer)
+        self.rebase = Rebase(
+            ledger, self.loader, self.writer, self.gate, lambda *rows: self.view.drop_in_kernel(*rows)
+        )
         save = None if setup.save_files is None else partial(setup.save_files, ledger)
         self.aside = Aside(ledger, self.rebase, self.gate, setup.folder / "recovery", save, self.handles.fail)
         self._marks = UploadMarks(ledger, self.handles.open_for_writing)

@@ -1,0 +1,37 @@
+"""Names more outdated rows than fit into memory as sets, and hands them out in parts (invariant I8)."""
+
+import zlib
+from collections.abc import Iterator
+from typing import Final
+
+from cloudverge_client.metadata.database import Replica
+from cloudverge_protocol.codec import decode, encode
+from cloudverge_protocol.touched import Touched
+
+PART_ROWS: Final = 10_000  # that are read from the database at once
+PACKED_BYTES_MAX: Final = 16 << 20  # enough for about a million changes
+
+
+class StaleRows:
+    """``is_all``: every stored row may be outdated. More than ``PACKED_BYTES_MAX`` of added rows count as that."""
+
+    def __init__(self, *, is_all: bool = False) -> None:
+        self.is_all = is_all
+        self._packed: list[bytes] = []
+        self._packed_bytes = 0
+
+    def add(self, part: Touched) -> None:
+        """These rows are outdated. The inodes must include the folders of the names."""
+        if self.is_all:
+            return
+        self._packed.append(zlib.compress(encode((sorted(part.inodes), sorted(part.names))), 1))
+        self._packed_bytes += len(self._packed[-1])
+        if self._packed_bytes > PACKED_BYTES_MAX:
+            self.is_all, self._packed = True, []
+
+    def parts(self, replica: Replica) -> Iterator[Touched]:
+        """The rows, in parts that ``Replica.forget`` takes."""
+        if self.is_all:
+            yield from map(Touched._make, replica.rows_in_parts(PART_ROWS))
+        for packed in self._packed:
+            yield Touched(*decode(tuple[set[int], set[tuple[int, bytes]]], zlib.decompress(packed)))
