@@ -14,8 +14,8 @@ from pathlib import Path
 
 import asyncpg
 import httpx
+from checks import Checks
 from finding import compare, took_ms
-from million import Checks
 
 from cloudverge_metaserver.audit.folderindex import STEP
 from web import Cluster  # noqa: TID251 - bench/web.py

@@ -12,7 +12,7 @@ import threading
 import time
 from pathlib import Path
 
-from million import Checks, run
+from checks import Checks, run
 from storage import PROGRAMS, cluster
 
 FILE = b"x" * 20_000

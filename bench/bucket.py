@@ -20,7 +20,7 @@ import time
 from pathlib import Path
 
 import httpx
-from million import Checks, run
+from checks import Checks, run
 from storage import MIB, PROGRAMS, Cluster, cluster
 
 sys.path.insert(0, str(Path(__file__).parents[1]))

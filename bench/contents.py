@@ -20,9 +20,9 @@ from pathlib import Path
 import asyncpg
 import httpx
 import trio
+from checks import Checks
 from fill_space import FILE, FOLDER, Filler, opened
 from finding import IN_A_FOLDER, compare, signed_in, took_ms
-from million import Checks
 from PIL import Image
 
 from cloudverge_protocol.ids import ROOT_INODE

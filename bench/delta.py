@@ -24,7 +24,7 @@ from contextlib import closing, contextmanager
 from email.message import EmailMessage
 from pathlib import Path
 
-from million import Checks, run
+from checks import Checks, run
 from storage import COPIES, MIB, PROGRAMS, Cluster, cluster
 
 from cloudverge_client.filedata.upload.reuse.index import ROWS_MAX, ReuseIndex, Row

@@ -21,8 +21,8 @@ import time
 from collections.abc import Callable, Iterator
 from pathlib import Path
 
+from checks import Checks, Memory, pid_of, run
 from longline import long_line_before
-from million import Checks, Memory, pid_of, run
 
 PROGRAMS = Path(sys.executable).parent
 FILES = 3000

@@ -18,8 +18,8 @@ from pathlib import Path
 from typing import NamedTuple
 
 import trio
+from checks import Checks, run
 from fill_space import FILE, FILES_A_FOLDER, FOLDER, Filler, opened
-from million import Checks, run
 from storage import PROGRAMS, Cluster, cluster
 
 from cloudverge_mount.process.runningmounts import mount_at

@@ -19,7 +19,7 @@ import time
 from collections.abc import Callable
 from pathlib import Path
 
-from million import Checks, Memory
+from checks import Checks, Memory
 from PIL import Image
 
 sys.path.insert(0, str(Path(__file__).parents[1]))

@@ -16,8 +16,8 @@ from pathlib import Path
 
 import httpx
 import trio
+from checks import Checks
 from fill_space import FILE, FOLDER, Filler, opened
-from million import Checks
 
 from cloudverge_client.account.clusteraddress import load_cluster
 from cloudverge_client.account.credentials import file_in_cluster_folder

@@ -14,7 +14,7 @@ import time
 from pathlib import Path
 
 import asyncpg
-from million import Checks, run
+from checks import Checks, run
 from storage import PROGRAMS, cluster
 
 from cloudverge_metaserver.database.database import Database

@@ -21,7 +21,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 import asyncpg
-from million import Checks, run
+from checks import Checks, run
 
 from cloudverge_auth.keys import SigningKey
 from cloudverge_metaserver.access.tickets import TicketDesk

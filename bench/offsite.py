@@ -14,7 +14,7 @@ import sys
 import time
 from pathlib import Path
 
-from million import Checks, run
+from checks import Checks, run
 from storage import MIB, PROGRAMS, Cluster, cluster
 
 FILES, FILE_BYTES, IN_FOLDER = 10_000, 30_000, 100

@@ -13,7 +13,7 @@ import sys
 import time
 from pathlib import Path
 
-from million import PROGRAMS, Checks, pid_of, run
+from checks import PROGRAMS, Checks, pid_of, run
 
 IDLE_MAX_MIB = 200
 IDLE_S = 10.0

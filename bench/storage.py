@@ -25,7 +25,7 @@ from collections.abc import Iterator
 from pathlib import Path
 from typing import Any
 
-from million import Checks, Memory, pid_of, run
+from checks import Checks, Memory, pid_of, run
 from workloads import GROUP_METRICS
 
 PROGRAMS = Path(sys.executable).parent

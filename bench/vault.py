@@ -7,7 +7,7 @@ import statistics
 import time
 from pathlib import Path
 
-from million import run
+from checks import run
 from storage import MIB, PROGRAMS, cluster
 
 CV, ROUNDS, LARGE_MIB, FILES = PROGRAMS / "cv", 3, 256, 500

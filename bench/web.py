@@ -20,7 +20,7 @@ from collections.abc import Callable
 from pathlib import Path
 from urllib.parse import urlencode, urlsplit
 
-from million import Checks, Memory, run
+from checks import Checks, Memory, run
 
 PROGRAMS = Path(sys.executable).parent
 MIB = 1024 * 1024

@@ -3,7 +3,7 @@
 import pytest
 
 from cloudverge_client.journal import outbox, rebuild, recovery, sender
-from cloudverge_client.metadata import manyrows
+from cloudverge_client.metadata import manyrows, stalerows
 from cloudverge_client.sharing import remotechanges
 
 TINY = (
@@ -12,6 +12,8 @@ TINY = (
     (manyrows, "LOAD_MAX", 2),
     (recovery, "FOREIGN_MAX", 6),
     (sender, "BATCH_ENTRIES", 3),
+    (stalerows, "PART_ROWS", 3),
+    (remotechanges, "GAP_ROWS_MAX", 8),
     (remotechanges, "ROWS_MAX", 4),
     (remotechanges, "NAMES_MAX", 2),
 )

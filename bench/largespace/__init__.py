@@ -1,0 +1,1 @@
+"""The parts of ``million.py``. Reading order: table, cluster, meter, changes, chunks, app, steps."""
