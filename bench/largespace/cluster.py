@@ -21,7 +21,7 @@ USER = "ann"
 WITHIN_S = 900  # for each command and each wait
 KINDS = ("postgres", "metaserver", "chunkserver", "web", "auth")
 _UNSETTLED = """
-    select from meta.spaces s left join meta.audited a using (space)
+    select 1 from meta.spaces s left join meta.audited a using (space)
     where coalesce(a.seq, 0) < s.seq or a.n - a.indexed_n >= 500
 """
 

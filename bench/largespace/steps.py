@@ -137,7 +137,7 @@ class Steps:
         with self._meter.row("first `cv search`, which builds the index"):
             cluster.sh(f"{search} || true")  # the answer can be incomplete until then
             wait_until(
-                lambda: not cluster.sql("select from meta.name_indexed where not is_built"), "it is built"
+                lambda: not cluster.sql("select 1 from meta.name_indexed where not is_built"), "it is built"
             )
         measure("`cv search`", search)
         measure("`cv fsck`", "cv fsck --dir cluster")

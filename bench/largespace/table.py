@@ -5,7 +5,7 @@ from collections.abc import Iterable
 
 GROWTH_MAX = 15.0  # for ten times the files
 MOUNT_MIB_MAX = 200
-# Smaller figures are mostly the cluster's background jobs, so growth is counted from these.
+# Smaller figures are mostly the cluster's background jobs, so they count as these.
 NOISE = {"cpu_s": 0.1, "pages": 1000}
 
 WAKE = "wake after changes to a tenth of the files"
@@ -27,7 +27,9 @@ def parse(lines: Iterable[str]) -> Results:
 
 
 def _growth(small: dict, large: dict, key: str) -> float | None:
-    return large[key] / max(small[key], NOISE[key]) if key in small and key in large else None
+    return (
+        max(large[key], NOISE[key]) / max(small[key], NOISE[key]) if key in small and key in large else None
+    )
 
 
 def _pair(small: dict, large: dict, figure) -> str:

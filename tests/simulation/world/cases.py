@@ -391,13 +391,13 @@ async def a_guest_reads_everything_again_once_for_each_move_from_outside(world):
     guest, names = await world.add_device("guest", "videos"), [f"moved-{number}" for number in range(4)]
     for name in names:
         await laptop.write(f"documents/{name}", name.encode(), syncs=True)
-    rows = guest.space.vfs.ledger.rows
-    with patch.object(rows, "everything", wraps=rows.everything) as everything:
+    subscribers = guest.space.vfs.ledger.subscribers
+    with patch.object(subscribers, "missed", wraps=subscribers.missed) as missed:
         for name in names:
             await laptop.rename(f"documents/{name}", f"videos/{name}")
             await guest.write(f"videos/own-{name}", b"own")
             assert await guest.read(f"videos/{name}") == name.encode()
-    assert everything.call_count <= 2 * len(names)  # before and after it stops its own commits
+    assert 0 < missed.call_count <= len(names)
     await guest.sync()
     assert [await laptop.read(f"videos/own-{name}") for name in names] == [b"own"] * len(names)
 
