@@ -99,6 +99,7 @@ class MountStatus(TypedDict, total=False):
     is_on_one_disk: bool
     backup: dict[str, Any]
     problems: list[str]
+    notices: list[str]
     # From the command. ``is_silent``: the mount does not answer. ``share_of``: the mountpoint above a share.
     is_silent: bool
     share_of: str

@@ -38,12 +38,16 @@ T = TypeVar("T")
 
 
 class LocalCluster(NamedTuple):
-    """``state``: "running" or "stopped". ``problems``: the most important first. ``backup``: in words."""
+    """``state``: "running" or "stopped". ``problems``: the most important first. ``backup``: in words.
+
+    ``notices`` are worth knowing, but are no problems.
+    """
 
     folder: str
     state: str
     problems: list[str]
     backup: str = ""
+    notices: tuple[str, ...] = ()
 
 
 def look_at(folder: Path) -> LocalCluster | None:
@@ -65,7 +69,8 @@ def look_at(folder: Path) -> LocalCluster | None:
     told: dict[str, Any] = {}
     problems = [*_servers_down(folder, report), *_health(folder, endpoints, told), *_daily_backup(folder)]
     backup = backup_state(told)
-    return LocalCluster(str(folder), "running", problems, "" if backup.is_problem else backup.text)
+    notices = tuple(told.get("notices", ()))
+    return LocalCluster(str(folder), "running", problems, "" if backup.is_problem else backup.text, notices)
 
 
 def named_but_missing(*, by_environment: bool) -> Iterator[LocalCluster]:

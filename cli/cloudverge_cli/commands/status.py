@@ -78,6 +78,7 @@ def status(
             shown = [_in_words(mount, verbose) for mount in mounts if verbose or _is_worth_showing(mount)]
             shown += (clean(each.in_words()) for each in vaults)
             shown += (_cluster_in_words(each, with_backup=not mounts) for each in clusters)
+            shown += _notices([*mounts, *clusters])
             typer.echo("\n\n".join([clean(found.text), *shown, *rest, *map(clean, as_root)]))
         if check and not found.well:
             raise typer.Exit(PROBLEM_FOUND)
@@ -98,6 +99,12 @@ def _cluster_in_words(cluster: dict[str, Any], *, with_backup: bool) -> str:
     if with_backup and cluster["backup"]:
         lines.append(f"backup     {cluster['backup']}")
     return "\n  ".join(map(clean, [*lines, *(f"problem    {each}" for each in cluster["problems"])]))
+
+
+def _notices(statuses: list[Any]) -> list[str]:
+    """Each once, because a mount and the cluster on this machine can tell the same."""
+    notices = (notice for each in statuses for notice in each.get("notices", ()))
+    return [clean(f"notice: {notice}") for notice in dict.fromkeys(notices)]
 
 
 def _reasons_for_root(folders: list[Path]) -> list[str]:

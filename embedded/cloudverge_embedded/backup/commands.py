@@ -273,11 +273,13 @@ def _release(cluster: Folder, name: str, *, yes: bool) -> None:
     holds, _ = asyncio.run(_read_holds(cluster, set()))
     hold = next((each for each in holds if each.name == name), None)
     if hold is None:
-        raise Refused(Code.NOT_FOUND, f"no backup {name} keeps deleted files: cv backups lists those that do")
+        raise Refused(
+            Code.NOT_FOUND, f"no backup or hold {name} keeps disk space: cv backups lists those that do"
+        )
     typer.echo(f"{hold.loss}.", err=True)
     if not yes and sys.stdin.isatty():
         typer.confirm(f"Release {name}?", abort=True, err=True)
-    elif not yes and name == LOST_CHANGES:
+    elif not yes and (name == LOST_CHANGES or hold.device):
         raise Refused(Code.INVALID, "nothing was changed: use --yes to confirm")
     asyncio.run(_end_hold(cluster, hold))
     typer.echo(f"{name} holds no disk space any more. The servers free it in the background")

@@ -1,4 +1,4 @@
-"""Lists what keeps the disk space of deleted files in use, and releases the holds of backups and restores.
+"""Lists what keeps the disk space of deleted files in use, and releases the holds of backups, restores and devices.
 
 The metaserver obeys them: see its ``upkeep.backups`` and ``upkeep.lostchunks``.
 """
@@ -13,6 +13,8 @@ import asyncpg
 from cloudverge_embedded.backup.folders import backups_in, place_of
 from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_metaserver.database.deviceholds import LOSS, DeviceHold, device_holds, end_device_hold
+from cloudverge_protocol.errors import Code, Refused
 
 LOST_CHANGES: Final = "lost-changes"
 _RESTORED: Final = "restored "  # the beginning of the name of a restore's row
@@ -33,13 +35,7 @@ _HOLDS: Final = """
     from meta.backups b where b.keeps_until > clock_timestamp() and b.open_chunks is null order by b.taken_at
 """
 _HAS_LOST: Final = "select exists (select from meta.lost_chunks where since > 'epoch')"
-_OTHERS: Final = """
-    select coalesce(sum(c.past_bytes), 0)::bigint as past,
-        coalesce(sum(greatest(0, coalesce(c.sealed_length, c.durable_length) - c.live_bytes)) filter (where exists (
-            select from meta.incarnations i where i.incarnation = c.pinned_by and i.fenced_at is not null
-        )), 0)::bigint as pinned
-    from meta.chunks c where c.state <> 4
-"""
+_PAST_BYTES: Final = "select coalesce(sum(past_bytes), 0)::bigint from meta.chunks where state <> 4"
 _RELEASE: Final = "update meta.backups set keeps_until = clock_timestamp() where name = $1"
 _RELEASE_LOST: Final = """
     update meta.lost_chunks set since = 'epoch';
@@ -56,6 +52,7 @@ class Hold:
     name: str
     what: str
     loss: str
+    device: DeviceHold | None = None
 
 
 async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = ()) -> list[Hold]:
@@ -70,6 +67,8 @@ async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = 
                 "newer metadata backup is restored later, the files with these contents cannot be read",
             )
         )
+    for each in await device_holds(connection):
+        holds.append(Hold(each.name, each.in_words(), f"This ends a hold: {each.in_words()}. {LOSS}", each))
     return holds
 
 
@@ -95,13 +94,12 @@ def _hold_of(row: asyncpg.Record, in_folder: Collection[str]) -> Hold:
 
 async def other_holds(connection: asyncpg.Connection) -> list[str]:
     """The holds that end in other ways."""
-    row = await connection.fetchrow(_OTHERS)
-    assert row is not None
+    past_bytes = await connection.fetchval(_PAST_BYTES)
     return [
-        f"trash, earlier states and snapshots: {row['past'] // _MIB} MiB. In a mount, cv purge, cv snapshot and "
+        f"trash, earlier states and snapshots: {past_bytes // _MIB} MiB. In a mount, cv purge, cv snapshot and "
         "cv retention remove them",
-        f"uploads of devices that went away before they committed: {row['pinned'] // _MIB} MiB, until the device "
-        "mounts again, or for a year",
+        "uploads that devices have not committed: until they do. Those of absent devices are listed above, at the "
+        "latest after 7 days, and stay for a year",
         "deleted spaces and users: for 7 days after their deletion",
     ]
 
@@ -127,7 +125,10 @@ def names_in_folder(folder: Folder, settings: Settings) -> set[str]:
 
 async def release_hold(connection: asyncpg.Connection, hold: Hold) -> None:
     """Let the metaserver free what only this hold keeps."""
-    if hold.name == LOST_CHANGES:
+    if hold.device is not None:
+        if not await end_device_hold(connection, hold.device):
+            raise Refused(Code.NOT_FOUND, f"nothing was changed: the device of {hold.name} has returned")
+    elif hold.name == LOST_CHANGES:
         await connection.execute(_RELEASE_LOST)
     else:
         await connection.execute(_RELEASE, hold.name)

@@ -175,6 +175,9 @@ class ServersOut(ProtectionOut):
         [], description="in that space, with blocks that are known to be lost"
     )
     is_known: IsKnown = True
+    notices: list[str] = pydantic.Field(
+        [], description="in words, and no problems: the disk space that the caller's absent devices hold"
+    )
 
 
 class MountOut(pydantic.BaseModel):

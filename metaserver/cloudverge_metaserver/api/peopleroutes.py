@@ -16,6 +16,7 @@ from cloudverge_metaserver.audit.recent import RecentOut
 from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
+from cloudverge_metaserver.database.deviceholds import device_holds, hold_notices
 from cloudverge_metaserver.database.earlylosses import history_problems
 from cloudverge_metaserver.database.failovers import failover_problem
 from cloudverge_metaserver.database.witnesses import rollback_problem
@@ -60,6 +61,8 @@ def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
         space = SpaceId(claims.space) if isinstance(claims, Identity) else None
         shown |= await _protection(cluster, rows, space)
         shown["most_copies"] = await cluster.servers.most_copies() if space is None else 0
+        async with cluster.database.connection() as connection:
+            shown["notices"] = hold_notices(await device_holds(connection, None if space is None else claims))
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)

@@ -382,7 +382,7 @@ def check_chunks(extents: Extents, chunks: Mapping[ChunkId, ChunkFacts], session
     for extent in extents:
         facts = chunks.get(extent.chunk)
         if facts is None or facts.session != session or facts.state == ChunkState.DELETED:
-            raise ChunkFault(Code.NOT_YOURS, "a chunk named here is none of this session's")
+            raise ChunkFault(Code.NOT_YOURS, "the servers keep these bytes no longer, or not for this device")
         if facts.is_cleaned and facts.pinned_by is None:
             raise ChunkFault(Code.NOT_YOURS, "these bytes came too late: their disk space has been freed")
         end = extent.chunk_offset + extent.length

@@ -126,7 +126,7 @@ class ServerList:
                 "unknown": "" if told.get("is_known", True) else "not all storage servers have reported yet",
                 "has_unreadable_files": told.get("has_unreadable_files", False),
             }
-            for key in ("backup", "is_on_one_disk", "problems"):
+            for key in ("backup", "is_on_one_disk", "problems", "notices"):
                 if key in told:
                     self.health[key] = told[key]
         except (httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError):

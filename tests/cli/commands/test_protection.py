@@ -132,3 +132,11 @@ def test_only_the_first_mount_that_knows_of_the_one_disk_warns(monkeypatch, tmp_
     monkeypatch.setattr(cvmount, "status_of", lambda record: next(answers))
     config = MountConfig(mountpoint=tmp_path, cluster_folder=tmp_path)
     assert ["on one disk" in cvmount.summary(config) for _ in range(3)] == [False, True, False]
+
+
+def test_a_notice_is_shown_once_also_for_a_share_and_is_no_problem(said):
+    share = MOUNT | {"mountpoint": "/cloud/Shared/team", "notices": ["a hold", "another\x1b hold"]}
+    lines = said(notices=["a hold"], share_statuses=[share])
+    notices = [line for line in lines if line.startswith("notice: ")]
+    assert (lines[0], len(notices), notices[0]) == (WELL, 2, "notice: a hold")
+    assert "\x1b" not in notices[1]

@@ -34,6 +34,7 @@ from tests.simulation.world import (
     databasecases,
     device,
     fsynccases,
+    holdcases,
     idlecases,
     leasecheck,
     pincases,
@@ -51,6 +52,7 @@ CASES = (
     | fsynccases.CASES
     | claimcases.CASES
     | databasecases.CASES
+    | holdcases.CASES
     | pincases.CASES
     | reusecases.CASES
     | wakecases.CASES
