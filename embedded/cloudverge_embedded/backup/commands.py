@@ -279,7 +279,7 @@ def _release(cluster: Folder, name: str, *, yes: bool) -> None:
     typer.echo(f"{hold.loss}.", err=True)
     if not yes and sys.stdin.isatty():
         typer.confirm(f"Release {name}?", abort=True, err=True)
-    elif not yes and (name == LOST_CHANGES or hold.device):
+    elif not yes and (name == LOST_CHANGES or hold.session):
         raise Refused(Code.INVALID, "nothing was changed: use --yes to confirm")
     asyncio.run(_end_hold(cluster, hold))
     typer.echo(f"{name} holds no disk space any more. The servers free it in the background")

@@ -13,7 +13,6 @@ import asyncpg
 from cloudverge_embedded.backup.folders import backups_in, place_of
 from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
-from cloudverge_metaserver.database.deviceholds import LOSS, DeviceHold, device_holds, end_device_hold
 from cloudverge_protocol.errors import Code, Refused
 
 LOST_CHANGES: Final = "lost-changes"
@@ -36,6 +35,15 @@ _HOLDS: Final = """
 """
 _HAS_LOST: Final = "select exists (select from meta.lost_chunks where since > 'epoch')"
 _PAST_BYTES: Final = "select coalesce(sum(past_bytes), 0)::bigint from meta.chunks where state <> 4"
+_OF_DEVICES: Final = "select * from meta.device_holds order by size_bytes desc, session"
+# The lock of the space keeps the device from opening its session between the check of its absence and the change.
+LOCK_SPACE: Final = """
+    update meta.spaces set revision = revision + 1 where space = (select space from meta.sessions where session = $1)
+"""
+UNPIN: Final = """
+    update meta.chunks c set pinned_by = null, idle_since = meta.clock_timestamp() from meta.device_holds h
+    where h.session = $1 and c.space = h.space and c.session = h.session and c.pinned_by is not null returning c.chunk
+"""
 _RELEASE: Final = "update meta.backups set keeps_until = clock_timestamp() where name = $1"
 _RELEASE_LOST: Final = """
     update meta.lost_chunks set since = 'epoch';
@@ -47,12 +55,15 @@ _RELEASE_LOST: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """``name``: for ``--release``. ``what`` it is, and the ``loss`` if it is released, are for people."""
+    """``name``: for ``--release``. ``what`` it is, and the ``loss`` if it is released, are for people.
+
+    ``session``: that of the absent device whose hold it is; 0: it is of another kind.
+    """
 
     name: str
     what: str
     loss: str
-    device: DeviceHold | None = None
+    session: int = 0
 
 
 async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = ()) -> list[Hold]:
@@ -67,9 +78,7 @@ async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = 
                 "newer metadata backup is restored later, the files with these contents cannot be read",
             )
         )
-    for each in await device_holds(connection):
-        holds.append(Hold(each.name, each.in_words(), f"This ends a hold: {each.in_words()}. {LOSS}", each))
-    return holds
+    return holds + [_hold_of_device(row) for row in await connection.fetch(_OF_DEVICES)]
 
 
 def _hold_of(row: asyncpg.Record, in_folder: Collection[str]) -> Hold:
@@ -92,14 +101,25 @@ def _hold_of(row: asyncpg.Record, in_folder: Collection[str]) -> Hold:
     )
 
 
+def _hold_of_device(row: asyncpg.Record) -> Hold:
+    device = f"the device '{row['device_name']}' of {row['user_name']} in space {row['space']}"
+    size, since = f"about {-(-row['size_bytes'] // _MIB)} MiB", _shown(row["since_s"])
+    return Hold(
+        row["name"],
+        f"unsent saves of {device}: {size}, away since {since} or earlier, until it mounts again or for a year",
+        f"This gives up the saves that {device} has not finished sending ({size}). If the device returns, it sets "
+        "them aside, with the bytes that it still has",
+        row["session"],
+    )
+
+
 async def other_holds(connection: asyncpg.Connection) -> list[str]:
     """The holds that end in other ways."""
     past_bytes = await connection.fetchval(_PAST_BYTES)
     return [
         f"trash, earlier states and snapshots: {past_bytes // _MIB} MiB. In a mount, cv purge, cv snapshot and "
         "cv retention remove them",
-        "uploads that devices have not committed: until they do. Those of absent devices are listed above, at the "
-        "latest after 7 days, and stay for a year",
+        "uploads that devices have not committed yet: at the latest after 7 days of silence, they are listed as holds",
         "deleted spaces and users: for 7 days after their deletion",
     ]
 
@@ -125,9 +145,11 @@ def names_in_folder(folder: Folder, settings: Settings) -> set[str]:
 
 async def release_hold(connection: asyncpg.Connection, hold: Hold) -> None:
     """Let the metaserver free what only this hold keeps."""
-    if hold.device is not None:
-        if not await end_device_hold(connection, hold.device):
-            raise Refused(Code.NOT_FOUND, f"nothing was changed: the device of {hold.name} has returned")
+    if hold.session:
+        async with connection.transaction():
+            await connection.execute(LOCK_SPACE, hold.session)
+            if not await connection.fetch(UNPIN, hold.session):
+                raise Refused(Code.NOT_FOUND, f"nothing was changed: the device of {hold.name} has returned")
     elif hold.name == LOST_CHANGES:
         await connection.execute(_RELEASE_LOST)
     else:

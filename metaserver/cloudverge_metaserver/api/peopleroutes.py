@@ -16,7 +16,6 @@ from cloudverge_metaserver.audit.recent import RecentOut
 from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
-from cloudverge_metaserver.database.deviceholds import device_holds, hold_notices
 from cloudverge_metaserver.database.earlylosses import history_problems
 from cloudverge_metaserver.database.failovers import failover_problem
 from cloudverge_metaserver.database.witnesses import rollback_problem
@@ -25,6 +24,7 @@ from cloudverge_metaserver.namespace.paths import FOUND_MAX, PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.comparing import differing_problem
 from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
+from cloudverge_metaserver.upkeep.holdnotices import hold_notices, old_holds
 from cloudverge_metaserver.upkeep.lostfiles import lost_files_problems, partial_chunks_of
 from cloudverge_metaserver.upkeep.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
@@ -41,7 +41,8 @@ _REFUSALS: Final = problems(401, 500, 503, 504)
 def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: FileHealth) -> APIRouter:
     """The routes for users. Those about the cluster also accept the join token."""
     router = APIRouter(tags=["people"])
-    _add_cluster(router, cluster, paths)
+    _add_servers(router, cluster, paths)
+    _add_status(router, cluster)
     _add_space(router, paths, log)
 
     @router.get("/v1/health", responses=_REFUSALS | problems(400, 403, 404))
@@ -52,8 +53,7 @@ def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: Fi
     return router
 
 
-def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
-
+def _add_servers(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
     @router.get("/v1/servers", response_model=ServersOut, responses=_REFUSALS)
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.with_gateways(), request.state.claims
@@ -61,8 +61,7 @@ def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
         space = SpaceId(claims.space) if isinstance(claims, Identity) else None
         shown |= await _protection(cluster, rows, space)
         shown["most_copies"] = await cluster.servers.most_copies() if space is None else 0
-        async with cluster.database.connection() as connection:
-            shown["notices"] = hold_notices(await device_holds(connection, None if space is None else claims))
+        shown["notices"] = hold_notices(await old_holds(cluster.database, None if space is None else claims))
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)
@@ -84,6 +83,8 @@ def _add_cluster(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
                 shown["problems"].append(NO_TARGET)  # silent servers are a problem by themselves
         return shown
 
+
+def _add_status(router: APIRouter, cluster: Cluster) -> None:
     @router.get("/v1/status", response_model=StatusOut, responses=_REFUSALS)
     async def status() -> dict[str, object]:
         rows, counts = await cluster.servers.with_gateways(), await cluster.counts.get()

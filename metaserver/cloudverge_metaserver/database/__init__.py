@@ -3,6 +3,5 @@
 result for many requests), ``continuity`` (whether the database has lost changes), ``failovers`` (whether it may have),
 ``witnesses`` and ``devicemarks`` (whether the whole cluster has), ``randomids`` (which it must not give out again),
 ``authors`` (devices and their labels), ``departures`` (stored items), ``restoring`` (thinning waits for restores),
-``activelock`` (standbys), ``roster`` (the metaservers that work together), ``clusterpolicy`` (retention),
-``deviceholds`` (the chunks that absent devices keep pinned).
+``activelock`` (standbys), ``roster`` (the metaservers that work together), ``clusterpolicy`` (retention).
 """

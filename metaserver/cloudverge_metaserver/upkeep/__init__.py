@@ -6,7 +6,7 @@ Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`
 ``cleaning``, ``allextents``, ``backups``;
 ``thinning``, ``purging`` with ``purgereach``;
 ``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``, ``makingroom`` (full disks);
-``quotashare``; ``orphans``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
+``quotashare``; ``orphans``, ``holdnotices``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
 ``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
 
 Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),

@@ -2,7 +2,7 @@
 
 An incarnation that was fenced and has not returned is released after 7 days: its orphans end, and its empty
 chunks. Its other chunks may have the only copy of bytes that its journal names, so they stay pinned for a year, unless
-the operator ends that (``database/deviceholds``). If its entries arrive later, they are still accepted, as far as their
+the operator ends that (``cv backups --release``). If its entries arrive later, they are still accepted, as far as their
 chunks exist.
 
 A lost device that holds nothing that others need is not fenced by them. So this job fences it after 7 days of silence.

@@ -7,8 +7,7 @@ import pytest
 
 from cloudverge_embedded.backup.holds import holds_in, release_hold
 from cloudverge_metaserver.access.leases import fence
-from cloudverge_metaserver.database import deviceholds
-from cloudverge_metaserver.database.deviceholds import NOTICES_MAX, device_holds, hold_notices
+from cloudverge_metaserver.upkeep.holdnotices import NOTICES_MAX, hold_notices, old_holds
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.errors import Refused
 from tests.metaserver.conftest import identity
@@ -35,8 +34,7 @@ async def lost(world, who=None, *, mib=300, days=8, used_mib=0):
 
 
 async def holds(world, viewer=None):
-    async with world.database.connection() as connection:
-        return await device_holds(connection, viewer)
+    return await old_holds(world.database, viewer)
 
 
 async def pinned_sessions(world):
@@ -52,14 +50,15 @@ async def test_a_notice_names_the_hold_its_end_and_the_loss(world):
     )
     assert time.strftime("since %Y-%m-%d", time.localtime(time.time() - 30 * DAY_S)) in notice
     assert f"cv backups --release device-{mount.opened.session} " in notice
-    assert "can then no longer arrive" in notice
+    assert "gives up the saves" in notice
 
 
 @pytest.mark.parametrize("hold", [{"days": 6}, {"mib": 255}, {"mib": 300, "used_mib": 100}])
 async def test_a_young_or_small_hold_is_listed_without_a_notice(world, hold):
     await lost(world, **hold)
-    found = await holds(world)
-    assert (len(found), hold_notices(found)) == (1, [])
+    async with world.database.connection() as connection:
+        assert len(await holds_in(connection)) == 1
+    assert hold_notices(await holds(world)) == []
 
 
 async def test_small_holds_add_up_only_for_one_user_and_the_notices_count_those_that_they_leave_out(world):
@@ -82,7 +81,7 @@ async def test_users_see_their_own_holds_in_one_space_and_a_token_sees_only_its_
         (identity(device=0, role="editor", grant=10), set()),
         (identity(user=3), set()),
     ):
-        assert {hold.session for hold in await holds(world, viewer)} == seen
+        assert {hold.name for hold in await holds(world, viewer)} == {f"device-{each}" for each in seen}
 
 
 async def test_a_release_unpins_only_the_chunks_of_its_device(world):
@@ -110,6 +109,6 @@ async def test_the_list_reads_no_chunks_that_are_not_pinned(world):
         select 1, 2, 1, 1, 9, 9, 1 from generate_series(1, 20000)"""
     )
     await world.sql("analyze meta.chunks")
-    plan = await world.value(f"explain (analyze, buffers, format json) {deviceholds._HOLDS}", 0, 1 << 62)
+    plan = await world.value("explain (analyze, buffers, format json) select * from meta.device_holds")
     pages = await world.value("select relpages from pg_class where oid = 'meta.chunks'::regclass")
     assert json.loads(plan)[0]["Plan"]["Shared Hit Blocks"] < pages / 4

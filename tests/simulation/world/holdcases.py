@@ -6,7 +6,7 @@ from contextlib import asynccontextmanager
 
 import trio
 
-from cloudverge_metaserver.database.deviceholds import LOCK_SPACE, UNPIN
+from cloudverge_embedded.backup.holds import LOCK_SPACE, UNPIN
 from tests.simulation.world.reusecases import FREED_AFTER_S, OLD, _erase, _remount, _stored
 
 CASES = {}
@@ -45,8 +45,7 @@ async def _vanishing(laptop):
 async def _return_without_hold(world, laptop, desktop, *, is_killed):
     await desktop.write("videos/other", b"this ends the lease of the laptop", syncs=True)
     await trio.sleep(FREED_AFTER_S)
-    session = laptop.space.session
-    release = f"{LOCK_SPACE.replace('$1', str(session.space))}; {UNPIN.replace('$1', str(session.session))}"
+    release = f"{LOCK_SPACE}; {UNPIN}".replace("$1", str(laptop.space.session.session))
     assert world.cluster.database.has_rows(release), "the laptop had no hold"
     await trio.sleep(FREED_AFTER_S)
     if is_killed:
@@ -91,9 +90,11 @@ async def a_save_arrives_after_its_hold_if_the_servers_still_have_its_bytes(worl
     laptop, desktop = await _devices(world)
     async with _vanishing(laptop):
         await laptop.write("videos/new", OLD)
+        await trio.sleep(2)
+        await laptop.write("videos/freed", FRESH)
     await _return_without_hold(world, laptop, desktop, is_killed=True)
     assert await desktop.read("videos/new") == OLD
-    assert not laptop.space.vfs.aside.open_reasons()
+    assert _set_aside(laptop) == {"freed": FRESH}
 
 
 @case
