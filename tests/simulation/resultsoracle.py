@@ -75,12 +75,6 @@ def my_work_returns_with_its_attributes(base, mine, theirs, result):
             assert {each.attributes for each in found.values()} == {node.attributes}, path
 
 
-def my_saves_are_in_some_file(base, mine, theirs, result):
-    for path, node in mine.items():
-        if is_saved(base, node):
-            assert node.data in datas(result), path
-
-
 def what_i_moved_survives_its_deletion(base, mine, theirs, result):
     for path, node in mine.items():
         if path and is_work(base, mine, path) and find(theirs, node.id) is None:
@@ -126,6 +120,16 @@ def copies_are_for_conflicts(base, mine, theirs, result):
 def new_copies(base, result):
     old = {path[-1:] for path in base}
     return [path for path in result if path and MARK.search(path[-1]) and path[-1:] not in old]
+
+
+def all_my_work_is_set_aside(base, mine, theirs, result, copies):
+    """For a return without a plan. ``copies``: the paths in one recovery folder, each with its ``Node.data``."""
+    assert result == theirs
+    for path, node in mine.items():
+        if path and (is_work(base, mine, path) or (mine[path[:-1]].id, path[-1]) not in places(base, node.id)):
+            assert copies.get(path, "no copy") == node.data, path
+    for path, data in copies.items():
+        assert mine[path].data == data, path
 
 
 SAFETY = (

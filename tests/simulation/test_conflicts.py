@@ -16,6 +16,7 @@ from hypothesis import strategies as st
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.reconcile import content_changed
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
+from cloudverge_client.space.refusedfiles import save_files
 from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import CloudVergeError
@@ -44,6 +45,7 @@ class World:
         self.disk = FakeDisk()
         self.texts = 0
         self.faults: list[str | None] = []  # of the next requests, see ``FakeMeta``
+        self.saves_refused = True
 
     async def start(self) -> None:
         self.rights = self.server.open()
@@ -55,6 +57,7 @@ class World:
             meta,
             lambda sink: FakeBytes(sink, self.disk),
             OwnerPolicy(True, 0, 0),
+            save_files=(lambda *each: save_files(self.vfs.content, *each)) if self.saves_refused else None,
         )
         self.vfs.writer.in_thread = False
 

@@ -8,6 +8,7 @@ CLOUDVERGE_SEEDS=FIRST:END chooses seeds.
 import os
 import random
 import re
+import shutil
 import tempfile
 from contextlib import suppress
 from pathlib import Path
@@ -18,7 +19,6 @@ import pytest
 from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.operations import keeping
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_client.sharing import remotechanges
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Extent
@@ -195,6 +195,42 @@ async def work(world, device, dice, steps, alike=None):
             await world.vfs.content.upload_all()
 
 
+def copies_in(folder):
+    """The paths below a folder, each with its ``Node.data``."""
+
+    def data(path):
+        if path.is_symlink():
+            return os.fsencode(path.readlink())
+        return None if path.is_dir() else path.read_bytes()
+
+    return {tuple(map(os.fsencode, path.relative_to(folder).parts)): data(path) for path in folder.rglob("*")}
+
+
+def refuse_each_plan(monkeypatch):
+    decide = Mock(side_effect=Refused(Code.STALE, "this test refuses each plan"))
+    monkeypatch.setattr(Plan, "decide", decide)
+    return decide
+
+
+async def judge_without_plan(world, trees):
+    """After a kill there can be several lists, and each must be complete. The user then deletes them."""
+    lists = sorted(world.folder.glob("recovery/*.jsonl"))
+    for path in lists:
+        oracle.all_my_work_is_set_aside(*trees, copies_in(path.with_suffix("")))
+        assert any(str(path) in reason for reason in world.vfs.status()["degraded"])
+    if not lists and trees[2] == trees[3]:
+        oracle.all_my_work_is_set_aside(*trees, {})
+    elif not lists:  # the desktop has changed nothing, so no plan was needed
+        assert trees[0] == trees[2]
+        assert trees[1] == trees[3]
+    await assert_same(world.vfs, world.server, world.disk)
+    shutil.rmtree(world.folder / "recovery", ignore_errors=True)
+    world.vfs.abandon()
+    await world.start()
+    await world.store()
+    assert await Laptop(world).tree() == await Desktop(world).tree() == trees[3]
+
+
 async def absence(world, dice, has_plan=True):
     desktop, alike = Desktop(world), dice.randrange(10**6) if dice.random() < 0.3 else None
     base = await Laptop(world).tree()
@@ -214,10 +250,9 @@ async def absence(world, dice, has_plan=True):
     trees = base, mine, theirs, await desktop.tree()
     print(*({short(path): node[:2] for path, node in tree.items()} for tree in trees), sep="\n")
     assert not world.server.refused
-    assert not world.vfs.aside.count
-    if not has_plan:  # fitting the operations one by one can break each of the other rules
-        oracle.my_saves_are_in_some_file(*trees)
-        return
+    if not has_plan:
+        return await judge_without_plan(world, trees)
+    assert not list(world.folder.glob("recovery/*"))
     for rule in oracle.SAFETY if lacks_oplog else (*oracle.SAFETY, *oracle.TIDINESS):
         rule(*trees)
     if not records and not lacks_oplog:
@@ -227,8 +262,6 @@ async def absence(world, dice, has_plan=True):
 
 
 async def play(seed, monkeypatch, has_plan=True):
-    if has_plan:
-        monkeypatch.setattr(remotechanges, "NoPlan", ())  # no fallback may hide a wrong plan
     # The laptop is offline only in that its sender does not run. A deletion must not send in its place.
     monkeypatch.setattr(keeping, "WAITS_MAX", 0)
     dice = random.Random(seed)
@@ -249,15 +282,10 @@ async def test_reconciling_compares_results(seed, monkeypatch) -> None:
     await play(seed, monkeypatch)
 
 
-async def test_the_laptop_sends_its_saves_if_the_rules_refuse_each_plan(monkeypatch, capfd) -> None:
-    """Not in each history: seed 897 loses a new file, which is a limit in decision 0013."""
-    decide = Mock(side_effect=Refused(Code.STALE, "this test refuses each plan"))
-    monkeypatch.setattr(Plan, "decide", decide)
-    for seed in range(50):
-        capfd.readouterr()
-        print(f"{seed=}")
-        await play(seed, monkeypatch, has_plan=False)
-    assert decide.called
+@pytest.mark.parametrize("seed", sorted({*SEEDS[: len(SEEDS) // 2], *RARE, 897}))
+async def test_all_unsent_work_is_set_aside_if_the_rules_refuse_each_plan(seed, monkeypatch) -> None:
+    refuse_each_plan(monkeypatch)
+    await play(seed, monkeypatch, has_plan=False)
 
 
 @pytest.mark.soak

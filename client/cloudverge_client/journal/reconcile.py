@@ -1,8 +1,7 @@
 """What other devices have done since this mount knew the space (``Others``), and conflict names. Pure.
 
-``merging`` decides what becomes of offline work. If the rules refuse its result, ``Reconciler.fit`` takes the
-uncommitted operations one by one, and returns the operation to do in place of each, or None. That can misplace files,
-split databases from their logs, and in rare cases delete a file. Decision 0013 lists these limits.
+``merging`` decides what becomes of offline work. A start that has nothing to reconcile uses ``Reconciler.fit``, which
+takes the uncommitted operations one by one, and returns the operation to do in place of each, or None.
 """
 
 import stat

@@ -141,7 +141,8 @@ class AsideRecord(Record, frozen=True):
     """These entries and waiting operations were set aside. They are never sent.
 
     ``new_entries`` and ``new_held`` are sent in a changed form, because of what other devices have done. ``added``
-    follow all operations so far.
+    follow all operations so far. The dirty bytes of the files in ``dropped`` are never sent either: without the
+    operations, they would be mixed with the bytes of another version.
 
     This record must be durable before the mount acts on it. After a power cut, a start would otherwise count these
     entries as committed because later ones are, would lack ``added``, and would look for spilled bytes that are freed.
@@ -152,6 +153,7 @@ class AsideRecord(Record, frozen=True):
     new_entries: tuple[Entry, ...] = ()
     new_held: tuple[tuple[int, Operation], ...] = ()
     added: tuple[HeldRecord, ...] = ()
+    dropped: tuple[InodeId, ...] = ()
 
 
 _encoder = msgspec.msgpack.Encoder()

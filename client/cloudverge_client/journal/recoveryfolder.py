@@ -1,4 +1,7 @@
-"""The folder ``recovery``. Each refusal has a list of its changes, and a folder of the same name with its files."""
+"""The folder ``recovery``. Each refusal has a list of its changes, and a folder of the same name with its files.
+
+If all unsent work is set aside, a ``.txt`` file of that name also lists the changes in words.
+"""
 
 import base64
 import itertools
@@ -6,18 +9,31 @@ import json
 import os
 import shutil
 import time
-from collections.abc import Collection
+from collections.abc import Collection, Mapping, Sequence
 from contextlib import suppress
 from pathlib import Path
-from typing import Any
+from typing import Any, NamedTuple
 
 import msgspec
 
 from cloudverge_client.journal.order import Held
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.ids import EntryNumber, Incarnation
+from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.operations import Entry, Operation
+
+
+class UnsentWork(NamedTuple):
+    """All unsent work of a mount. ``paths``: the inodes to copy, each with all its relative paths.
+
+    ``written``: the files with unsent bytes. ``damaged``: conflict copies that lack bytes at unknown offsets.
+    ``lines``: the changes in words.
+    """
+
+    paths: Mapping[InodeId, Sequence[Path]]
+    written: Collection[int]
+    damaged: Collection[int]
+    lines: Sequence[str]
 
 
 class RecoveryFolder:
@@ -50,10 +66,14 @@ class RecoveryFolder:
         held: list[Held],
         error: CloudVergeError,
         incomplete: Collection[int],
+        lines: Sequence[str] = (),
     ) -> None:
         """Give the copies their place, and durably write their list. Raises OSError."""
         with suppress(FileNotFoundError):  # no file has bytes
             self._unfinished.rename(path.with_suffix(""))
+        if lines:
+            path.with_suffix(".txt").write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
+            sync_path(path.with_suffix(".txt"))
         write_changes(path, entries, held, error, incomplete)
         for each in (path, self.path, self.path.parent):
             sync_path(each)
@@ -62,8 +82,9 @@ class RecoveryFolder:
         """Delete what a failed attempt has written."""
         for folder in (self._unfinished, path.with_suffix("")):
             shutil.rmtree(folder, ignore_errors=True)
-        with suppress(OSError):
-            path.unlink()
+        for file in (path, path.with_suffix(".txt")):
+            with suppress(OSError):
+                file.unlink()
 
 
 def incomplete_in(path: Path) -> list[int]:

@@ -12,6 +12,9 @@ dropped. Nothing is removed until all of this is durable: without space for it, 
 A file that has lost bytes in this way is *incomplete*. Its program may not know that yet, and must not finish its save:
 writes and closes of the open descriptors fail, and so do renames, links (I9), and writes that would leave a gap. This
 ends when the user deletes the lines. Emptying the file ends it until the next start.
+
+If reconciling finds no plan, ``Aside.everything`` does the same with all unsent work, also with bytes that no operation
+has yet.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
@@ -26,19 +29,21 @@ from cloudverge_client.journal.accept import Ledger, made
 from cloudverge_client.journal.order import Held
 from cloudverge_client.journal.outbox import Item, entry_of
 from cloudverge_client.journal.rebuild import Gate, Rebase, describe
-from cloudverge_client.journal.reconcile import content_changed
+from cloudverge_client.journal.reconcile import Others, content_changed
 from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
-from cloudverge_client.journal.recoveryfolder import RecoveryFolder, incomplete_in
+from cloudverge_client.journal.recoveryfolder import RecoveryFolder, UnsentWork, incomplete_in
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.status import saved_in
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import CloneRange, Entry, Link, Operation, Rename, Truncate, Unlink
+from cloudverge_protocol.operations import ChunkDone, CloneRange, Entry, Link, Operation, Reap, Rename, Truncate, Unlink
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
 REST: Final = 5  # after a failed attempt, the gate stays open so many times as long as it was closed
+
+ToSave = Collection[InodeId] | UnsentWork
 
 _log = structlog.get_logger()
 
@@ -49,6 +54,10 @@ class WasSetAside(Unavailable):
     def __init__(self, reason: str, refusal: CloudVergeError) -> None:
         super().__init__(Code.INTERNAL, reason)
         self.refusal = refusal
+
+
+def _operations(entries: Iterable[tuple[Item, Entry]], held: Iterable[Held]) -> list[Operation]:
+    return [entry.op for _, entry in entries] + [waiting.op for waiting in held]
 
 
 class Aside:
@@ -64,7 +73,7 @@ class Aside:
         rebase: Rebase,
         gate: Gate,
         folder: Path,
-        save_files: Callable[[Collection[InodeId], Path, CloudVergeError], Awaitable[None]] | None,
+        save_files: Callable[[ToSave, Path, CloudVergeError], Awaitable[None]] | None,
         tell_open_files: Callable[[Collection[int], CloudVergeError], None],
     ) -> None:
         self._save_files, self._tell_open_files = save_files, tell_open_files
@@ -78,6 +87,7 @@ class Aside:
         self._postponed: tuple[float, CloudVergeError] | None = None  # until when, and why
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
+        self.lost_all: WasSetAside | None = None  # the error of the last ``everything``
 
     def _told_before(self) -> list[str]:
         files = self._folder.lists()
@@ -98,6 +108,8 @@ class Aside:
             reason += (
                 f". Files in the mount can be incomplete or missing, so first copy them back from {copies}"
             )
+        if (words := path.with_suffix(".txt")).exists():
+            reason += f". {words} lists the changes in words"
         self._saved_in[reason] = path
         return reason
 
@@ -165,6 +177,55 @@ class Aside:
         if held:
             await self._record([], held, error)
 
+    async def everything(self, others: Others, work: UnsentWork, error: CloudVergeError) -> None:
+        """Set aside all uncommitted operations and dirty bytes. The caller has closed the gate, and rebuilds the rows."""
+        ledger = self._ledger
+        entries, held = self._unsent(others)
+        if not (entries or held or work.written):
+            return
+        before, files = self._state(), [InodeId(ino) for ino in sorted(work.written)]
+        incomplete = files if self._save_files is not None else []
+        path, first = self._folder.new_list(len(self.reasons)), next(iter(work.lines), "a temporary file")
+        first = f"{first}: {error.message}"
+        with self._recording(path, entries, held, files):
+            with self._explaining(first, error):
+                folder = self._folder.begin()
+                if self._save_files is not None:
+                    await self._save_files(work, folder, error)
+                self._folder.finish(path, [each for _, each in entries], held, error, incomplete, work.lines)
+            if self._state() != before:  # a write that was waiting for room has passed the gate earlier
+                raise Unavailable(Code.UNAVAILABLE, "a program has changed a file while it was copied")
+        met = {*files, *(ino for op in _operations(entries, held) for ino in inodes_met(op))}
+        ledger.entries.restate -= met
+        for waiting in held:
+            ledger.holding.bypass(waiting)
+        self._remove(entries, held)
+        count = max(1, len(work.lines))
+        failure = self._tell(count, first, path, error)
+        if self._save_files is None:
+            failure = WasSetAside(f"changes were not stored, because {error.message}: make them again", error)
+        self.lost_all = failure
+        self.fail(met | {old for old, new in ledger.copies.items() if new in met}, failure)
+        self._note_incomplete(incomplete, failure)
+        self._forget_bytes(files)
+
+    def _unsent(self, others: Others) -> tuple[list[tuple[Item, Entry]], list[Held]]:
+        """All uncommitted operations, except those that only free space on the servers."""
+        entries = [(item, entry_of(item)) for item in self._ledger.outbox if not others.is_committed(item)]
+        held = list(self._ledger.holding.held.values())
+        met = {ino for op in _operations(entries, held) if not isinstance(op, Reap) for ino in inodes_met(op)}
+
+        def is_work(op: Operation) -> bool:
+            return op.ino in met if isinstance(op, Reap) else not isinstance(op, ChunkDone)
+
+        return [each for each in entries if is_work(each[1].op)], [each for each in held if is_work(each.op)]
+
+    def _state(self) -> object:
+        """Changes with each operation and each write."""
+        ledger = self._ledger
+        dirty = {ino: (each.size, each.mtime_ns, each.ctime_ns) for ino, each in ledger.pendings.items()}
+        return ledger.outbox.pushed, ledger.entries.last_hold, dirty
+
     def with_dependents(self, refused: Iterable[Held]) -> list[Held]:
         """These waiting operations, and those that depend on them."""
         met, hopeless = set[int](), list(refused)
@@ -199,31 +260,44 @@ class Aside:
         self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError
     ) -> Touched:
         """Save and remove these operations. Returns their rows."""
-        numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
-        ops: list[Operation] = [entry.op for _, entry in entries] + [waiting.op for waiting in held]
+        ops = _operations(entries, held)
         is_saving = entries and self._save_files is not None
-        incomplete = sorted({ino for op in ops for ino in content_changed(op)}) if is_saving else []
+        incomplete = sorted({InodeId(ino) for op in ops for ino in content_changed(op)}) if is_saving else []
         path, first = self._folder.new_list(len(self.reasons)), self._describe(ops[0], error)
-        try:
-            with self._explaining(first, error):
-                await self._save_bytes(ops, error)
-                self._folder.finish(path, [entry for _, entry in entries], held, error, incomplete)
-            self._ledger.journal.append(ASIDE, encode(AsideRecord(numbers, tuple(h.hold for h in held))))
-        except BaseException:  # the next attempt saves them again
-            self._folder.discard(path)
-            raise
-        self._ledger.journal.sync()  # see ``AsideRecord``
+        with self._recording(path, entries, held, incomplete), self._explaining(first, error):
+            await self._save_bytes(ops, error)
+            self._folder.finish(path, [entry for _, entry in entries], held, error, incomplete)
         self._remove(entries, held)
         touched = nothing_touched()
         for op in ops:
             touched.add(op)
-        self.count += len(ops)
-        reason = self._reason(f"{len(ops)} changes were set aside, first {first}", path)
-        _log.error("changes were set aside", count=len(ops), first=first, folder=str(path))
-        self.reasons = [*self.reasons, reason][-REASONS_MAX:]
-        self.fail(touched.inodes, failure := WasSetAside(reason, error))
-        self._stop_saves(incomplete, failure)
+        self.fail(touched.inodes, failure := self._tell(len(ops), first, path, error))
+        self._note_incomplete(incomplete, failure)
+        self._forget_bytes(incomplete)
         return touched
+
+    @contextmanager
+    def _recording(
+        self, path: Path, entries: list[tuple[Item, Entry]], held: list[Held], dropped: Sequence[InodeId]
+    ) -> Iterator[None]:
+        """The block makes the list and the copies durable. Only then does the journal give the changes up."""
+        numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
+        record = AsideRecord(numbers, tuple(each.hold for each in held), dropped=tuple(dropped))
+        try:
+            yield
+            self._ledger.journal.append(ASIDE, encode(record))
+        except (Exception, trio.Cancelled):  # the next attempt saves them again
+            self._folder.discard(path)
+            raise
+        self._ledger.journal.sync()  # see ``AsideRecord``
+
+    def _tell(self, count: int, first: str, path: Path, error: CloudVergeError) -> WasSetAside:
+        """Add a reason to the status. Returns the error for programs."""
+        self.count += count
+        reason = self._reason(f"{count} changes were set aside, first {first}", path)
+        _log.error("changes were set aside", count=count, first=first, folder=str(path))
+        self.reasons = [*self.reasons, reason][-REASONS_MAX:]
+        return WasSetAside(reason, error)
 
     def _describe(self, op: Operation, error: CloudVergeError) -> str:
         files = [InodeId(ino) for ino in content_changed(op)]
@@ -231,12 +305,11 @@ class Aside:
         where = "".join(f" in {str(paths.of(ino))!r}" for ino in files)
         return f"{describe(op)}{where}: {error.message}"
 
-    def _stop_saves(self, files: Collection[int], failure: CloudVergeError) -> None:
+    def _forget_bytes(self, files: Collection[InodeId]) -> None:
         """The copies have the dirty bytes. Sent later, these would follow a gap of zeroes or of old bytes."""
-        self._note_incomplete(files, failure)
         for ino in files:
             with suppress(CloudVergeError):  # the journal is full, and the rows must still be rebuilt
-                self._ledger.writes.forget_content(InodeId(ino))
+                self._ledger.writes.forget_content(ino)
 
     def _remove(self, entries: list[tuple[Item, Entry]], held: list[Held]) -> None:
         ledger = self._ledger

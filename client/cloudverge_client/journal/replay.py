@@ -99,6 +99,8 @@ class Verdicts:
                 ((entry.incarnation, entry.number), entry) for entry in aside.new_entries
             )
             self._new_held.update(aside.new_held)
+            for ino in aside.dropped:
+                self._spilled.pop(ino, None)
             self.amended_at.update((key, found.position) for key, _ in _new_forms(aside))
         elif found.kind == SPILL:
             record = decode(SpillRecord, found.payload)
@@ -212,6 +214,9 @@ class Replay:
                 self._take_held(record, found)
             for key, op in _new_forms(aside):
                 self._doubt_replaced(key, op)  # a later record may have replaced it again
+            for ino in aside.dropped:
+                self._content.drop(ino)
+                self._ledger.pendings.pop(ino, None)
         elif found.kind == SPILL:
             self._take_spill(decode(SpillRecord, found.payload), segment_of(found.position))
         elif found.kind == COMING:

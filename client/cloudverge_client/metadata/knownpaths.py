@@ -44,7 +44,7 @@ class KnownPaths:
     def in_folder(self, folder: int, name: bytes, ino: int) -> Path:
         """The path of a name of ``ino``, like that of ``of``."""
         above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))
-        return above / (os.fsdecode(name) if _is_a_name(name) else f"inode-{ino}")
+        return above / (os.fsdecode(name) if is_a_name(name) else f"inode-{ino}")
 
     def of(self, ino: InodeId) -> Path:
         """The path of ``ino``: relative, and without '..'."""
@@ -55,10 +55,11 @@ class KnownPaths:
             if entry is None:
                 parts.append(f"inode-{at}")
                 break
-            parts.append(os.fsdecode(entry.name) if _is_a_name(entry.name) else f"inode-{at}")
+            parts.append(os.fsdecode(entry.name) if is_a_name(entry.name) else f"inode-{at}")
             at = entry.parent
         return Path(*reversed(parts or [f"inode-{ino}"]))
 
 
-def _is_a_name(name: bytes) -> bool:
+def is_a_name(name: bytes) -> bool:
+    """Whether a path can have this name as one of its parts."""
     return name not in (b"", b".", b"..") and b"/" not in name and b"\0" not in name

@@ -53,8 +53,11 @@ class Barriers:
 
         While the servers are away, make them durable on the local disk instead (I2).
         """
-        copy = self._ledger.copies.get(ino)
+        copy, lost = self._ledger.copies.get(ino), self._aside.lost_all
         await self._through_merges(self._fsync, ino)
+        # Only the first caller gets the error of an inode, but several can wait for changes in one folder.
+        if (failure := self._aside.lost_all) is not None and failure is not lost:
+            raise failure.with_traceback(None)
         if self._ledger.copies.get(ino, copy) != copy:  # a conflict has moved the changes there
             await self.fsync(self._ledger.copies[ino])
 

@@ -110,19 +110,6 @@ class ConflictCopies:
         """The files that others have changed, and that have uncommitted bytes of this mount."""
         return Outcome(uncommitted(self._ledger, others), self._ledger.pendings).written & others.contents
 
-    def check(self, others: Others) -> None:
-        """Raise Unavailable if a program has written to such a file since ``make``.
-
-        That can happen if the servers are away again, because programs then write without a lease.
-        """
-        if self._overlaid(others):
-            raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
-
-    async def make(self, others: Others, label: bytes) -> dict[int, bytes]:
-        """``fork`` all such files for a ``Reconciler``. Returns the copies that must get other names first: none."""
-        await self.fork(self._overlaid(others), others, ())
-        return {}
-
     async def fork(self, inos: Collection[int], others: Others, gone: Collection[int]) -> None:
         """Replace these files by copies, and do not write to them any more. Others have deleted those in ``gone``."""
         copies = list[Copy]()

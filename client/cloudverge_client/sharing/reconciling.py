@@ -2,6 +2,8 @@
 
 The local rows stay this device's view until everything is decided. One journal record then stores the decision. So a
 kill or a lost network at any time before it changes nothing, and the next attempt finds the same.
+
+If the rules refuse the plan, all unsent work goes to the recovery folder, and the mount shows the state of the servers.
 """
 
 import os
@@ -24,8 +26,10 @@ from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.journal.merging.survey import Survey
 from cloudverge_client.journal.merging.theirrows import TheirRows
+from cloudverge_client.journal.merging.unsentwork import to_copy, unsent_work
 from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.reconcile import Others, Place, content_changed
+from cloudverge_client.journal.refused import Aside
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.changes import Node
@@ -46,6 +50,7 @@ from cloudverge_protocol.touched import Touched
 
 STEPS_AT_ONCE: Final = 500
 ROUNDS_MAX: Final = 20  # of copying and comparing; only programs that keep writing cause more than a few
+NO_PLAN: Final = "this device's changes cannot be combined with those of other devices"
 
 
 class NoPlan(Exception):
@@ -67,9 +72,10 @@ class Reconciling:
         rebase: Rebase,
         copies: ConflictCopies,
         conflicts: ConflictList,
+        aside: Aside,
         new_facts: Callable[[], MergeFacts],
     ) -> None:
-        self._new_facts = new_facts
+        self._aside, self._new_facts = aside, new_facts
         self._ledger, self._guard, self._handles, self._loader = ledger, guard, handles, loader
         self._shipper, self._gate, self._orphans = shipper, gate, orphans
         self._rebase, self._copies, self._conflicts = rebase, copies, conflicts
@@ -137,7 +143,7 @@ class Reconciling:
     # --- deciding ----------------------------------------------------------------------------------------
 
     async def run(self, others: Others, *, must_rebuild: Callable[[], bool]) -> bool:
-        """Returns whether the rows were rebuilt, which is not needed if the changes do not meet. Raises NoPlan, too."""
+        """Returns whether the rows were rebuilt, which is not needed if the changes do not meet."""
         facts = self._new_facts()
         tried: set[int] = set()  # a fork is impossible if the bytes of the file are gone
         unpacked: set[PackedRef] = set()
@@ -150,7 +156,11 @@ class Reconciling:
                 self._stop_programs(survey, forks)
                 refs = set(hidden_refs(survey)) - unpacked
                 if not forks and not refs:
-                    plan = await self._plan(survey, facts)
+                    try:
+                        plan = await self._plan(survey, facts)
+                    except NoPlan as error:
+                        await self._set_aside(survey, Refused(Code.STALE, f"{NO_PLAN} ({error})"))
+                        return True
                     if not facts.has_questions:
                         return await self._carry_out(plan, survey, bool(tried) or must_rebuild())
             if forks:
@@ -164,7 +174,10 @@ class Reconciling:
         raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
 
     async def run_on_names(self, others: Others) -> bool:
-        """``run`` before the file contents work. Returns False, and changes nothing, if they are needed."""
+        """``run`` before the file contents work. Returns False, and changes nothing, if they are needed.
+
+        Raises NoPlan, too, because only ``run`` can copy files to the recovery folder.
+        """
         facts = self._new_facts()
         survey = await self._survey(others)
         if survey.forks() or any(hidden_refs(survey)):
@@ -259,13 +272,48 @@ class Reconciling:
         self._ledger.subscribers.succeeded(
             {ino: new for ino, new in successors.items() if placing.chain(new)}
         )
+        await self._rebuild(survey)
+        return True
+
+    async def _set_aside(self, survey: Survey, error: Refused) -> None:
+        """If this fails, the journal and the rows stay as they are, and the next attempt finds the same."""
+        mine, others = survey.mine, survey.others
+        self._guard.doubt()  # nothing may be sent after a failure
+        await self._load_paths(survey)
+        survey = await self._survey(others)
+        for ino in to_copy(survey):
+            if not survey.is_taken(ino):  # the servers' extents would not fit this device's row
+                await self._rebase.load_whole(ino)
+        work = unsent_work(survey)
+        await self._aside.everything(others, work, error)
+        self._handles.fence({*mine.inodes, *work.paths})
+        others.touched.include(mine.inodes, mine.after)
+        self._ledger.unbuilt = others.touched
+        await self._rebuild(survey)
+
+    async def _load_paths(self, survey: Survey) -> None:
+        """A new local database lacks the names of the folders above the changes."""
+        level, seen = set(survey.mine.inodes), {0, int(ROOT_INODE)}
+        while level := level - seen:
+            seen |= level
+            view = self._view(survey.mine, survey.others)
+            view.learn(level)
+            unnamed = sorted(ino for ino in level if not view.names(ino) and view.has_name(ino))
+            above = {int(row.parent) for row in map(view.row, unnamed) if row is not None and row.parent}
+            level = above | {folder for ino in level for folder, _ in view.names(ino)}
+            await self._loader.inodes(sorted(ino for ino in level if self._ledger.rows.node(ino) is None))
+            for folder in above:
+                if view.row(folder) is not None:
+                    await self._loader.load(NotLoaded(folder=folder))
+
+    async def _rebuild(self, survey: Survey) -> None:
+        others = survey.others
         insisting = Insisting(others, self._outcome(others), self._ledger.rows)
         await self._rebase.rebase(others.touched, insisting, (), partial(self._install, survey.theirs))
         self._ledger.entries.release_all(self._ledger.holding.all_ready())
         for ino in survey.mine.inodes:
             if not self._ledger.holding.waits_for(ino):
                 self._orphans.freed(ino)
-        return True
 
     def _added(self, plan: Plan) -> Iterator[Added]:
         """Moves of folders keep their order, because the rules read all folders above the new place."""

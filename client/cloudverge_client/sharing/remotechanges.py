@@ -22,7 +22,7 @@ from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.amend import amend, uncommitted
 from cloudverge_client.journal.conflictlist import Conflict, ConflictList
 from cloudverge_client.journal.outbox import entry_of
-from cloudverge_client.journal.rebuild import Gate, Rebase
+from cloudverge_client.journal.rebuild import Rebase
 from cloudverge_client.journal.reconcile import Others, Reconciler
 from cloudverge_client.journal.recovery import CatchUp
 from cloudverge_client.journal.refused import Aside
@@ -32,13 +32,12 @@ from cloudverge_client.metadata.database import LISTED
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.loader import Loader
-from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.nameless import Orphans
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.servers.soleuse import SoleUse
-from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies, label_now
+from cloudverge_client.sharing.conflictcopies import WRITTEN_MEANWHILE
 from cloudverge_client.sharing.reconciling import NoPlan, Reconciling
 from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
@@ -74,21 +73,18 @@ class RemoteChanges(Subscriber):
         writer: ReplicaWriter,
         shipper: Shipper,
         aside: Aside,
-        gate: Gate,
         orphans: Orphans,
-        behaviour: Behaviour,
         rebase: Rebase,
         catch_up: CatchUp,
-        copies: ConflictCopies,
         conflicts: ConflictList,
         reconciling: Reconciling,
         expose_locks: Callable[[], None],
     ) -> None:
         self._ledger, self._view, self._guard, self._handles = ledger, view, guard, handles
         self._leases, self._loader, self._writer, self._shipper = leases, loader, writer, shipper
-        self._aside, self._gate, self._orphans, self._behaviour = aside, gate, orphans, behaviour
+        self._aside, self._orphans = aside, orphans
         self.rebase = rebase
-        self._catch_up, self._copies, self.conflicts = catch_up, copies, conflicts
+        self._catch_up, self.conflicts = catch_up, conflicts
         self.reconciling = reconciling
         self._acknowledged = ledger.seq  # this mount has the replies for all its changes up to it
         self._told = ledger.seq  # the space has reached it
@@ -233,17 +229,9 @@ class RemoteChanges(Subscriber):
         others.touched.include(*self._unsettled)
         is_unbuilt = is_unbuilt or bool(self._unsettled.inodes)
         self._unsettled = others.touched
-        try:
-            is_rebuilt = await self.reconciling.run(
-                others, must_rebuild=lambda: is_unbuilt or self._meets_own(others.touched)
-            )
-        except NoPlan as error:
-            _log.error("offline changes are fitted to those of others one by one", reason=str(error))
-            label, is_rebuilt = label_now(self._ledger.clock_ns(), self._behaviour.device_name), True
-            copies = await self._copies.make(others, label)
-            async with self._gate.shut():
-                self._copies.check(others)
-                await self.fit_own(others, label, copies)
+        is_rebuilt = await self.reconciling.run(
+            others, must_rebuild=lambda: is_unbuilt or self._meets_own(others.touched)
+        )
         self._unsettled = nothing_touched()
         if is_rebuilt:
             self._view.drop_in_kernel(others.touched.inodes, others.touched.names)
@@ -269,7 +257,7 @@ class RemoteChanges(Subscriber):
     ) -> None:
         """Rebuild rows, but not those of ``kept`` inodes, and fit the uncommitted operations of this mount to them.
 
-        ``copies``: see ``ConflictCopies.make``.
+        ``copies``: see ``again`` of ``Reconciler``.
         """
         own = list(uncommitted(self._ledger, others))
         reconciler = Reconciler(others, own, label, self._above(own), copies)

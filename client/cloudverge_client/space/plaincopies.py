@@ -4,6 +4,7 @@ A copy that lacks bytes has zeroes in their place. Its name ends in ``.partial``
 lists these ranges. No copy replaces another one: a file whose path is taken or too long is called ``inode-N``.
 """
 
+import errno
 import os
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
@@ -56,6 +57,23 @@ class Copies:
             yield (copy := Copy(file, place))
         if copy.missing:
             self._partial.append((place, ino, copy.missing))
+
+    def new_folder(self, path: Path) -> None:
+        """An empty folder, unless its path is taken or too long."""
+        try:
+            (self.folder / path).mkdir(parents=True, exist_ok=True, mode=0o700)
+        except OSError as error:
+            if error.errno not in (errno.EEXIST, errno.ENOTDIR, errno.ENAMETOOLONG):
+                raise
+
+    def new_symlinks(self, links: Iterable[tuple[Path, int, bytes]]) -> None:
+        """Each has a path, an inode and a target. Call this after the other copies, so that none follows a link."""
+        for path, ino, target in sorted(links, key=lambda link: -len(link[0].parts)):
+            self.new_folder(path.parent)
+            try:
+                os.symlink(target, self.folder / path)
+            except OSError:
+                os.symlink(target, self.spare_place(ino))
 
     def spare_place(self, ino: int, endings: tuple[str, ...] = ("",)) -> Path:
         """A path by the number of an inode, which is free with each of these endings."""

@@ -2,11 +2,15 @@
 
 A copy has the file as this device shows it. Bytes that were uploaded come from the caches or from the chunkservers. The
 mount answers no call meanwhile, so committed bytes are copied only within limits of size and time.
+
+If all unsent work is set aside, folders, symlinks and files without new bytes get a copy, too, at each of their paths.
+The limits then apply only to files without new bytes.
 """
 
 import errno
 import shutil
-from collections.abc import Collection, Iterable, Iterator, Sequence
+import stat
+from collections.abc import Iterable, Iterator, Sequence
 from contextlib import suppress
 from pathlib import Path
 from typing import BinaryIO, Final, NamedTuple
@@ -18,6 +22,8 @@ from cloudverge_client.filedata.content import Content
 from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.recoveryfolder import UnsentWork
+from cloudverge_client.journal.refused import ToSave
 from cloudverge_client.localdisk import ROOM_BYTES
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
@@ -25,7 +31,7 @@ from cloudverge_client.space.plaincopies import Copies, disk_bytes
 from cloudverge_client.space.salvage import uploaded_extents
 from cloudverge_host.files import sync_tree
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
-from cloudverge_protocol.extents import clip
+from cloudverge_protocol.extents import bytes_in, clip
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Extent
 
@@ -42,7 +48,7 @@ _log = structlog.get_logger()
 class _Plan(NamedTuple):
     """What to copy of one file. ``ranges``: where it gets bytes. ``is_whole``: all others are holes.
 
-    ``uploaded``: the ranges of its uncommitted Writes.
+    ``uploaded``: the ranges that are downloaded without limits, such as those of its uncommitted Writes.
     """
 
     ino: InodeId
@@ -55,16 +61,15 @@ class _Plan(NamedTuple):
 
 
 async def save_files(
-    content: Content, ledger: Ledger, inodes: Collection[InodeId], folder: Path, refusal: CloudVergeError
+    content: Content, ledger: Ledger, inodes: ToSave, folder: Path, refusal: CloudVergeError
 ) -> None:
     """Durably copy these files. Raises OSError, or Unavailable if refused bytes cannot be read now."""
+    if isinstance(inodes, UnsentWork):
+        return await _save_work(content, ledger, inodes, folder)
     plans, paths = list(_plans(content, ledger, inodes)), KnownPaths(ledger.rows, inodes)
     if not plans:
         return
-    # The caller tries again every few seconds, and must not fill the disk each time.
-    needed = ROOM_BYTES + sum(disk_bytes(plan.ranges) for plan in plans)
-    if needed > shutil.disk_usage(folder.parent).free:
-        raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
+    _check_room(folder, plans)
     # Any other refusal can mean that the chunkservers have lost the bytes for good.
     copier = _Copier(content, needs_uploaded=isinstance(refusal, NoRoom))
     copies = Copies(folder)
@@ -73,6 +78,60 @@ async def save_files(
             copy.missing = await copier.copy(plan, copy.file)
     copies.mark_partial()
     sync_tree(folder)
+
+
+def _check_room(folder: Path, plans: Iterable[_Plan]) -> None:
+    """The caller tries again every few seconds, and must not fill the disk each time."""
+    needed = ROOM_BYTES + sum(disk_bytes(plan.ranges) for plan in plans)
+    if needed > shutil.disk_usage(folder.parent).free:
+        raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
+
+
+async def _save_work(content: Content, ledger: Ledger, work: UnsentWork, folder: Path) -> None:
+    if not work.paths:
+        return
+    plans = [(path, plan) for plan in _work_plans(content, ledger, work) for path in work.paths[plan.ino]]
+    _check_room(folder, (plan for _, plan in plans))
+    copier, copies = _Copier(content, needs_uploaded=False, is_exact=True), Copies(folder)
+    copies.new_folder(Path())
+    for path, plan in plans:
+        with copies.new(path, plan.ino) as copy:
+            missing = await copier.copy(plan, copy.file)
+            copy.missing = [(0, plan.size)] if plan.ino in work.damaged else missing
+        await trio.lowlevel.checkpoint()  # the session must be renewed meanwhile
+    links: list[tuple[Path, int, bytes]] = []
+    for ino, paths in work.paths.items():
+        if (node := ledger.rows.node(ino)) is not None and node.row is not None:
+            for path in paths:
+                if node.row.is_dir:
+                    copies.new_folder(path)
+                elif stat.S_ISLNK(node.row.mode):
+                    links.append((path, ino, node.row.target))
+    copies.new_symlinks(links)
+    copies.mark_partial()
+    sync_tree(folder)
+
+
+def _work_plans(content: Content, ledger: Ledger, work: UnsentWork) -> Iterator[_Plan]:
+    """The rows have all unsent operations, so they tell exactly which bytes a file has."""
+    spilled, local, left = ledger.writes.spills.records(), LocalSet(ledger.rows), COMMITTED_BYTES_MAX
+    for ino in work.paths:
+        try:
+            if (row := local.inode(ino)) is None or not row.is_file:
+                continue
+            extents = tuple(each for at in sorted(local.regions(ino)) for each in local.extents(ino, at))
+        except NotLoaded:  # without new bytes, nothing is lost: the servers have a newer version
+            yield from _plans(content, ledger, (ino,) if ino in work.written else ())
+            continue
+        size, is_whole = (ledger.pendings.get(ino) or row).size, True
+        if ino not in work.written:
+            is_whole = bytes_in(extents) <= left
+            extents = extents if is_whole else ()
+            left -= bytes_in(extents)
+        stored = Ranges((each.offset, each.end) for each in extents)
+        ranges = Ranges((*stored, *content.dirty_ranges(ino, 0, FILE_BYTES_MAX)))
+        needed = stored if ino in work.written else Ranges()
+        yield _Plan(ino, size, extents, spilled.get(ino, ()), ranges, is_whole, needed)
 
 
 def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Iterator[_Plan]:
@@ -100,10 +159,14 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
 
 
 class _Copier:
-    """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes."""
+    """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes.
 
-    def __init__(self, content: Content, *, needs_uploaded: bool) -> None:
-        self._content = content
+    ``is_exact``: the servers have lost nothing. So it fails if one of them is silent about uploaded bytes. If they
+    refuse these bytes, as they do for guests, those from the spill are listed as missing: they can be of an earlier save.
+    """
+
+    def __init__(self, content: Content, *, needs_uploaded: bool, is_exact: bool = False) -> None:
+        self._content, self._is_exact = content, is_exact
         self._needs_uploaded = needs_uploaded
         self._has_servers = not content.is_recovering
         self._silent_chunks: set[int] = set()
@@ -127,6 +190,8 @@ class _Copier:
         for offset, data in self._content.unstored_pieces(plan.ino, plan.spilled):
             for start, end in newer.gaps(offset, offset + len(data)):
                 put(start, data[start - offset : end - offset])
+        if self._is_exact:
+            done = newer
         for piece in self._content.unstored_pieces(plan.ino, ()):
             put(*piece)
         file.truncate(plan.size)
@@ -143,7 +208,8 @@ class _Copier:
         may_ask = is_worth_it and self._has_servers and extent.chunk not in self._silent_chunks
         if may_ask and (whole := await self._download(plan.ino, extent, is_only_copy=is_only_copy)):
             return [(extent.offset, whole)]
-        must_wait = self._needs_uploaded or len(self._silent_chunks) > SILENT_CHUNKS_MAX
+        silent_max = 0 if self._is_exact else SILENT_CHUNKS_MAX
+        must_wait = self._needs_uploaded or len(self._silent_chunks) > silent_max
         if is_only_copy and must_wait:  # a guest can read only committed bytes
             raise Unavailable(Code.UNAVAILABLE, "its bytes cannot be read back from the servers")
         return cached

@@ -25,7 +25,7 @@ from cloudverge_client.journal.conflictlist import SHOWN_MAX, ConflictList
 from cloudverge_client.journal.earlycommit import EarlyCommits
 from cloudverge_client.journal.rebuild import Gate, Rebase
 from cloudverge_client.journal.recovery import CatchUp, FeedSource
-from cloudverge_client.journal.refused import Aside
+from cloudverge_client.journal.refused import Aside, ToSave
 from cloudverge_client.journal.sender import BatchTarget, Shipper
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.journal.uploadmarks import UploadMarks
@@ -105,7 +105,7 @@ class Sharing(NamedTuple):
     root: int = ROOT_INODE  # the granted folder of a guest
 
 
-SaveFiles = Callable[[Ledger, Collection[InodeId], Path, CloudVergeError], Awaitable[None]]
+SaveFiles = Callable[[Ledger, ToSave, Path, CloudVergeError], Awaitable[None]]
 
 
 class Setup(NamedTuple):
@@ -283,6 +283,7 @@ class Vfs:
             self.rebase,
             self.copies,
             conflicts,
+            self.aside,
             partial(
                 MergeFacts,
                 self.ledger,
@@ -309,12 +310,9 @@ class Vfs:
             self.writer,
             self.shipper,
             self.aside,
-            self.gate,
             self.orphans,
-            self.behaviour,
             self.rebase,
             catch_up,
-            self.copies,
             conflicts,
             reconciling,
             self.locking.expose,

@@ -3,5 +3,6 @@
 Reading order:
 
 - the two results: outcome, ownview, theirrows;
-- the decisions: programfiles, survey, lineage, packedrefs, placing, plan.
+- the decisions: programfiles, survey, lineage, packedrefs, placing, plan;
+- if there is no plan: unsentwork.
 """
