@@ -287,24 +287,26 @@ class Reconciling:
         work = unsent_work(survey)
         await self._aside.everything(others, work, error)
         self._handles.fence({*mine.inodes, *work.paths})
+        self._shipper.progress.notify()  # barriers wait for entries that are settled now
         others.touched.include(mine.inodes, mine.after)
         self._ledger.unbuilt = others.touched
         await self._rebuild(survey)
 
     async def _load_paths(self, survey: Survey) -> None:
         """A new local database lacks the names of the folders above the changes."""
-        level, seen = set(survey.mine.inodes), {0, int(ROOT_INODE)}
+        mine = survey.mine
+        level, seen = {*to_copy(survey), *(folder for folder, _ in mine.after)}, {int(ROOT_INODE)}
         while level := level - seen:
             seen |= level
-            view = self._view(survey.mine, survey.others)
-            view.learn(level)
-            unnamed = sorted(ino for ino in level if not view.names(ino) and view.has_name(ino))
-            above = {int(row.parent) for row in map(view.row, unnamed) if row is not None and row.parent}
-            level = above | {folder for ino in level for folder, _ in view.names(ino)}
             await self._loader.inodes(sorted(ino for ino in level if self._ledger.rows.node(ino) is None))
+            view = self._view(mine, survey.others)
+            view.learn(level)
+            rows = (view.row(ino) for ino in level if not view.names(ino))
+            above = {int(row.parent) for row in rows if row is not None and row.nlink and row.parent}
+            await self._loader.inodes(sorted(above))
             for folder in above:
-                if view.row(folder) is not None:
-                    await self._loader.load(NotLoaded(folder=folder))
+                await self._loader.load(NotLoaded(folder=folder))
+            level = above | {folder for ino in level for folder, _ in view.names(ino)}
 
     async def _rebuild(self, survey: Survey) -> None:
         others = survey.others
