@@ -1,56 +1,111 @@
-"""The journal and the spill of a release reach the recovery folder if the rules refuse the plan for them."""
+"""The journal of a release reaches the recovery folder if the rules refuse the plan for it.
 
-import os
+The release writes its journal in its own simulation, and prints the state of its fake servers. No cluster runs.
+"""
+
+import ast
+import subprocess
 
 import pytest
 
-from tests.releases.household import Household, differences
-from tests.releases.installed import RELEASES, install
+from cloudverge_protocol.codec import decode
+from cloudverge_protocol.operations import Entry, LogEntry
+from tests.fixtures.fakespace import assert_same
+from tests.releases.installed import FIRST, WITH_HISTORY, install
+from tests.simulation.test_conflicts import World
+from tests.simulation.test_results import Desktop, copies_in, refuse_each_plan
 
-pytestmark = pytest.mark.timeout(900)
+pytestmark = pytest.mark.trio
 
-MOUNT_WITHOUT_A_PLAN = """
-from unittest.mock import Mock
-from cloudverge_client.journal.merging.plan import Plan
-from cloudverge_protocol.errors import Code, Refused
-Plan.decide = Mock(side_effect=Refused(Code.STALE, "this test refuses each plan"))
-from cloudverge_cli.programs import cvmount
-cvmount()
+WORK_OFFLINE = """
+import pathlib, sys, trio
+from cloudverge_protocol.codec import encode
+from tests.simulation.test_refusals import ROOT, SetattrRequest, prepared
+
+async def main():
+    mount, p, q = await prepared(pathlib.Path(sys.argv[1]))
+    vfs, server, disk = mount.vfs, mount.server, mount.disk
+    core = getattr(vfs, "core", vfs)
+    await core.writer.write()
+    new = (await vfs.mkdir(p, b"new", 0o755, ROOT)).ino
+    await mount.file(new, b"uploaded", b"uploaded bytes")
+    await (getattr(core.content, "upload_all", None) or core.content.flush_all)()
+    await mount.file(new, b"empty", b"")
+    await mount.file(p, b"f", b"new")
+    await mount.file(q, b"temporary", b"saved by rename")
+    await vfs.rename(q, b"temporary", q, b"f", 0)
+    await vfs.rename(p, b"g", new, b"moved", 0)
+    await vfs.link(await mount.ino(q, b"g"), new, b"second")
+    await vfs.symlink(new, b"symlink", b"../f", ROOT)
+    await vfs.rmdir(p, b"e")
+    await vfs.setattr(q, SetattrRequest(mode=0o700), ROOT)
+    mount.stop()
+    print((
+        [encode(entry) for entry in server.oplog],
+        {key: getattr(server, key) for key in ("high_water", "incarnation", "epoch", "next_id")},
+        {key: getattr(disk, key) for key in ("spill", "next_chunk", "next_number", "next_position")},
+        {chunk: bytes(data) for chunk, data in disk.chunks.items()},
+    ))
+
+trio.run(main)
 """
+FILES = {
+    b"p/f": b"new bytes",
+    b"p/new/empty": b"",
+    b"p/new/moved": b"more",
+    b"p/new/second": b"more",
+    b"p/new/symlink": b"../f",
+    b"p/new/uploaded": b"uploaded bytes",
+    b"q/f": b"saved by rename",
+    b"q/g": b"more",
+}
 
 
-@pytest.fixture(params=RELEASES)
-def home(request, tmp_path):
-    if os.geteuid() != 0 or not os.access("/dev/fuse", os.W_OK):
-        pytest.skip("needs root and /dev/fuse")
-    home = Household(request.param, install(request.param, tmp_path))
+def left_by(release, folder):
+    """A world whose laptop was killed with the unsent work of this release."""
+    (folder / "release").mkdir()
+    (folder / "laptop").mkdir()
+    world, python = World(folder / "laptop"), install(release, folder / "release") / "python"
+    printed = subprocess.check_output([python, "-c", WORK_OFFLINE, world.folder], cwd=folder / "release")
+    oplog, server, disk, chunks = ast.literal_eval(printed.decode().splitlines()[-1])
+    for entry in (decode(LogEntry, raw) for raw in oplog):
+        world.server.commit(Entry(entry.incarnation, entry.number, entry.op), entry.session)
+    vars(world.server).update(server)
+    vars(world.disk).update(disk)
+    world.disk.chunks.update({chunk: bytearray(data) for chunk, data in chunks.items()})
+    return world
+
+
+async def come_back(world):
+    """Returns the tree of the servers before the laptop's return."""
+    await Desktop(world).write(1, b"theirs", b"of the desktop")
+    theirs = await Desktop(world).tree()
+    await world.start()
     try:
-        home.fill()
-        home.upgrade()
-        yield home
+        await world.store()
+        await assert_same(world.vfs, world.server, world.disk)
     finally:
-        home.close()
+        world.vfs.abandon()
+    return theirs
 
 
-def test_all_unsent_work_of_a_release_is_set_aside(home):
-    laptop = home.laptop
-    with home.new_device_of_ann().mounted() as cloud:
-        (cloud / "theirs").write_text("of another device")
-    laptop.run("python", "-c", MOUNT_WITHOUT_A_PLAN, laptop.cloud)
-    synced = laptop.attempt("cv", "sync", laptop.cloud)
+@pytest.mark.parametrize("release", WITH_HISTORY)
+async def test_all_unsent_work_of_a_release_is_set_aside(release, tmp_path, monkeypatch):
+    world = left_by(release, tmp_path)
+    refuse_each_plan(monkeypatch)
+    assert await come_back(world) == await Desktop(world).tree()
+    (words,) = world.folder.glob("recovery/*.txt")
+    copies = copies_in(words.with_suffix(""))
+    assert {b"/".join(path): data for path, data in copies.items() if data is not None} == FILES
+    listed = set(words.read_text().splitlines())
+    assert {"deleted 'p/e'", "renamed 'p/g' to 'p/new/moved'", "set the mode 700 of 'q'"} <= listed
 
-    (words,) = laptop.home.glob("*/cloudverge/*/recovery/*.txt")
-    copies = words.with_suffix("") / "files"
-    assert synced.returncode != 0
-    assert str(copies.parent) in synced.stdout + synced.stderr
-    assert str(copies.parent) in str(laptop.status())
-    found = {str(path.relative_to(copies)): path.read_bytes() for path in copies.rglob("*") if path.is_file()}
-    wanted = ("folder/text", "new/uns\udce9nt", "new/renamed", "replaced")
-    assert found == {name: (home.changed / name).read_bytes() for name in wanted}
-    assert {
-        "deleted 'files/deleted'",
-        "renamed 'files/renamed' to 'files/new/renamed'",
-        "set the attribute 'user.note' of 'files/new'",
-    } <= set(words.read_text().splitlines())
-    assert differences(home.stored, laptop.cloud / "files", "--no-times", "--no-acls", "--no-perms") == []
-    assert (laptop.cloud / "theirs").read_text() == "of another device"
+
+async def test_the_unsent_work_of_the_first_release_is_sent_without_a_plan(tmp_path, monkeypatch):
+    """Its journal does not say which changes of others it has seen, so a start finds nothing to reconcile."""
+    world, decide = left_by(FIRST, tmp_path), refuse_each_plan(monkeypatch)
+    await come_back(world)
+    tree = await Desktop(world).tree()
+    files = {b"/".join(path): node.data for path, node in tree.items() if node.data is not None}
+    assert files == FILES | {b"theirs": b"of the desktop"}
+    assert not decide.called

@@ -126,7 +126,9 @@ def all_my_work_is_set_aside(base, mine, theirs, result, copies):
     """For a return without a plan. ``copies``: the paths in one recovery folder, each with its ``Node.data``."""
     assert result == theirs
     for path, node in mine.items():
-        if path and (is_work(base, mine, path) or (mine[path[:-1]].id, path[-1]) not in places(base, node.id)):
+        if path and (
+            is_work(base, mine, path) or (mine[path[:-1]].id, path[-1]) not in places(base, node.id)
+        ):
             assert copies.get(path, "no copy") == node.data, path
     for path, data in copies.items():
         assert mine[path].data == data, path

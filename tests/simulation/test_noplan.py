@@ -187,6 +187,38 @@ async def test_a_kill_at_the_record_sends_either_the_whole_save_or_nothing_of_it
     assert copies_in(path.with_suffix("")) == {(b"a",): b"short"}
 
 
+async def test_a_write_that_ends_during_the_copying_is_in_the_next_copy(world):
+    await Laptop(world).write(1, b"a", b"!", appends=True)
+    content, ino = world.vfs.content, Desktop(world).at(1, b"a")
+    pieces = content.unstored_pieces
+
+    def then_write(*args):
+        yield from pieces(*args)
+        content.dirty[ino].data[18] = ord("?")
+        world.vfs.ledger.pendings[ino].touch(1)
+
+    content.unstored_pieces = then_write
+    with pytest.raises(Unavailable, match="while it was copied"):
+        await world.come_back(is_killed=False)
+    content.unstored_pieces = pieces
+    await world.store()
+    assert await copies(world) == {(b"a",): b"the old bytes of a?"}
+
+
+@pytest.mark.parametrize("is_killed", [False, True])
+async def test_changes_whose_reply_was_lost_stay_on_the_servers(world, is_killed):
+    await Laptop(world).write(1, b"sent", b"committed")
+    await world.vfs.content.upload_all()
+    world.faults.append("after")
+    with pytest.raises(Unavailable):
+        await world.vfs.shipper.ship_once()
+    world.theirs = await Desktop(world).tree()
+    await Laptop(world).write(1, b"sent", b" and more", appends=True)
+    await world.come_back(is_killed)
+    assert world.theirs[(b"sent",)].data == b"committed"
+    assert await copies(world) == {(b"sent",): b"committed and more"}
+
+
 async def test_copies_have_their_paths_after_a_loss_of_the_local_database(world):
     desktop = Desktop(world)
     await desktop.make(1, b"outer", 0o40755)

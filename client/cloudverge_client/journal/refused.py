@@ -36,7 +36,17 @@ from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.status import saved_in
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import ChunkDone, CloneRange, Entry, Link, Operation, Reap, Rename, Truncate, Unlink
+from cloudverge_protocol.operations import (
+    ChunkDone,
+    CloneRange,
+    Entry,
+    Link,
+    Operation,
+    Reap,
+    Rename,
+    Truncate,
+    Unlink,
+)
 from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
@@ -178,7 +188,7 @@ class Aside:
             await self._record([], held, error)
 
     async def everything(self, others: Others, work: UnsentWork, error: CloudVergeError) -> None:
-        """Set aside all uncommitted operations and dirty bytes. The caller has closed the gate, and rebuilds the rows."""
+        """Set aside all uncommitted operations and dirty bytes. The caller closes the gate, and rebuilds the rows."""
         ledger = self._ledger
         entries, held = self._unsent(others)
         if not (entries or held or work.written):

@@ -162,7 +162,7 @@ class _Copier:
     """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes.
 
     ``is_exact``: the servers have lost nothing. So it fails if one of them is silent about uploaded bytes. If they
-    refuse these bytes, as they do for guests, those from the spill are listed as missing: they can be of an earlier save.
+    refuse these bytes, as they do for guests, those from the spill are listed as missing: they can be outdated.
     """
 
     def __init__(self, content: Content, *, needs_uploaded: bool, is_exact: bool = False) -> None:

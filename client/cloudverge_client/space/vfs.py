@@ -1,6 +1,6 @@
 """Builds the parts of the engine, and offers their calls as one ``filesystem.FileSystem``."""
 
-from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
