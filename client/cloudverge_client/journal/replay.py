@@ -99,8 +99,8 @@ class Verdicts:
                 ((entry.incarnation, entry.number), entry) for entry in aside.new_entries
             )
             self._new_held.update(aside.new_held)
-            for ino in aside.dropped:
-                self._spilled.pop(ino, None)
+            for dropped in aside.dropped:
+                self._spilled.pop(dropped, None)
             self.amended_at.update((key, found.position) for key, _ in _new_forms(aside))
         elif found.kind == SPILL:
             record = decode(SpillRecord, found.payload)

@@ -55,7 +55,7 @@ class _Words:
 
     def _place(self, ino: int) -> Place | None:
         """A name of the inode, or else the one that was deleted here."""
-        return next(iter(self._view.names(ino) or self._mine.lost.get(ino, ())), None)
+        return next(iter(self._view.names(ino) or self._mine.lost.get(ino, [])), None)
 
     def path(self, ino: int, place: Place | None) -> Path:
         """The relative path of this name. The number of an inode replaces a name that is unknown or not valid."""
