@@ -27,6 +27,10 @@ from longline import long_line_before
 PROGRAMS = Path(sys.executable).parent
 FILES = 3000
 BUSY_MOUNTS = 10
+SILENT_S = 2  # until a mount has heard that the other one is gone
+SOURCES = 20
+COMMIT = "git init -q && git add . && git -c user.name=a -c user.email=a@b commit -qm a"
+MAKEFILE = "CC = ccache cc\nmain: $(patsubst %.c,%.o,$(wildcard *.c))\n"
 LINE_PORTS = 1  # a port near that of the server
 TICKS_S = os.sysconf("SC_CLK_TCK")
 _fork = multiprocessing.get_context("fork")
@@ -84,6 +88,13 @@ def unpack(folder: Path, prefix: str = "", files: int = FILES) -> tuple[float, f
     return files / (time.perf_counter() - began_s), slowest_s
 
 
+def new_repository(folder: Path) -> Path:
+    """A git repository with ``FILES`` files."""
+    unpack(folder)
+    run("sh", "-c", COMMIT, cwd=folder)
+    return folder
+
+
 def work_elsewhere(folder: Path) -> None:
     """List, read and save a file every second, for ever."""
     folder.mkdir(exist_ok=True)
@@ -129,14 +140,7 @@ def percentiles(checks: Checks, what: str, times_s: list[float], p50_ms: float, 
 def elsewhere(devices: Devices, checks: Checks) -> None:
     """Unpacking and reading while another device works in another folder."""
     ann, bob = devices.mounts[:2]
-    repository = ann / "repository"
-    unpack(repository)
-    run(
-        "sh",
-        "-c",
-        "git init -q && git add . && git -c user.name=a -c user.email=a@b commit -qm a",
-        cwd=repository,
-    )
+    repository = new_repository(ann / "repository")
     works: dict[str, Callable[[str], float]] = {
         "untar": lambda turn: unpack(ann / f"elsewhere-{turn}")[0],
         "git status": lambda _: per_second(lambda _: run("git", "status", cwd=repository), 2),
@@ -311,7 +315,90 @@ def long_line(devices: Devices, checks: Checks) -> None:
     line.kill()
 
 
-ROWS = {row.__name__: row for row in (elsewhere, together, visible, synced, turns, first_look, long_line)}
+def paths(devices: Devices, checks: Checks) -> None:
+    """What it costs that names are brief beside other devices."""
+    ann, bob = devices.mounts[:2]
+    repository = new_repository(ann / "statuses")
+    run(PROGRAMS / "cvumount", bob)
+
+    def status_ms() -> float:
+        time.sleep(0.5)
+        began_s = time.perf_counter()
+        run("git", "status", cwd=repository)
+        return (time.perf_counter() - began_s) * 1000
+
+    time.sleep(SILENT_S)
+    checks.note(
+        f"git status of {FILES:,} files, alone", statistics.median(status_ms() for _ in range(9)), "ms"
+    )
+    bob = devices.mount()
+    devices.mounts[1] = devices.mounts.pop()
+    with beside(work_elsewhere, bob / "notes"):
+        checks.note(
+            "the same beside a working device", statistics.median(status_ms() for _ in range(9)), "ms"
+        )
+
+    def handover_ms(folder: Path, name: str) -> float:
+        (ann / folder / "0").stat()
+        began_s = time.perf_counter()
+        (bob / folder / name).touch()
+        return (time.perf_counter() - began_s) * 1000
+
+    folders = [Path(f"handed-{number}") for number in range(15)]
+    for folder in folders:
+        (ann / folder).mkdir()
+        (ann / folder / "0").touch()
+    devices.settle()
+    first_ms = statistics.median(handover_ms(folder, "new") for folder in folders)
+    checks.note("first handover of a folder in use", first_ms, "ms")
+    further_ms = statistics.median(handover_ms(folders[0], f"new-{number}") for number in range(50))
+    checks.note("further handovers", further_ms, "ms")
+
+
+def build(folder: Path, ends_s: float) -> None:
+    """Build a C project again and again. All devices share ccache's folder. Raises at the first error."""
+    environment = os.environ | {"CCACHE_DIR": str(folder.parent / "ccache")}
+    folder.mkdir()
+    (folder / "Makefile").write_text(MAKEFILE)
+    for number in range(SOURCES):
+        (folder / f"part{number}.c").write_text(f"int part{number}(void) {{ return 0; }}\n")
+    (folder / "main.c").write_text(
+        '#include <stdio.h>\nint part0(void);\nint main(void) { printf("%d", part0()); }\n'
+    )
+    run("sh", "-c", COMMIT, cwd=folder)
+    turn = 0
+    while time.monotonic() < ends_s:
+        turn += 1
+        (folder / "part0.c").write_text(f"int part0(void) {{ return {turn}; }}\n")
+        run("make", "-j4", "-B", cwd=folder, env=environment)
+        assert run(folder / "main") == str(turn)
+        for _ in range(5):
+            assert "part0.c" in run("git", "status", cwd=folder)
+    lines = run("ccache", "--print-stats", env=environment).splitlines()
+    errors = {line for line in lines if "error" in line and not line.endswith("\t0")}
+    assert not errors, errors
+    print(f"{folder.name}: {turn} builds, {5 * turn} times git status", flush=True)
+
+
+def builds(devices: Devices, checks: Checks, minutes: float) -> None:
+    """Two devices run make -j, ccache and git status in folders of one space."""
+    ends_s = time.monotonic() + minutes * 60
+    workers = [
+        _fork.Process(target=build, args=(path / f"{path.name}-code", ends_s)) for path in devices.mounts[:2]
+    ]
+    for worker in workers:
+        worker.start()
+    for worker in workers:
+        worker.join()
+    checks.note(
+        "devices whose builds had an error", sum(bool(worker.exitcode) for worker in workers), "", 0.5
+    )
+
+
+TIMED_ROWS = {row.__name__: row for row in (builds, ten)}
+ROWS = {
+    row.__name__: row for row in (paths, elsewhere, together, visible, synced, turns, first_look, long_line)
+}
 
 
 def main() -> None:
@@ -320,8 +407,8 @@ def main() -> None:
         description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     parser.add_argument("--work", type=Path, default=Path("/dev/shm/cv-devices"), help="for all files")
-    parser.add_argument("--only", default=",".join([*ROWS, "ten"]), help="rows, separated by commas")
-    parser.add_argument("--minutes", type=float, default=10, help="for the row of ten devices")
+    parser.add_argument("--only", default=",".join([*ROWS, *TIMED_ROWS]), help="rows, separated by commas")
+    parser.add_argument("--minutes", type=float, default=10, help="for the rows builds and ten")
     options = parser.parse_args()
     checks, devices = Checks(), Devices(options.work)
     try:
@@ -329,8 +416,8 @@ def main() -> None:
             devices.mount()
         for name in options.only.split(","):
             devices.settle()
-            if name == "ten":
-                ten(devices, checks, options.minutes)
+            if name in TIMED_ROWS:
+                TIMED_ROWS[name](devices, checks, options.minutes)
             else:
                 ROWS[name](devices, checks)
     finally:
