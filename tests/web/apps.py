@@ -61,7 +61,7 @@ class App(httpx.Client):
         return self.request("MOVE", f"{upload}/.file", headers=headers).status_code
 
     def synchronize(self, folder):
-        """Run Nextcloud's own client once."""
+        """Run Nextcloud's own client once. Returns its log."""
         command = [
             "nextcloudcmd",
             "--non-interactive",
@@ -74,3 +74,4 @@ class App(httpx.Client):
         ]
         done = subprocess.run(command, capture_output=True, text=True, timeout=180)
         assert done.returncode == 0, done.stdout[-3000:] + done.stderr[-3000:]
+        return done.stdout + done.stderr

@@ -24,15 +24,20 @@ from tests.fixtures.cluster import Cluster, Mount, wait_until
 
 @contextmanager
 def web_server(
-    cluster: Cluster, *options: object, kept: Path | None = None, kill: bool = False
+    cluster: Cluster, *options: object, kept: Path | None = None, kill: bool = False, setup: str = ""
 ) -> Iterator[str]:
-    """A web server for this cluster; gives its URL. ``kept``: its data folder. ``kill``: it ends with SIGKILL."""
+    """A web server for this cluster; gives its URL. ``kept``: its data folder. ``kill``: it ends with SIGKILL.
+
+    ``setup``: Python code that its process runs first.
+    """
+    script = f"{setup}\nimport runpy; runpy.run_module('cloudverge_web', run_name='__main__')"
+    start = ("-c", script) if setup else ("-m", "cloudverge_web")
     with tempfile.TemporaryDirectory(prefix="cv-web-", dir="/tmp") as home:
         home, folder = Path(home), kept or home
         log, ready = home / "web.log", home / "ready"
         with log.open("w") as output:
             process = subprocess.Popen(
-                [sys.executable, "-m", "cloudverge_web", "--data-dir", folder, "--ready-file", ready,
+                [sys.executable, *start, "--data-dir", folder, "--ready-file", ready,
                  "--auth-url", cluster.report["auth_url"],
                  "--join-token-file", cluster.home / "secrets" / "join-token", *map(str, options)],
                 stderr=output,

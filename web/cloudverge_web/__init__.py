@@ -2,8 +2,8 @@
 
 Reading order:
 
-1. ``devices`` (the signed-in browsers and apps) with ``deletedshares``, ``spaces`` (the open spaces),
-   ``visits`` (what runs before each route) with ``leaving``
+1. ``devices`` (the signed-in browsers and apps) with ``deletedshares``, ``spaces`` (the open spaces)
+   with ``versionfile``, ``visits`` (what runs before each route) with ``leaving``
 2. ``statefile``, ``readable``, ``cutoffs``, ``remembered`` with ``favourites``, ``locks``, ``download``,
    ``wholefolders``, ``zipstream``, ``thumbnails`` with ``thumbnailstore`` and ``purgewatch``;
    ``workers`` (with ``workerpipe`` and ``sandboxedpython``) runs the programs ``thumbnailer``, ``textviewer`` and

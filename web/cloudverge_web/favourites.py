@@ -36,8 +36,13 @@ async def favourites_in(visit: Visit, place: Place) -> frozenset[int]:
     return elsewhere.union(await _stored(visit, place))
 
 
+async def last_known_favourites(visit: Visit, place: Place) -> list[int]:
+    """The same without a request to the metaserver. A file that was replaced may still have its earlier inode."""
+    return await _stored(visit, place, *await _others_in_space(visit, place))
+
+
 async def current_favourites(visit: Visit, place: Place) -> list[int]:
-    """The same for a list of favourites, which must be complete. Raises CloudVergeError."""
+    """The marked inodes for a list of favourites, which must be complete. Raises CloudVergeError."""
     notes, people = await visit.remembered.of(visit.who.key), visit.device.people
     stars = [star for star in notes.stars if star.place == place.number]
     old = {present(each) for each in notes.favourites if moment_of(each) == place.number} - {ROOT_INODE}

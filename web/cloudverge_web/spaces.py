@@ -28,12 +28,14 @@ from cloudverge_client.api.hosting import (
     OwnerPolicy,
     SpaceUse,
     serve_files,
+    software,
     sole_error,
 )
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Device, Place, signed_out
+from cloudverge_web.versionfile import VersionFile
 from cloudverge_wire.limits import Turns
 
 IDLE_S: Final = 60.0
@@ -175,7 +177,7 @@ class Spaces:
         if slot.unused_since < trio.current_time() - LOOK_EVERY_S:
             self._divide_memory()
         try:
-            if slot.files is None:
+            if not slot.ready.is_set():
                 await slot.ready.wait()
             if slot.error is not None:
                 raise type(slot.error)(slot.error.code, slot.error.message)
@@ -315,11 +317,21 @@ class Spaces:
                 on_lost=slot.end.set,
             ) as slot.files:
                 slot.files.payer = slot.payer
+                stored = VersionFile(folder.path, _scope(ticket, slot.files))
+                await stored.load(slot.files.versions)
                 self._divide_memory()
                 slot.ready.set()
-                await slot.end.wait()
+                await stored.keep(slot.files.versions, slot.end)
+                if slot.files.has_lost_right:
+                    await stored.delete()
         finally:
             folder.unlock()  # else the space could not be opened again after an error
+
+
+def _scope(ticket: Ticket, files: Files) -> str:
+    """What the versions of folders are valid for. Another release may show the same files differently."""
+    session = files.session
+    return f"{software('web')} {session.cluster} {session.history} {ticket.space} {ticket.root}"
 
 
 def _holder(user: str, device: Device | None) -> str:

@@ -216,7 +216,8 @@ class Files:
     def tag(self, row: Inode) -> str:
         """The ETag for the current row of a file or folder. An attempt for ``Runner.retry``."""
         if row.is_dir:
-            return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.space.session.history[:8]}"
+            right = "r" if self.session.read_only else "w"  # apps store the permissions of each file
+            return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.session.history[:8]}{right}"
         return self.tags.tag(row)
 
     def state(self, ino: int) -> tuple[Inode, str, str]:

@@ -15,7 +15,7 @@ from cloudverge_client.filedata.limits import MIB, Budgets
 from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space import memory
 from cloudverge_client.space.cachefolder import CacheFolder, Home
-from cloudverge_client.space.openspace import OpenSpace, SpaceUse, sole_error
+from cloudverge_client.space.openspace import OpenSpace, SpaceUse, software, sole_error
 from cloudverge_client.space.startup import OwnerPolicy
 
 __all__ = [
@@ -28,6 +28,7 @@ __all__ = [
     "SpaceUse",
     "memory",
     "serve_files",
+    "software",
     "sole_error",
 ]
 

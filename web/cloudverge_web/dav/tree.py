@@ -19,6 +19,7 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_web.devices import Place
+from cloudverge_web.favourites import last_known_favourites
 from cloudverge_web.sharenames import RootNames, settled
 from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit
@@ -36,6 +37,7 @@ class Tree:
         self.visit = visit
         self._settled: RootNames | None = None
         self._tops: dict[Files, str] = {}  # the tags of the other spaces
+        self._labelled: set[Files] = set()
         self._opened: Sequence[tuple[bytes, Files, Inode]] | None = None
 
     async def locate(self, path: Path) -> tuple[Files, Path]:
@@ -123,6 +125,7 @@ class Tree:
         if inode.ino == ROOT_INODE and files in self._tops:
             return inode, self._tops[files]
         if inode.is_dir:
+            await self._label(files)
             version = await files.versions.of(inode.ino)
             tag = files.tag(inode)
             return inode, f"{tag}-{await self.version_of_root(version):x}" if is_root else tag
@@ -133,6 +136,16 @@ class Tree:
                 raise
         # Another file may have replaced it just now. If a list lacked the name, clients would delete their copy.
         return inode, f"{inode.ino:x}-gone"
+
+    async def _label(self, files: Files) -> None:
+        """Apps show shares and favourites, and see a new one only if the folders above it have new ETags."""
+        if files not in self._labelled:
+            visit = self.visit
+            starred = await last_known_favourites(visit, visit.opened[files])
+            space = None if files.session.confined else files.session.space
+            shared = [(each.root, each.kind) for each in visit.device.given if each.space == space]
+            files.versions.label(frozenset([*shared, *((ino, "favourite") for ino in starred)]))
+            self._labelled.add(files)
 
     async def with_number(self, number: str) -> tuple[Files, Path]:
         """The file with this number (``number_of``): its space, and the path in it. Raises Refused(NOT_FOUND)."""
