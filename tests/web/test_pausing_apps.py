@@ -2,6 +2,7 @@
 
 import re
 import time
+from contextlib import closing
 from urllib.parse import unquote, urlsplit
 
 import pytest
@@ -91,7 +92,7 @@ def test_tags_outlast_a_kill_but_not_a_gap_in_the_oplog_or_an_upgrade(cluster, t
         known = tags(app)
         wait_until(lambda: list(tmp_path.glob(f"spaces/*/{versionfile.NAME}")), 10, "the tags are saved")
     port = ("--port", urlsplit(url).port)
-    with app:
+    with closing(app):
         with web_server(cluster, *port, kept=tmp_path, kill=True):
             assert changed(app, known) == []
             app.put("/a/deep/file", content=b"second")
@@ -121,14 +122,14 @@ def test_a_share_or_a_favourite_changes_the_tags_above_it(ann, bob):
 def test_all_tags_change_when_an_editor_becomes_a_reader(cluster, tmp_path):
     with web_server(cluster, kept=tmp_path, setup=SOON_IDLE) as url, Visitor(url) as ann, Visitor(url) as bob:
         members = f"/teams/{with_folders(ann.sign_up()).space}"
-        ann.post(members, data={"do": "add", "user": bob.sign_up().name, "role": "editor", "sure": "1"})
+        ann.post(members, data={"do": "add", "user": bob.sign_up().name, "role": "editor"})
         with App(bob) as app:
             (top,) = app.names()
             known = tags(app, ["/", *(f"/{top}{path}" for path in FOLDERS)])
             wait_until_closed(tmp_path)
             assert changed(app, known) == []
             wait_until_closed(tmp_path)
-            ann.post(members, data={"do": "add", "user": bob.name, "role": "reader"})
+            ann.post(members, data={"do": "role", "user": bob.name, "role": "reader"})
             assert app.value(f"/{top}/a/deep/file", "oc:permissions") == "G"
             assert changed(app, known) == list(known)
 
@@ -147,12 +148,17 @@ def test_a_guest_keeps_the_tags_as_far_as_it_may_read_the_oplog(cluster, tmp_pat
             top = f"/shared ({ann.name})"
             wait_until_closed(tmp_path)
             known = tags(app, [top, f"{top}/a", f"{top}/b"])
+            assert [app.names(f"{top}/{name}") for name in "ab"] == [["file"], ["file"]]
             wait_until_closed(tmp_path)
             let_an_hour_pass()
             assert changed(app, known) == []
             wait_until_closed(tmp_path)
             ann.upload("shared/a/file", b"second")
+            ann.upload("shared/a/new", b"new")
             assert changed(app, known) == [top, f"{top}/a"]
+            ann.upload("shared/b/file", b"second")
+            wait_until(lambda: tags(app, [top])[top] != known[top], 15, "the open space hears of the change")
+            assert changed(app, known) == [top, f"{top}/b"]
             wait_until_closed(tmp_path)
             ann.upload("shared/a/file", b"third")
             let_an_hour_pass()

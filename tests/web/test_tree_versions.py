@@ -8,6 +8,7 @@ import stat
 from contextlib import suppress
 
 import pytest
+from msgspec.structs import replace
 
 from cloudverge_client.api import treeversions
 from cloudverge_client.api.treeversions import TreeVersions
@@ -16,6 +17,7 @@ from cloudverge_protocol.operations import Create, Entry, Link, Rename, Rmdir, S
 from cloudverge_web import versionfile
 from cloudverge_web.versionfile import VersionFile
 from tests.client.conftest import ROOT, Mounts
+from tests.fixtures.fakespace import FakeServer
 
 
 @pytest.mark.trio
@@ -58,9 +60,11 @@ class Server:
         return ino
 
     def lose_journal(self):
-        """As a power cut may."""
+        """With the cached rows. The saved versions stay."""
         self.mounts.kill()
         shutil.rmtree(self.folder / "journal")
+        for path in self.folder.glob("replica.*"):
+            path.unlink()
 
     async def trees(self, ino=1):
         """All that is at and below each folder, as an app would be shown it."""
@@ -124,6 +128,7 @@ class Model(Server):
 
     async def look(self):
         """Returns the versions of all folders, after it has checked that none stands for two trees."""
+        await self.versions.of(1)  # an app gets the version first
         trees = await self.trees()
         versions = await self.of(trees)
         for ino, tree in trees.items():
@@ -156,9 +161,12 @@ class Model(Server):
         return await self.mounts.settle()
 
 
+@pytest.mark.slow
 @pytest.mark.trio
 @pytest.mark.parametrize("seed", range(12))
-async def test_one_version_never_stands_for_two_trees(tmp_path, seed):
+async def test_one_version_never_stands_for_two_trees(tmp_path, monkeypatch, seed):
+    if seed % 3 == 0:
+        hide_homes(monkeypatch)
     model = Model(tmp_path, seed)
     await model.begin()
     backup, chance = copy.deepcopy(model.mounts.server), model.choose.random
@@ -212,6 +220,21 @@ async def test_a_folder_without_changes_below_it_keeps_its_version(tmp_path, see
                 kept += 1
     assert kept > 30
     model.mounts.kill()
+
+
+def hide_homes(monkeypatch):
+    """As for a guest, rows from the metaserver do not tell the folder of a file."""
+
+    def hiding(answer):
+        def hidden(server, request):
+            reply = answer(server, request)
+            rows = (row if row.is_dir else replace(row, parent=0) for row in reply.inodes)
+            return replace(reply, inodes=tuple(rows))
+
+        return hidden
+
+    for name in ("tree", "load"):
+        monkeypatch.setattr(FakeServer, name, hiding(getattr(FakeServer, name)))
 
 
 @pytest.fixture

@@ -20,7 +20,8 @@ import trio
 from cloudverge_client.api.largefolders import list_in_turns
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.metadata.manyrows import LOAD_MAX, load_all
+from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.pacing import paced
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import Refused
@@ -188,46 +189,60 @@ class TreeVersions(Subscriber):
 
         The present places are enough: a move or a deletion has also changed the folder that it has left.
         """
-        version, homes = _new_version(), dict[int, set[int]]()
-        todo = [ino for ino in inodes if ino < PRESENT_END]
-        seen = {0, *todo}
-        while todo:
-            part, todo[-LOAD_MAX:] = todo[-LOAD_MAX:], []
-            async for row in paced(await self._rows(part)):
-                if row.is_dir:
-                    self._versions[row.ino] = version
-                elif not row.nlink:
-                    continue
-                elif row.nlink > 1 or not row.parent:
-                    return False
-                else:
-                    homes.setdefault(row.parent, set()).add(row.ino)
-                if row.parent not in seen:
-                    seen.add(row.parent)
-                    todo.append(row.parent)
-        return len(self._versions) <= KNOWN_MAX and await self._are_at_home(homes)
+        version, seen = _new_version(), {0}
+        level = await self._folders_of(inodes)
+        while level:
+            seen |= level
+            above = set[int]()
+            async for row in paced(await self._rows(level)):
+                self._versions[row.ino] = version
+                above.add(row.parent)
+            level = above - seen
+        return level is not None and len(self._versions) <= KNOWN_MAX
 
-    async def _rows(self, inodes: Sequence[int]) -> list[Inode]:
-        """Those that exist. Rows that are not loaded are fetched together, and are not cached."""
-        ledger = self._vfs.ledger
-        nodes = {InodeId(ino): ledger.rows.node(ino) for ino in inodes}
-        found = [node.row for node in nodes.values() if node is not None and node.row is not None]
+    async def _folders_of(self, inodes: set[int]) -> set[int] | None:
+        """The folders among these inodes, and those that have the files. None if that is unclear for a file."""
+        folders, homes = set[int](), dict[int, set[int]]()
+        async for row in paced(await self._rows(inodes)):
+            if row.is_dir:
+                folders.add(row.ino)
+            elif row.nlink > 1:
+                return None
+            elif row.nlink:
+                homes.setdefault(row.parent, set()).add(row.ino)
+        with suppress(Refused):
+            if homeless := homes.pop(0, None):  # a guest is not told the folder of a file
+                async for folder in paced(folders):
+                    homeless -= await self._members(folder)
+                cached = KnownPaths(self._vfs.ledger.rows, map(InodeId, homeless), levels=1)
+                async for ino in paced(homeless):
+                    if (entry := cached.entry(ino)) is None:
+                        return None
+                    homes.setdefault(entry.parent, set()).add(ino)
+            # After ``ln`` and ``rm``, a file still names its old folder.
+            async for folder, files in paced(homes.items()):
+                if files - await self._members(folder):
+                    return None
+            return folders | homes.keys()
+        return None
+
+    async def _members(self, folder: int) -> set[int]:
+        return {inode.ino for _, inode in await list_in_turns(self._vfs, folder)}
+
+    async def _rows(self, inodes: Iterable[int]) -> list[Inode]:
+        """Those that exist now. Rows that are not loaded are fetched together, and are not cached."""
+        ledger, found, unknown = self._vfs.ledger, list[Inode](), list[InodeId]()
+        async for ino in paced(each for each in inodes if each < PRESENT_END):
+            if (node := ledger.rows.node(ino)) is None:
+                unknown.append(InodeId(ino))
+            elif node.row is not None:
+                found.append(node.row)
 
         def take(_: object, reply: LoadReply) -> bool:
             found.extend(reply.inodes)
             return True
 
-        unknown = [ino for ino, node in nodes.items() if node is None]
         await load_all(
             self._vfs.loader.ask, unknown, lambda part: Load(ledger.rights.space, tuple(part)), take
         )
         return found
-
-    async def _are_at_home(self, homes: dict[int, set[int]]) -> bool:
-        """Whether these folders have the names of their files. After ``ln`` and ``rm``, a file names its old folder."""
-        with suppress(Refused):
-            for folder, files in homes.items():
-                if files - {inode.ino for _, inode in await list_in_turns(self._vfs, folder)}:
-                    return False
-            return True
-        return False
