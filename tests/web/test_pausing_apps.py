@@ -33,7 +33,9 @@ def wait_until_closed(data_folder):
 
 def listed_by(app, folder):
     """Run Nextcloud's client. Returns the folders that it has listed."""
-    listed = re.findall(rf'LSCOL of QUrl\("[^"]*/files/{app.user}([^"]*)"\) FINISHED', app.synchronize(folder))
+    listed = re.findall(
+        rf'LSCOL of QUrl\("[^"]*/files/{app.user}([^"]*)"\) FINISHED', app.synchronize(folder)
+    )
     return sorted("/" + unquote(path).strip("/") for path in listed)
 
 
@@ -112,7 +114,9 @@ def test_a_share_or_a_favourite_changes_the_tags_above_it(ann, bob):
     with App(with_folders(ann)) as app:
         known = tags(app)
         change = "<d:set><d:prop><oc:favorite>1</oc:favorite></d:prop></d:set>"
-        app.request("PROPPATCH", "/b/file", content=f"<d:propertyupdate {DECLARED}>{change}</d:propertyupdate>")
+        app.request(
+            "PROPPATCH", "/b/file", content=f"<d:propertyupdate {DECLARED}>{change}</d:propertyupdate>"
+        )
         assert changed(app, known) == ["/", "/b"]
         ann.share("a/deep", bob.name)
         wait_until(lambda: tags(app)["/"] != known["/"], 15, "the app hears of the share")
@@ -166,7 +170,11 @@ def test_a_guest_keeps_the_tags_as_far_as_it_may_read_the_oplog(cluster, tmp_pat
 
 
 def test_the_saved_tags_are_deleted_when_the_right_to_an_open_space_ends(cluster, tmp_path):
-    with web_server(cluster, kept=tmp_path, setup=SAVES_OFTEN) as url, Visitor(url) as ann, Visitor(url) as bob:
+    with (
+        web_server(cluster, kept=tmp_path, setup=SAVES_OFTEN) as url,
+        Visitor(url) as ann,
+        Visitor(url) as bob,
+    ):
         members = f"/teams/{ann.sign_up().space}"
         ann.post(members, data={"do": "add", "user": bob.sign_up().name, "role": "reader"})
 
