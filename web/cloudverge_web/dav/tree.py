@@ -7,6 +7,7 @@ that an app uses, and get its files. ``sharenames`` decides between equal names.
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
@@ -14,7 +15,7 @@ from cloudverge_client.api.files import Files, Path, names_in, unless_gone
 from cloudverge_client.api.nameforms import has_other_forms, stored_name
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
-from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
@@ -140,8 +141,9 @@ class Tree:
     async def _label(self, files: Files) -> None:
         """Apps show shares and favourites, and see a new one only if the folders above it have new ETags."""
         if files not in self._labelled:
-            visit = self.visit
-            starred = await last_known_favourites(visit, visit.opened[files])
+            visit, starred = self.visit, []
+            with suppress(Unavailable):  # a damaged file of favourites must not stop plain WebDAV
+                starred = await last_known_favourites(visit, visit.opened[files])
             space = None if files.session.confined else files.session.space
             shared = [(each.root, each.kind) for each in visit.device.given if each.space == space]
             files.versions.label(frozenset([*shared, *((ino, "favourite") for ino in starred)]))
