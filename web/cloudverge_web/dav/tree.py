@@ -7,6 +7,7 @@ that an app uses, and get its files. ``sharenames`` decides between equal names.
 
 import os
 from collections.abc import Sequence
+from contextlib import suppress
 from hashlib import blake2b
 from typing import Final
 
@@ -14,11 +15,12 @@ from cloudverge_client.api.files import Files, Path, names_in, unless_gone
 from cloudverge_client.api.nameforms import has_other_forms, stored_name
 from cloudverge_client.pacing import paced
 from cloudverge_client.words.utf8names import for_apps, from_apps, may_be_shortened
-from cloudverge_protocol.errors import Code, Denied, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_web.devices import Place
+from cloudverge_web.favourites import last_known_favourites
 from cloudverge_web.sharenames import RootNames, settled
 from cloudverge_web.views import shown
 from cloudverge_web.visits import Visit
@@ -36,6 +38,7 @@ class Tree:
         self.visit = visit
         self._settled: RootNames | None = None
         self._tops: dict[Files, str] = {}  # the tags of the other spaces
+        self._labelled: set[Files] = set()
         self._opened: Sequence[tuple[bytes, Files, Inode]] | None = None
 
     async def locate(self, path: Path) -> tuple[Files, Path]:
@@ -123,6 +126,7 @@ class Tree:
         if inode.ino == ROOT_INODE and files in self._tops:
             return inode, self._tops[files]
         if inode.is_dir:
+            await self._label(files)
             version = await files.versions.of(inode.ino)
             tag = files.tag(inode)
             return inode, f"{tag}-{await self.version_of_root(version):x}" if is_root else tag
@@ -133,6 +137,17 @@ class Tree:
                 raise
         # Another file may have replaced it just now. If a list lacked the name, clients would delete their copy.
         return inode, f"{inode.ino:x}-gone"
+
+    async def _label(self, files: Files) -> None:
+        """Apps show shares and favourites, and see a new one only if the folders above it have new ETags."""
+        if files not in self._labelled:
+            visit, starred = self.visit, []
+            with suppress(Unavailable):  # a damaged file of favourites must not stop plain WebDAV
+                starred = await last_known_favourites(visit, visit.opened[files])
+            space = None if files.session.confined else files.session.space
+            shared = [(each.root, each.kind) for each in visit.device.given if each.space == space]
+            files.versions.label(frozenset([*shared, *((ino, "favourite") for ino in starred)]))
+            self._labelled.add(files)
 
     async def with_number(self, number: str) -> tuple[Files, Path]:
         """The file with this number (``number_of``): its space, and the path in it. Raises Refused(NOT_FOUND)."""
