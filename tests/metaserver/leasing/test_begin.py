@@ -77,3 +77,14 @@ async def test_a_lease_comes_with_what_its_holder_has_committed_through_the_meta
     granted = await bob.acquire(change=(WHOLE_SPACE,))
     assert granted.change
     assert granted.seq == 1
+
+
+async def test_a_machine_that_returns_to_a_snapshot_does_not_repeat_its_terms(world, device):
+    ann = await device()
+    saved, terms = await world.value("select home_epoch from meta.spaces"), set()
+    for _ in range(20):
+        await world.sql("update meta.spaces set home_epoch = $1 returning 1", saved)
+        world.leasing = lone_leasing(world.database, 10.0)
+        terms.add((await ann.events(0.0)).term)
+    assert len(terms) > 10
+    assert min(terms) > saved
