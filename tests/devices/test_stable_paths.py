@@ -4,6 +4,7 @@ import os
 import shutil
 import signal
 import subprocess
+import threading
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import contextmanager
 
@@ -69,6 +70,27 @@ def test_programs_keep_their_paths_while_two_devices_change_their_folder_at_once
         for saver in savers:
             saver.result()
         assert len(os.listdir(ann / "project/src")) == 202
+
+
+def test_programs_keep_their_paths_if_one_keeps_saving_by_rename_while_a_second_device_begins(cluster):
+    ann, is_done = cluster.mount(), threading.Event()
+    with working_in(ann) as check, ThreadPoolExecutor() as pool:
+        folder = ann / "project/src"
+        for number in range(4000):
+            (folder / str(number)).touch()
+
+        def save():
+            while not is_done.wait(0.001):
+                (folder / "state.tmp").touch()
+                (folder / "state.tmp").rename(folder / "state")
+
+        saver = pool.submit(save)
+        try:
+            (cluster.mount(user=ann.user) / "project/src/new").write_text("new")
+            check()
+        finally:
+            is_done.set()
+        saver.result()
 
 
 def test_programs_keep_their_paths_on_a_mount_for_reading(cluster):

@@ -597,11 +597,19 @@ class Vfs:
         rows, real, after = self.ledger.rows, self.successors.real(folder), 0
         # These come first, because they move to the database while the caller waits between two parts.
         changed = [name for name, entry in rows.changed_names(real).items() if entry is not None]
+        changed += self._unbuilt_names(real)
         for start in range(0, len(changed), NAMES_AT_ONCE):
             yield changed[start : start + NAMES_AT_ONCE]
         while page := rows.replica.page(real, after, NAMES_AT_ONCE):
             after = page[-1][0]
             yield [row[1] for row in page]
+        if unbuilt := self._unbuilt_names(real):
+            yield unbuilt
+
+    def _unbuilt_names(self, folder: int) -> list[bytes]:
+        """While unsent changes are applied again, the rows lack their names. The kernel still has them."""
+        unbuilt = self.ledger.unbuilt
+        return [] if unbuilt is None else [name for parent, name in unbuilt.names if parent == folder]
 
     def abandon(self) -> None:
         """Close the files as they are, without writing to them."""

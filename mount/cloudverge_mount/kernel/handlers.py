@@ -206,6 +206,7 @@ class Handlers:
     async def _lookup(self, request: Request, body: arguments.Lookup) -> bytes:
         if len(body.name) > NAME_MAX:
             return replies.error(request.unique, errno.ENAMETOOLONG)
+        self._lasting.looked_up(request.node, body.name)
         try:
             found = await self._files.lookup(request.node, body.name)
             if found.ino >= VIRTUAL_START and await must_hide(found, body.name, request.pid):
@@ -265,7 +266,8 @@ class Handlers:
             )
         else:
             await self._files.rename(request.node, body.name, body.new_parent, body.new_name, body.flags)
-        self._lasting.renamed(request.node, body.new_parent)
+        old, new = (request.node, body.name), (body.new_parent, body.new_name)
+        self._lasting.renamed(old, new, exchanges=bool(body.flags & abi.RENAME_EXCHANGE))
         return replies.ok(request.unique)
 
     # --- attributes --------------------------------------------------------------------------------------

@@ -149,6 +149,7 @@ class KernelCache:
         """The mount is alone. ``others_rest``: but other devices may soon want to use the space again."""
         if self._kernel.has_expiry or not (others_rest or self._is_always_brief):
             self._kernel.lasting.is_brief = False
+            self._kernel.lasting.asked.clear()
 
     # --- forgetting --------------------------------------------------------------------------------------
 

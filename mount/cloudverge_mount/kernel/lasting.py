@@ -21,6 +21,9 @@ CONTENDED_S: Final = (
     2.0  # after a handover, names of its folder are not cached, so that the next one need not wait
 )
 TIMED_MAX: Final = 10_000  # folders; with more, those whose time is over are removed
+ASKED_MAX: Final = 10_000  # names
+
+Place = tuple[int, bytes]  # a folder, and a name in it
 
 
 class Lasting:
@@ -29,6 +32,7 @@ class Lasting:
     __slots__ = (
         "_contended",
         "_timed",
+        "asked",
         "cache_s",
         "foreign",
         "is_brief",
@@ -44,6 +48,7 @@ class Lasting:
         self.foreign: Container[int] = ()  # folders and files that other mounts may change now; 0: all
         self.long: dict[int, float] = {}  # folders with long-lived names, and when the last one was given
         self.linking: set[int] = set()  # those among them with hard links to files of other folders
+        self.asked: set[Place] = set()  # names in those folders that are brief already
         self.listed: set[int] = set()  # folders whose listings the kernel may have
         self.turn = 0  # how often it was told to forget everything
         self._timed: dict[int, float] = {}  # folders with other names, and when the last one expires
@@ -67,7 +72,7 @@ class Lasting:
         if self.is_brief:  # a recall of the file's home would not wait for a name in another folder
             return self._briefly(folder, SHORT_S) if inode.parent == folder else 0.0, cache_s
         self.long[folder] = time.monotonic()
-        if inode.parent != folder:
+        if inode.parent != folder and not inode.is_dir:  # each listing has "." and ".."
             self.linking.add(folder)
         return cache_s, cache_s
 
@@ -89,12 +94,26 @@ class Lasting:
             self._timed = _in_future(self._timed)
         self._timed[folder] = max(expires_at, self._timed.get(folder, 0.0))
 
-    def renamed(self, one: int, other: int) -> None:
-        """A name has moved between these folders, or two were exchanged. It keeps its time in the kernel."""
-        if one in self.long or other in self.long:
-            self.long[one] = self.long[other] = time.monotonic()
-        if one in self.linking or other in self.linking:
-            self.linking.update((one, other))
+    def looked_up(self, folder: int, name: bytes) -> None:
+        """The kernel asks for a name, as it also does before it creates one. So it has no long-lived one there."""
+        if self.is_brief and folder in self.long:
+            if len(self.asked) >= ASKED_MAX:
+                self.asked.clear()
+            self.asked.add((folder, name))
+
+    def renamed(self, old: Place, new: Place, *, exchanges: bool = False) -> None:
+        """A name keeps its time in the kernel when it moves.
+
+        Brief names must not count, or a program that keeps saving by rename would keep its folder in ``long``.
+        """
+        moves = ((old, new), (new, old)) if exchanges else ((old, new),)
+        for source, target in [move for move in moves if move[0] not in self.asked]:
+            if source[0] in self.long:
+                self.long[target[0]] = time.monotonic()
+                self.asked.discard(target)
+            if source[0] in self.linking:
+                self.linking.add(target[0])
+        one, other = old[0], new[0]
         if one != other:
             expires_at = max(self._timed.get(one, 0.0), self._timed.get(other, 0.0))
             self._note(one, expires_at)

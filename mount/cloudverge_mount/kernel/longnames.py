@@ -6,9 +6,11 @@ recall waits only for its own folders. Each notification needs the kernel's lock
 """
 
 import time
-from collections.abc import Callable, Collection, Iterable
+from collections.abc import Awaitable, Callable, Collection, Iterable
+from functools import partial
 from typing import Final
 
+import structlog
 import trio
 
 from cloudverge_client.waiting import Signal
@@ -20,6 +22,15 @@ WORKERS: Final = 3  # so that a locked folder does not stop the others
 
 KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # of a folder, in parts
 Send = Callable[[Iterable[tuple[int, bytes]]], None]
+_log = structlog.get_logger()
+
+
+async def _try(work: Callable[[], Awaitable[None]]) -> None:
+    """The database with the names can fail, or be closed because the right has ended. Each recall tries again."""
+    try:
+        await work()
+    except Exception:
+        _log.exception("names in the kernel could not be made to expire")
 
 
 class LongNames:
@@ -73,14 +84,17 @@ class LongNames:
         async with trio.open_nursery() as nursery:
             while await self._changed.until(lambda: self._is_due):
                 self._is_due, long = False, self._lasting.long
-                nursery.start_soon(
-                    self._again, [each for each in long if long[each] > self._ready_at - AGAIN_S]
-                )
-                while long and self._lasting.is_brief:
-                    todo = sorted(long, key=long.__getitem__)
-                    async with trio.open_nursery() as workers:
-                        for _ in range(WORKERS):
-                            workers.start_soon(self._work, todo)
+                recent = [each for each in long if long[each] > self._ready_at - AGAIN_S]
+                nursery.start_soon(_try, partial(self._again, recent))
+                await _try(self._expire_all)
+
+    async def _expire_all(self) -> None:
+        long = self._lasting.long
+        while long and self._lasting.is_brief:
+            todo = sorted(long, key=long.__getitem__)
+            async with trio.open_nursery() as workers:
+                for _ in range(WORKERS):
+                    workers.start_soon(self._work, todo)
 
     async def _work(self, todo: list[int]) -> None:
         while todo and self._lasting.is_brief:

@@ -2,6 +2,7 @@
 
 import contextlib
 import errno
+import sqlite3
 import threading
 import time
 
@@ -174,10 +175,57 @@ async def test_a_renamed_name_keeps_its_time_in_the_new_folder():
     lasting.of(FOLDER, FILE_ROW)
     cache.shorten(known)
     lasting.of(FOLDER, FILE_ROW)
-    lasting.renamed(FOLDER, OTHER)
+    lasting.renamed((FOLDER, b"new"), (OTHER, b"elsewhere"))
     assert lasting.expiry([OTHER]) == lasting.expiry([FOLDER]) > 0
     await cache.forget([OTHER])
     assert kernel.told == [(OTHER, b"elsewhere")]
+
+
+@pytest.mark.parametrize(
+    ("asked", "exchanges", "long"),
+    [
+        ([(FOLDER, b"new")], False, {FOLDER}),
+        ([(FOLDER, b"other")], False, {FOLDER, OTHER}),
+        ([], True, {FOLDER, OTHER}),
+    ],
+)
+async def test_only_the_rename_of_a_long_lived_name_puts_a_folder_on_the_list(asked, exchanges, long):
+    kernel = Kernel(has_epochs=True)
+    kernel.lasting.of(FOLDER, FILE_ROW)
+    KernelCache(kernel).shorten(known)
+    for place in asked:
+        kernel.lasting.looked_up(*place)
+    places = [(FOLDER, b"new"), (OTHER, b"elsewhere")]
+    kernel.lasting.renamed(*(reversed(places) if exchanges else places), exchanges=exchanges)
+    assert set(kernel.lasting.long) == long
+
+
+async def test_a_recall_does_not_wait_for_other_folders_that_were_listed():
+    kernel = Kernel(has_epochs=True)
+    cache = KernelCache(kernel)
+    kernel.lasting.of(OTHER, replace(FILE_ROW, ino=OTHER, mode=0o40755, parent=ROOT))  # its entry "."
+    cache.shorten(known)
+    await cache.forget([FOLDER])
+    assert kernel.told == []
+
+
+async def test_a_database_that_fails_in_the_background_leaves_the_names_to_their_recall(monkeypatch):
+    """The end of a right closes the database, and the mount goes on to refuse calls."""
+    monkeypatch.setattr(longnames, "AGAIN_S", 0.2)
+    kernel, failures = Kernel(has_epochs=True), []
+    kernel.lasting.of(FOLDER, FILE_ROW)
+
+    def failing(folder):
+        if len(failures) < 2:
+            failures.append(folder)
+            raise sqlite3.ProgrammingError("Cannot operate on a closed database.")
+        return known(folder)
+
+    async with running(kernel) as cache:
+        cache.shorten(failing)
+        await until(lambda: len(failures) == 2)
+        await cache.forget([FOLDER])
+    assert kernel.told == NAMES
 
 
 async def test_the_recall_of_a_folder_ends_the_hard_links_to_its_files():

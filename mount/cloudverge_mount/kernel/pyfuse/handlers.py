@@ -38,7 +38,7 @@ from cloudverge_mount.kernel.lasting import Lasting
 from cloudverge_mount.kernel.listingsize import ListingSize
 from cloudverge_mount.kernel.mount import SLOW_REQUEST_TIMEOUT_S
 from cloudverge_mount.kernel.newnames import must_hide
-from cloudverge_mount.kernel.protocol.abi import RENAME_WHITEOUT
+from cloudverge_mount.kernel.protocol.abi import RENAME_EXCHANGE, RENAME_WHITEOUT
 from cloudverge_mount.kernel.pyfuse.mappedpages import MappedSizes
 from cloudverge_mount.kernel.refusals import REVOKED, errno_after
 from cloudverge_mount.kernel.slowreads import SlowReads
@@ -174,6 +174,7 @@ class PyfuseHandlers(pyfuse3.Operations):
     async def lookup(self, parent_inode: int, name: bytes, ctx: RequestContext) -> EntryAttributes:
         if len(name) > NAME_MAX:
             raise Refused(Code.NAME_TOO_LONG)
+        self._lasting.looked_up(parent_inode, name)
         try:
             found = await self._files.lookup(parent_inode, name)
             if found.ino >= VIRTUAL_START and await must_hide(found, name, ctx.pid):
@@ -229,7 +230,7 @@ class PyfuseHandlers(pyfuse3.Operations):
             await self._files.rename_with_whiteout(*names, flags & ~RENAME_WHITEOUT, _caller(ctx))
         else:
             await self._files.rename(*names, flags)
-        self._lasting.renamed(parent_inode_old, parent_inode_new)
+        self._lasting.renamed(names[:2], names[2:], exchanges=bool(flags & RENAME_EXCHANGE))
 
     # --- attributes --------------------------------------------------------------------------------------
 
