@@ -43,6 +43,9 @@ class Subscriber:
         """Copies of these rows are wrong now. Call ``done`` once, when they are gone; that may be later."""
         done()
 
+    def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
+        """Others have changed these names, and ``outdated`` leaves them out because a recall usually came first."""
+
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         """An append was meant for this offset, and has got another. Call ``done`` once, when its write may return."""
         done()
@@ -105,6 +108,10 @@ class Subscribers:
     def outdated(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
         """``done`` is called when all subscribers are done."""
         self._tell_all(lambda each, one_done: each.outdated(inodes, names, one_done), done)
+
+    def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
+        for each in self._all:
+            each.recalled(names)
 
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         self._tell_all(lambda each, one_done: each.misplaced(ino, offset, one_done), done)

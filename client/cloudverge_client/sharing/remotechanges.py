@@ -447,6 +447,8 @@ class RemoteChanges(Subscriber):
         was_away = self.is_outdated or not self._leases.is_valid()
         was_recalled = self._has_all_names and not (was_away or self._ledger.rights.read_only)
         self._view.drop_in_kernel(known, () if was_recalled else names)
+        if was_recalled:
+            self._ledger.subscribers.recalled(names)
         put()
         if len(wanted) < len(known):
             self._loader.forgot(known)

@@ -75,6 +75,10 @@ class TranslatedCaches(Subscriber):
         """See ``Subscriber``."""
         self.drop(inodes, names, done)
 
+    def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
+        """See ``Subscriber``."""
+        self._kernel.drop_long_lived((self._successors.known(folder), name) for folder, name in names)
+
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         """See ``Subscriber``. Only folders have successors."""
         self.drop_misplaced(ino, offset, done)

@@ -200,6 +200,15 @@ class KernelCache:
                 "the kernel may show outdated files for a while", inodes=len(inodes), names=len(names)
             )
 
+    def drop_long_lived(self, names: Iterable[tuple[int, bytes]]) -> None:
+        """Others have changed these names, so ``LongNames`` no longer finds the old ones.
+
+        After a sleep, no recall has come for the folders that others took meanwhile.
+        """
+        long = self._kernel.lasting.long
+        if long and (left := [place for place in names if place[0] in long]):
+            self.drop([], left)
+
     def _drop_names(self, names: Names) -> None:
         kernel = self._kernel
         if kernel.is_revoked and kernel.has_epochs:

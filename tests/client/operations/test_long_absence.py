@@ -14,6 +14,7 @@ from cloudverge_client.sharing.changedopenfiles import ChangedOpenFiles
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import Feed
 from cloudverge_protocol.operations import Entry, Rename, Truncate, Unlink
+from cloudverge_protocol.touched import nothing_touched
 from tests.fixtures.fakespace import assert_same
 from tests.fixtures.openfiles import ROOT, refused
 
@@ -191,3 +192,13 @@ async def test_only_the_open_files_that_others_have_changed_count_as_changed(mou
     assert vfs.handles.changed_elsewhere() == [deleted]
     assert vfs.ledger.rows.orphans == {deleted}
     assert await vfs.read(handles[0], 0, 10) == b"old"
+
+
+async def test_the_names_that_the_kernel_may_have_stay_known_while_unsent_work_is_applied_again(mounts) -> None:
+    vfs, found = await mounts.start(), []
+    async with vfs.shipper.paused():
+        await vfs.mkdir(1, b"unsent", 0o755, ROOT)
+        await vfs.changes.rebase.rebase(
+            nothing_touched(), prepare=lambda: found.extend(name for part in vfs.names_in(1) for name in part)
+        )
+    assert b"unsent" in found

@@ -200,6 +200,15 @@ async def test_only_the_rename_of_a_long_lived_name_puts_a_folder_on_the_list(as
     assert set(kernel.lasting.long) == long
 
 
+async def test_a_changed_name_is_told_if_its_folder_still_has_long_lived_names():
+    kernel = Kernel(has_epochs=True)
+    kernel.lasting.of(FOLDER, FILE_ROW)
+    async with running(kernel) as cache:
+        cache.drop_long_lived([(FOLDER, b"gone"), (OTHER, b"brief")])
+        await cache.settled()
+    assert kernel.told == [(FOLDER, b"gone")]
+
+
 async def test_a_recall_does_not_wait_for_other_folders_that_were_listed():
     kernel = Kernel(has_epochs=True)
     cache = KernelCache(kernel)
