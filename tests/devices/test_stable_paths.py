@@ -1,4 +1,4 @@
-"""A path stays valid while its files and folders exist, whatever other devices do (I22)."""
+"""A path stays valid while its files and folders exist, whatever other devices do (I37)."""
 
 import os
 import shutil

@@ -5,7 +5,7 @@ can have the old inode as their working directory. So the kernel goes on to use 
 as long as it is mounted, or until a restore of the servers brings the old folder back.
 """
 
-from collections.abc import Callable, Collection, Iterator, Mapping
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
 from typing import Final
 
 from msgspec.structs import replace
@@ -77,6 +77,10 @@ class TranslatedCaches(Subscriber):
 
     def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
         """See ``Subscriber``."""
+        self.drop_long_lived(names)
+
+    def drop_long_lived(self, names: Iterable[tuple[int, bytes]]) -> None:
+        """See ``KernelCache``."""
         self._kernel.drop_long_lived((self._successors.known(folder), name) for folder, name in names)
 
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:

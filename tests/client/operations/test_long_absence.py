@@ -194,7 +194,7 @@ async def test_only_the_open_files_that_others_have_changed_count_as_changed(mou
     assert await vfs.read(handles[0], 0, 10) == b"old"
 
 
-async def test_the_names_that_the_kernel_may_have_stay_known_while_unsent_work_is_applied_again(mounts) -> None:
+async def test_the_names_in_a_folder_stay_known_while_unsent_work_is_applied_again(mounts) -> None:
     vfs, found = await mounts.start(), []
     async with vfs.shipper.paused():
         await vfs.mkdir(1, b"unsent", 0o755, ROOT)
