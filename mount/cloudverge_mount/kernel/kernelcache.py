@@ -149,6 +149,7 @@ class KernelCache:
         """The mount is alone. ``others_rest``: but other devices may soon want to use the space again."""
         if self._kernel.has_expiry or not (others_rest or self._is_always_brief):
             self._kernel.lasting.is_brief = False
+            self._kernel.lasting.asked.clear()
 
     # --- forgetting --------------------------------------------------------------------------------------
 
@@ -198,6 +199,15 @@ class KernelCache:
             _log.warning(
                 "the kernel may show outdated files for a while", inodes=len(inodes), names=len(names)
             )
+
+    def drop_long_lived(self, names: Iterable[tuple[int, bytes]]) -> None:
+        """Others have changed these names, so ``LongNames`` no longer finds the old ones.
+
+        After a sleep, no recall has come for the folders that others took meanwhile.
+        """
+        long = self._kernel.lasting.long
+        if long and (left := [place for place in names if place[0] in long]):
+            self.drop([], left)
 
     def _drop_names(self, names: Names) -> None:
         kernel = self._kernel
