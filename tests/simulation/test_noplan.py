@@ -9,6 +9,7 @@ from unittest.mock import Mock
 import pytest
 import trio
 
+from cloudverge_client.api.files import Files
 from cloudverge_client.journal import recoveryfolder
 from cloudverge_client.journal.records import ASIDE
 from cloudverge_client.journal.refused import WasSetAside
@@ -263,3 +264,21 @@ async def test_each_waiting_caller_of_the_api_gets_an_error_instead_of_a_copy(wo
         nursery.start_soon(sync)
     await world.store()
     assert await copies(world) == {}
+
+
+async def test_callers_of_the_api_that_ask_only_after_the_loss_get_its_error_too(world):
+    world.saves_refused = False
+    world.vfs.abandon()
+    await world.start()
+    eviction = Mock(unless_lost=lambda call: call())
+    files = Files(Mock(vfs=world.vfs, eviction=eviction, sync=world.vfs.barriers.store_all, failures=[]), 1)
+    for name in (b"a", b"b"):
+        await world.vfs.unlink(1, name)
+    await Desktop(world).write(1, b"later", b"of the desktop")
+    await world.come_back(is_killed=False)
+
+    folder = await files.find(())
+    for store in (lambda: files.store(folder), lambda: files.store(folder), files.sync):
+        with pytest.raises(WasSetAside, match="make them again"):
+            await store()
+    assert files.is_broken

@@ -61,7 +61,7 @@ class Space:
 
     @property
     def is_usable(self) -> bool:
-        """False after the space was closed, the right to it has ended, or its cache folder was deleted."""
+        """False after the space was closed, or if it can store nothing any more and must be opened again."""
         return self._calls.is_usable
 
     @property
@@ -150,8 +150,9 @@ class Space:
             new = await for_creating(self._files, await resolve(self._files, target))
             if old.inode.is_dir:
                 new.check_free()
-                await self._files.copy(old.inode, new.folder, new.name)
-                return await self._files.sync()
+                async with self._files.storing():
+                    await self._files.copy(old.inode, new.folder, new.name)
+                return
             if new.there is not None and new.there.ino == old.inode.ino:
                 raise Refused(Code.INVALID, "a file cannot be copied onto itself")
             await (await self._begin(target, new, "wb", old)).aclose()
@@ -189,8 +190,8 @@ class Space:
         """Move a folder with all that is in it, or a file, to the trash. Symlinks are not followed."""
 
         async def remove(found: Found) -> None:
-            await self._files.remove(found.folder, found.name, trashed=True)
-            await self._files.sync()
+            async with self._files.storing():
+                await self._files.remove(found.folder, found.name, trashed=True)
 
         await self._at(path, remove, follows=False)
 

@@ -62,6 +62,7 @@ class Calls:
             raise Denied(Code.FORBIDDEN, self.files.space.eviction.reason)
         if self.files.is_closed:
             raise Refused(Code.BAD_HANDLE, "the space has been closed: open it again")
+        self.files.check_nothing_dropped()
 
     async def _rest(self) -> None:
         recalls = self.files.fs.recalls

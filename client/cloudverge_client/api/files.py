@@ -28,7 +28,7 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import Code, NoRoom, Refused
+from cloudverge_protocol.errors import Code, NoRoom, Refused, Unavailable
 from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import RENAME_NOREPLACE
@@ -120,8 +120,8 @@ class Files:
 
     @property
     def is_broken(self) -> bool:
-        """Whether background work has died. The space accepts no changes until it is opened again."""
-        return bool(self.space.failures)
+        """Whether background work has died, or all unsent changes were dropped. The space must be opened again."""
+        return bool(self.space.failures or self.fs.aside.lost_all)
 
     def limit_memory(self, dirty_bytes: int, cache_bytes: int) -> None:
         """Use at most this much memory for written and for cached bytes."""
@@ -130,6 +130,16 @@ class Files:
     async def sync(self) -> None:
         """Wait until all changes are on the servers."""
         await self.space.sync()
+        self.check_nothing_dropped()
+
+    @asynccontextmanager
+    async def storing(self) -> AsyncIterator[None]:
+        """``sync`` after the block. It also fails if changes were refused while the block was running."""
+        told = self.fs.aside.reasons
+        yield
+        await self.sync()
+        if self.fs.aside.reasons is not told:
+            raise Unavailable(Code.INTERNAL, self.fs.aside.reasons[-1])
 
     @property
     def seq(self) -> int:
@@ -381,7 +391,8 @@ class Files:
 
         Raises Denied as soon as the right ends, because nothing is sent any more.
         """
-        await self._stored(lambda: self.fs.barriers.fsync(inode.ino))
+        barriers = self.fs.barriers  # only one caller gets the error of an inode, but many change a folder
+        await self._stored(lambda: (barriers.fsync_folder if inode.is_dir else barriers.fsync)(inode.ino))
 
     async def store_open(self, fh: int) -> None:
         """The same for an open file."""
@@ -394,6 +405,12 @@ class Files:
             if isinstance(error.refusal, NoRoom):  # a quota was lowered: the user can act on that
                 raise error.refusal from error
             raise
+        self.check_nothing_dropped()
+
+    def check_nothing_dropped(self) -> None:
+        """Raise once all unsent changes were dropped: a caller that asks only now may have made some of them."""
+        if (failure := self.fs.aside.lost_all) is not None:
+            raise failure.with_traceback(None)
 
 
 def caller_in(inode: Inode) -> Caller:

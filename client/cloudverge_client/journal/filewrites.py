@@ -67,9 +67,11 @@ class Writes:
         if pending is None:
             payload = SpillRecord(record)
         else:
-            payload = SpillRecord(record, pending.size, pending.mtime_ns, pending.ctime_ns, pending.mode)
+            row = self._entries.row(record.ino) if pending.mtime_ns is None else None
+            attributes = pending.size, pending.mtime_ns, pending.ctime_ns, pending.mode
+            payload = SpillRecord(record, *attributes, None if row is None else row.mtime_ns)
         segment = self._journal.append(SPILL, encode(payload))
-        self.spilled(record, segment, payload.size)
+        self.spilled(record, segment, payload.size, payload.written_ns)
 
     def log_coming(self, ino: InodeId, size: int, now_ns: int, mode: int | None) -> None:
         """Record a new size of a dirty file with closed bytes, so that a kill cannot undo the change.
@@ -81,11 +83,11 @@ class Writes:
             self._journal.append(COMING, encode(ComingRecord(ino, size, now_ns, now_ns, mode)))
             self.spills.resized(ino, size)
 
-    def spilled(self, record: Spilled, segment: int, size: int) -> None:
+    def spilled(self, record: Spilled, segment: int, size: int, mtime_ns: int | None) -> None:
         """This record is in the journal."""
         if record.forgets:
             self.spills.cut(record)
-        elif self.spills.add(record, segment, size):
+        elif self.spills.add(record, segment, size, mtime_ns):
             self._holding.spilled_over(record.ino, record.number)
 
     def enter_write(

@@ -100,6 +100,12 @@ class SpillRecord(Record, frozen=True):
     mtime_ns: int | None = None
     ctime_ns: int | None = None
     mode: int | None = None
+    row_mtime_ns: int | None = None  # only without ``mtime_ns``
+
+    @property
+    def written_ns(self) -> int | None:
+        """The modification time that programs saw."""
+        return self.row_mtime_ns if self.mtime_ns is None else self.mtime_ns
 
 
 class ComingRecord(Record, frozen=True):

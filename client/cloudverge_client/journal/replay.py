@@ -344,7 +344,7 @@ class Replay:
         if spilled.number >= self.torn.get(spilled.ino, spilled.number + 1):
             return
         self._content.restore(spilled)
-        self._ledger.writes.spilled(spilled, segment, record.size)
+        self._ledger.writes.spilled(spilled, segment, record.size, record.written_ns)
         if record.size >= 0:
             self._take_coming(spilled.ino, record)
         elif spilled.forgets:

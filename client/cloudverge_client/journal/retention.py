@@ -39,11 +39,12 @@ class Needs:
 
 
 class Live(NamedTuple):
-    """A live spill record, its segment of the journal, and the size that the file had."""
+    """A live spill record, its segment of the journal, and the size and the time that the file had."""
 
     record: Spilled
     segment: int
     size: int
+    mtime_ns: int | None
 
 
 class SpillBook:
@@ -63,10 +64,10 @@ class SpillBook:
     def __iter__(self) -> Iterator[int]:
         return iter(self._live)
 
-    def add(self, record: Spilled, segment: int, size: int) -> bool:
+    def add(self, record: Spilled, segment: int, size: int, mtime_ns: int | None = None) -> bool:
         """Add a record of a file of ``size`` in ``segment``. Returns whether it may cover earlier bytes."""
         ino, end = record.ino, self._ends.get(record.ino, 0)
-        self._live.setdefault(ino, []).append(Live(record, segment, size))
+        self._live.setdefault(ino, []).append(Live(record, segment, size, mtime_ns))
         self._needs.add(segment)
         self._ends[ino] = max(end, record.end)
         self._note_cover(record, end)
@@ -101,12 +102,12 @@ class SpillBook:
         if size > live[-1].size:
             live[-1] = live[-1]._replace(size=size)
         else:
-            live[:] = [Live(record, segment, min(had, size)) for record, segment, had in live]
+            live[:] = [one._replace(size=min(one.size, size)) for one in live]
 
     def superseded(self, ino: int, through: int, size: int) -> int:
         """The highest record number, at most ``through``, that an entry with this size replaces."""
         entered = self._entered.get(ino, 0)
-        for record, _, had in self._live.get(ino, ()):
+        for record, _, had, _ in self._live.get(ino, ()):
             if entered < record.number <= through and had > size:
                 return record.number - 1
         return min(through, self.last(ino))
@@ -119,6 +120,10 @@ class SpillBook:
     def records(self) -> dict[InodeId, list[Spilled]]:
         """All live records."""
         return {InodeId(ino): [one.record for one in live] for ino, live in self._live.items()}
+
+    def written_at(self, ino: int, mtime_ns: int) -> list[Spilled]:
+        """The live records that were made while the file had this time."""
+        return [one.record for one in self._live.get(ino, ()) if one.mtime_ns == mtime_ns]
 
     def has_fresh(self, ino: int) -> bool:
         """Whether the inode has a record that no accepted entry replaces."""

@@ -28,7 +28,7 @@ from cloudverge_client.localdisk import ROOM_BYTES
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_client.space.plaincopies import Copies, disk_bytes
-from cloudverge_client.space.salvage import uploaded_extents
+from cloudverge_client.space.salvage import current_spills, uploaded_extents
 from cloudverge_host.files import sync_tree
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.extents import bytes_in, clip
@@ -49,6 +49,7 @@ class _Plan(NamedTuple):
     """What to copy of one file. ``ranges``: where it gets bytes. ``is_whole``: all others are holes.
 
     ``uploaded``: the ranges that are downloaded without limits, such as those of its uncommitted Writes.
+    ``current``: the ``spilled`` records that cannot have an earlier save.
     """
 
     ino: InodeId
@@ -58,6 +59,7 @@ class _Plan(NamedTuple):
     ranges: Ranges
     is_whole: bool
     uploaded: Ranges
+    current: Sequence[Spilled] = ()
 
 
 async def save_files(
@@ -136,7 +138,7 @@ def _work_plans(content: Content, ledger: Ledger, work: UnsentWork) -> Iterator[
 
 def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Iterator[_Plan]:
     spilled, uploaded, left = ledger.writes.spills.records(), uploaded_extents(ledger), COMMITTED_BYTES_MAX
-    local = LocalSet(ledger.rows)
+    local, current = LocalSet(ledger.rows), current_spills(ledger)
     for ino in sorted(inodes):
         extents: Sequence[Extent] = uploaded.get(ino, ())
         size, is_whole, records = 0, False, spilled.get(ino, ())
@@ -155,14 +157,13 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
                 ranges.add(each.offset, each.end)
         if ends := [end for _, end in ranges]:
             own = Ranges((each.offset, each.end) for each in uploaded.get(ino, ()))
-            yield _Plan(ino, size or ends[-1], extents, records, ranges, is_whole, own)
+            yield _Plan(ino, size or ends[-1], extents, records, ranges, is_whole, own, current.get(ino, ()))
 
 
 class _Copier:
     """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes.
 
-    ``is_exact``: the servers have lost nothing. So it fails if one of them is silent about uploaded bytes. If they
-    refuse these bytes, as they do for guests, those from the spill are listed as missing: they can be outdated.
+    ``is_exact``: the servers have lost nothing. So it fails if one of them is silent about uploaded bytes.
     """
 
     def __init__(self, content: Content, *, needs_uploaded: bool, is_exact: bool = False) -> None:
@@ -190,8 +191,9 @@ class _Copier:
         for offset, data in self._content.unstored_pieces(plan.ino, plan.spilled):
             for start, end in newer.gaps(offset, offset + len(data)):
                 put(start, data[start - offset : end - offset])
-        if self._is_exact:
-            done = newer
+        done = newer
+        for offset, data in self._content.spilled_pieces(plan.current):
+            done.add(offset, offset + len(data))
         for piece in self._content.unstored_pieces(plan.ino, ()):
             put(*piece)
         file.truncate(plan.size)

@@ -55,6 +55,7 @@ def try_salvage(
         return None, True
     folder = recovery / f"{time.strftime('%Y%m%d-%H%M%S')}{NOT_SHIPPED}"
     paths = KnownPaths(ledger.rows, unstored)
+    current = current_spills(ledger)
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         copies = Copies(folder / "files")
@@ -65,6 +66,7 @@ def try_salvage(
                 ino,
                 _pieces(ledger, content, ino, spilled, uploaded),
                 _shape(ledger, ino),
+                _pieces(ledger, content, ino, current, uploaded),
             )
             for ino in unstored
         ]
@@ -108,6 +110,17 @@ def uploaded_extents(ledger: Ledger) -> dict[InodeId, list[Extent]]:
         if isinstance(op, Write) and op.extents:
             found.setdefault(op.ino, []).extend(op.extents)
     return found
+
+
+def current_spills(ledger: Ledger) -> dict[InodeId, list[Spilled]]:
+    """The spill records that are known to have the uploaded bytes, because no program has written in between.
+
+    Bytes that are uploaded before their file is closed never reach the spill. So others can have an earlier save.
+    """
+    entries, held = ledger.unsent()
+    ops = chain((entry.op for entry in entries), (each.op for each in held))
+    times = {op.ino: op.mtime_ns for op in ops if isinstance(op, Write) and op.extents}
+    return {ino: ledger.writes.spills.written_at(ino, mtime_ns) for ino, mtime_ns in times.items()}
 
 
 def _pieces(
@@ -161,12 +174,17 @@ def _keep(
     ino: InodeId,
     pieces: Iterable[tuple[int, bytes]],
     shape: tuple[int, Ranges] | None,
+    certain: Iterable[tuple[int, bytes]] = (),
 ) -> bool:
+    """With a ``shape``, only the ``certain`` ones of the pieces count as present."""
     try:
         with copies.new(path, ino) as copy:
-            for piece in pieces:
-                copy.put(*piece)
+            for offset, data in pieces:
+                copy.file.seek(offset)
+                copy.file.write(data)
             if shape is not None:
+                for piece in certain:
+                    copy.put(*piece)
                 copy.end(*shape)
     except OSError as failure:
         _log.error(

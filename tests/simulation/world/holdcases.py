@@ -116,3 +116,14 @@ async def the_copy_of_an_open_file_is_marked_as_partial_after_its_hold(world):
     await _return_without_hold(world, laptop, desktop, is_killed=True)
     assert _set_aside(laptop).keys() == {"new.partial", "new.missing"}
     assert await desktop.read("videos/new") == b""
+
+
+@case
+async def an_earlier_save_in_the_spill_is_not_taken_for_the_freed_bytes(world):
+    laptop, desktop = await _devices(world)
+    never_closed = laptop.open("videos/new", os.O_RDWR)
+    async with _vanishing(laptop):
+        await laptop.write("videos/new", FRESH)
+        await (await never_closed.__aenter__()).write(FRESH[::-1])
+    await _return_without_hold(world, laptop, desktop, is_killed=True)
+    assert _set_aside(laptop).keys() == {"new.partial", "new.missing"}
