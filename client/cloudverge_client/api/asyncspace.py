@@ -150,9 +150,9 @@ class Space:
             new = await for_creating(self._files, await resolve(self._files, target))
             if old.inode.is_dir:
                 new.check_free()
-                async with self._files.storing():
+                with self._files.noticing_refusals():
                     await self._files.copy(old.inode, new.folder, new.name)
-                return
+                    return await self._files.sync()
             if new.there is not None and new.there.ino == old.inode.ino:
                 raise Refused(Code.INVALID, "a file cannot be copied onto itself")
             await (await self._begin(target, new, "wb", old)).aclose()
@@ -190,8 +190,9 @@ class Space:
         """Move a folder with all that is in it, or a file, to the trash. Symlinks are not followed."""
 
         async def remove(found: Found) -> None:
-            async with self._files.storing():
+            with self._files.noticing_refusals():
                 await self._files.remove(found.folder, found.name, trashed=True)
+                await self._files.sync()
 
         await self._at(path, remove, follows=False)
 

@@ -132,12 +132,11 @@ class Files:
         await self.space.sync()
         self.check_nothing_dropped()
 
-    @asynccontextmanager
-    async def storing(self) -> AsyncIterator[None]:
-        """``sync`` after the block. It also fails if changes were refused while the block was running."""
+    @contextmanager
+    def noticing_refusals(self) -> Iterator[None]:
+        """Raise if changes are refused during the block. The wait at its end would miss those of its first steps."""
         told = self.fs.aside.reasons
         yield
-        await self.sync()
         if self.fs.aside.reasons is not told:
             raise Unavailable(Code.INTERNAL, self.fs.aside.reasons[-1])
 

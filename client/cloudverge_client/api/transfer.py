@@ -161,14 +161,15 @@ async def _copy(
 ) -> Inode:
     made: dict[Path, Inode] = {}
     try:
-        async for below, inode in paced(entries.items()):
-            parent, own = (made[below[:-1]], below[-1]) if below else (folder, name)
-            made[below] = await _copy_one(source, inode, target, parent, own)
-        async for below, inode in paced(
-            entries.items()
-        ):  # last, because new names change the time of their folder
-            await _copy_attributes(source, inode, target, made[below])
-        await target.store(made[()])
+        with target.noticing_refusals():
+            async for below, inode in paced(entries.items()):
+                parent, own = (made[below[:-1]], below[-1]) if below else (folder, name)
+                made[below] = await _copy_one(source, inode, target, parent, own)
+            async for below, inode in paced(
+                entries.items()
+            ):  # last, because new names change the time of their folder
+                await _copy_attributes(source, inode, target, made[below])
+            await target.store(made[()])
     except BaseException:
         if made:
             await _discard(target, folder, name)

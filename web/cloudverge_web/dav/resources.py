@@ -423,8 +423,9 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         async def remove() -> None:
             is_target = self._names == plain_names(self.environ["PATH_INFO"])
-            await self.files.delete(self.inner, self._check if is_target else unconditional)
-            await self.files.store(await self.files.find(self.inner[:-1]))
+            with self.files.noticing_refusals():
+                await self.files.delete(self.inner, self._check if is_target else unconditional)
+                await self.files.store(await self.files.find(self.inner[:-1]))
 
         call(remove)
         self.remove_all_locks(recursive=True)
@@ -469,12 +470,13 @@ class Resource(_DAVResource):  # type: ignore[misc]
                 raise name_taken(name)
             self.environ["cloudverge.created"] = there is None
 
-        if is_move:
-            await self._put_at(self.inner, inner, folder, check)
-            made = self.inode
-        else:
-            made = await self._copy_to(inner, folder, check, is_whole=is_whole)
-        await files.store(made)
+        with files.noticing_refusals():
+            if is_move:
+                await self._put_at(self.inner, inner, folder, check)
+                made = self.inode
+            else:
+                made = await self._copy_to(inner, folder, check, is_whole=is_whole)
+            await files.store(made)
         self.environ[ADDED].append(("OC-FileId", file_id(files, made)))
 
     async def _move_to_space(self, files: Files, inner: Path) -> None:

@@ -87,13 +87,14 @@ async def _delete(asked: Asked) -> str:
     async for name in paced(selection.items):
         await asked.visit.check_unlocked(files, (*selection.folder, name))
     selection = await before_deleting(asked.visit, files, selection)
-    try:
-        async for name in paced(selection.items):
-            with unless_gone():
-                await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
-                await files.delete((*selection.folder, name), deletion=selection.deletion)
-    finally:
-        await files.store(await files.find(selection.folder))
+    with files.noticing_refusals():
+        try:
+            async for name in paced(selection.items):
+                with unless_gone():
+                    await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
+                    await files.delete((*selection.folder, name), deletion=selection.deletion)
+        finally:
+            await files.store(await files.find(selection.folder))
     key = asked.selections.add(asked.visit.who.key, selection)
     return notice_url(asked.url(selection.folder), "deleted", len(selection.items), undo=key)
 
@@ -151,7 +152,10 @@ async def _drop(asked: Asked) -> str:
 
 async def _copy(asked: Asked) -> str:
     files, (folder, name) = asked.files, move_target(asked.path, asked.form)
-    await files.store(await files.copy(await files.find(asked.path), await files.find_folder(folder), name))
+    with files.noticing_refusals():
+        await files.store(
+            await files.copy(await files.find(asked.path), await files.find_folder(folder), name)
+        )
     return asked.url(folder, "copied")
 
 

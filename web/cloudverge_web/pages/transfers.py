@@ -31,29 +31,32 @@ async def transfer_all(
     root = (await visit.ticket(place)).root if place.grant else None
     to, items, arrived = Destination(target, path, root or ROOT_INODE), dict[bytes, int](), list[Path]()
     folders = await source.find_folder(selection.folder), await target.find_folder(path)
-    try:
-        async for name in paced(selection.items):
-            inode = None
-            with unless_gone():  # it was deleted meanwhile, or moved by an earlier attempt
-                inode = await source.find((*selection.folder, name))
-            if inode is None:
-                continue
+    with source.noticing_refusals(), target.noticing_refusals():
+        try:
+            async for name in paced(selection.items):
+                inode = None
+                with unless_gone():  # it was deleted meanwhile, or moved by an earlier attempt
+                    inode = await source.find((*selection.folder, name))
+                if inode is None:
+                    continue
+                if is_move:
+                    await visit.check_unlocked(source, (*selection.folder, name))
+                arrived.append(
+                    (*path, await transfer(source, (*selection.folder, name), to, is_move=is_move))
+                )
+                items[name] = inode.ino
+        except CloudVergeError as error:
+            done = {"error": translated(error.message), "some": len(items), "all": len(selection.items)}
+            message = (
+                _("%(error)s. Before that, %(some)s of %(all)s were moved", **done)
+                if is_move
+                else _("%(error)s. Before that, %(some)s of %(all)s were copied", **done)
+            )
+            raise make_error(error.code, message if items else error.message) from None
+        finally:
+            await target.store(folders[1])
             if is_move:
-                await visit.check_unlocked(source, (*selection.folder, name))
-            arrived.append((*path, await transfer(source, (*selection.folder, name), to, is_move=is_move)))
-            items[name] = inode.ino
-    except CloudVergeError as error:
-        done = {"error": translated(error.message), "some": len(items), "all": len(selection.items)}
-        message = (
-            _("%(error)s. Before that, %(some)s of %(all)s were moved", **done)
-            if is_move
-            else _("%(error)s. Before that, %(some)s of %(all)s were copied", **done)
-        )
-        raise make_error(error.code, message if items else error.message) from None
-    finally:
-        await target.store(folders[1])
-        if is_move:
-            await source.store(folders[0])
+                await source.store(folders[0])
     if not items:
         return notice_url(then, "already-gone")
     undo = ""
@@ -68,14 +71,15 @@ async def move_back(visit: Visit, selection: Selection) -> str:
     """Undo a move. Returns the address of the page with the result."""
     files, count, numbered = await visit.files(selection.place), 0, 0
     folder = await files.find_folder(selection.folder)
-    try:
-        async for (name, ino), now in paced(zip(selection.items.items(), selection.moved, strict=True)):
-            with unless_gone():
-                await visit.check_unlocked(files, now)
-                numbered += await _move_if_same(files, now, ino, folder, name) != name
-                count += 1
-    finally:
-        await files.store(folder)
+    with files.noticing_refusals():
+        try:
+            async for (name, ino), now in paced(zip(selection.items.items(), selection.moved, strict=True)):
+                with unless_gone():
+                    await visit.check_unlocked(files, now)
+                    numbered += await _move_if_same(files, now, ino, folder, name) != name
+                    count += 1
+        finally:
+            await files.store(folder)
     note = "moved-back" if count == len(selection.items) else "not-all-back"
     return notice_url(url_of("files", *selection[:2]), note, count, numbered=numbered)
 
