@@ -8,6 +8,7 @@ import stat
 from contextlib import suppress
 
 import pytest
+import trio
 from msgspec.structs import replace
 
 from cloudverge_client.api import treeversions
@@ -50,6 +51,10 @@ class Server:
 
     async def save(self):
         await self.file.save(self.versions)
+
+    async def close(self):
+        (end := trio.Event()).set()
+        await self.file.keep(self.versions, end)
 
     def commit(self, op):
         self.mounts.server.commit(Entry(77, 1, op), session=99)
@@ -310,3 +315,29 @@ async def test_on_a_full_disk_the_earlier_file_serves(server, monkeypatch):
     await server.save()
     await server.open()
     assert await changed(server) == [server.busy]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("was_closed", [False, True])
+async def test_a_version_changes_if_a_power_cut_takes_a_change_that_an_app_has_listed(
+    server, monkeypatch, was_closed
+):
+    if was_closed:
+        await server.close()
+        await server.open()
+    assert await changed(server) == []
+    await server.vfs.mkdir(server.busy, b"unsent", 0o755, ROOT)
+    assert b"unsent" in await server.mounts.names(server.busy)
+    server.lose_journal()
+    monkeypatch.setattr(versionfile, "boot_id", lambda: "the next one")
+    await server.open()
+    assert b"unsent" not in await server.mounts.names(server.busy)
+    assert server.busy in await changed(server)
+
+
+@pytest.mark.trio
+async def test_the_versions_of_a_closed_space_outlast_a_reboot(server, monkeypatch):
+    await server.close()
+    monkeypatch.setattr(versionfile, "boot_id", lambda: "the next one")
+    await server.open()
+    assert await changed(server) == []

@@ -4,7 +4,7 @@ A version is a random number, and a folder gets a new one with each change below
 a rollback. All folders without a change of their own share one version. In doubt, all folders get a new one.
 
 ``checkpoint`` and ``continue_from`` carry the versions over a time in which the space is closed: the oplog tells what
-has changed since. So any earlier checkpoint of the same history is right, and it needs no clean shutdown.
+has changed since. So any earlier checkpoint of the same history is right, unless the journal has lost changes.
 
 To miss nothing, read the version of a folder before the folder itself.
 """
