@@ -8,7 +8,7 @@ from cloudverge_client.metadata.database import Replica
 from cloudverge_protocol.codec import decode, encode
 from cloudverge_protocol.touched import Touched
 
-PART_ROWS: Final = 10_000  # that are read from the database at once
+PART_ROWS: Final = 10_000  # inodes or names in one part; subscribers may ignore larger ones
 PACKED_BYTES_MAX: Final = 16 << 20  # enough for about a million changes
 
 
@@ -34,4 +34,9 @@ class StaleRows:
         if self.is_all:
             yield from map(Touched._make, replica.rows_in_parts(PART_ROWS))
         for packed in self._packed:
-            yield Touched(*decode(tuple[set[int], set[tuple[int, bytes]]], zlib.decompress(packed)))
+            inodes, names = decode(tuple[list[int], list[tuple[int, bytes]]], zlib.decompress(packed))
+            for start in range(0, len(names), PART_ROWS):
+                some = set(names[start : start + PART_ROWS])
+                yield Touched({parent for parent, _ in some}, some)
+            for start in range(0, len(inodes), PART_ROWS):
+                yield Touched(set(inodes[start : start + PART_ROWS]), set())

@@ -9,8 +9,9 @@ from cloudverge_client.journal import recovery
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata import stalerows
 from cloudverge_client.metadata.database import Replica
-from cloudverge_client.sharing import remotechanges
+from cloudverge_client.sharing import foreignchanges, remotechanges
 from cloudverge_client.sharing.changedopenfiles import ChangedOpenFiles
+from cloudverge_client.sharing.foreignevents import Kind
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import Feed
 from cloudverge_protocol.operations import Entry, Rename, Truncate, Unlink
@@ -191,3 +192,14 @@ async def test_only_the_open_files_that_others_have_changed_count_as_changed(mou
     assert vfs.handles.changed_elsewhere() == [deleted]
     assert vfs.ledger.rows.orphans == {deleted}
     assert await vfs.read(handles[0], 0, 10) == b"old"
+
+
+async def test_a_watcher_hears_of_its_folder_among_many_changes_elsewhere(mounts, absence, monkeypatch):
+    monkeypatch.setattr(foreignchanges, "TOUCHED_MAX", 2 * PAGE)
+    vfs = await absence.prepare()
+    vfs.subscribe(watcher := vfs.foreign_changes())
+    absence.by_another(Unlink(absence.calm, b"0", absence.untouched[0], False, NOW_NS))
+    await vfs.changes.until(absence.rename_all())
+    watcher.looking()
+    events = await watcher.events({absence.calm}, is_all=True)
+    assert [(each.kind, each.place) for each in events] == [(Kind.REMOVED, (absence.calm, b"0"))]
