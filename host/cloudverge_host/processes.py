@@ -16,3 +16,11 @@ def start_time(pid: int) -> int:
     fields = stat.rpartition(")")[2].split()  # the name before the bracket may contain spaces and brackets
     state, threads, started = fields[0], int(fields[17]), int(fields[19])
     return 0 if state in "ZX" and threads <= 1 else started
+
+
+def boot_id() -> str:
+    """An id that changes with each start of the machine; "": not known."""
+    try:
+        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
+    except OSError:
+        return ""

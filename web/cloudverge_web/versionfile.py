@@ -16,7 +16,7 @@ import trio
 
 from cloudverge_client.api.treeversions import Checkpoint, TreeVersions
 from cloudverge_host.files import write_atomically
-from cloudverge_wire.clusterclock import boot_id
+from cloudverge_host.processes import boot_id
 
 NAME: Final = "folder-versions"
 SAVE_EVERY_S: Final = 30.0  # an app that asks all the time keeps its space open until the server is killed

@@ -93,7 +93,7 @@ def uptime_s() -> float:
 
 
 @cache
-def boot_id() -> str:
+def _boot_id() -> str:
     """The same for all processes whose ``uptime_s`` can be compared; "": not known."""
     try:
         return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
@@ -175,7 +175,7 @@ class ClockKeeper:
     ) -> bool:
         """Returns whether the time is left unsaved."""
         # With the history in it, the time between a backup and its restore does not count.
-        boot = boot_id() and f"{boot_id()} {row['history']}"
+        boot = _boot_id() and f"{_boot_id()} {row['history']}"
         date_s, periods = row["date_s"], list[Period]()
         if row["revision"] is None:
             from_s, shift_s, periods = date_s, 0.0, [Period(date_s, 0.0)]

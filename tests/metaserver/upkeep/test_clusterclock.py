@@ -60,7 +60,7 @@ async def test_servers_on_two_machines_count_a_leap_once(running, monkeypatch):
     for leap in (timedelta(0), YEAR, timedelta(0)):
         await running.execute(LEAP, leap)
         for machine, clock in servers.items():
-            monkeypatch.setattr(clusterclock, "boot_id", lambda machine=machine: machine)
+            monkeypatch.setattr(clusterclock, "_boot_id", lambda machine=machine: machine)
             await clock.check(running)
     assert await running.fetchval("select count(*) from meta.clock_periods") == 2
     assert abs(await behind(running)) < MINUTES
@@ -113,7 +113,7 @@ async def test_a_clock_that_rests_is_saved(running, resting, monkeypatch, reason
 
 async def test_a_power_failure_loses_the_unsaved_time_and_adds_none(running, resting, monkeypatch):
     await running.execute(CRASH)
-    monkeypatch.setattr(clusterclock, "boot_id", lambda: "the next one")
+    monkeypatch.setattr(clusterclock, "_boot_id", lambda: "the next one")
     await ClockKeeper("meta").check(running)
     assert abs(await behind(running) - HOUR) < MINUTES
 
