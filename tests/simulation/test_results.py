@@ -16,13 +16,15 @@ from unittest.mock import Mock
 
 import pytest
 
+from cloudverge_client.journal import recovery
 from cloudverge_client.journal.merging.plan import Plan
 from cloudverge_client.operations import keeping
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Extent
-from tests.fixtures.fakespace import assert_same, contents_of
+from cloudverge_protocol.messages import Feed
+from tests.fixtures.fakespace import FakeServer, assert_same, contents_of
 from tests.simulation import resultsoracle as oracle
 from tests.simulation.test_conflicts import MEMORY, ROOT, THEIR_CHUNK
 from tests.simulation.test_troubles import World
@@ -231,7 +233,7 @@ async def judge_without_plan(world, trees):
     assert await Laptop(world).tree() == await Desktop(world).tree() == trees[3]
 
 
-async def absence(world, dice, has_plan=True):
+async def absence(world, dice, has_plan=True, is_long=False):
     desktop, alike = Desktop(world), dice.randrange(10**6) if dice.random() < 0.3 else None
     base = await Laptop(world).tree()
     await world.vfs.writer.write()
@@ -253,15 +255,15 @@ async def absence(world, dice, has_plan=True):
     if not has_plan:
         return await judge_without_plan(world, trees)
     assert not list(world.folder.glob("recovery/*"))
-    for rule in oracle.SAFETY if lacks_oplog else (*oracle.SAFETY, *oracle.TIDINESS):
+    for rule in oracle.SAFETY if lacks_oplog or is_long else (*oracle.SAFETY, *oracle.TIDINESS):
         rule(*trees)
-    if not records and not lacks_oplog:
+    if not records and not lacks_oplog and not is_long:
         listed = {os.fsencode(each.yours) for each in world.vfs.changes.conflicts.read()}
         assert {b"/" + b"/".join(path) for path in oracle.new_copies(base, trees[3])} <= listed
     await assert_same(world.vfs, world.server, world.disk)
 
 
-async def play(seed, monkeypatch, has_plan=True):
+async def play(seed, monkeypatch, has_plan=True, is_long=False):
     # The laptop is offline only in that its sender does not run. A deletion must not send in its place.
     monkeypatch.setattr(keeping, "WAITS_MAX", 0)
     dice = random.Random(seed)
@@ -272,7 +274,7 @@ async def play(seed, monkeypatch, has_plan=True):
         try:
             for _ in range(2):
                 print("--- the laptop leaves")
-                await absence(world, dice, has_plan)
+                await absence(world, dice, has_plan, is_long)
         finally:
             world.vfs.abandon()
 
@@ -286,6 +288,15 @@ async def test_reconciling_compares_results(seed, monkeypatch) -> None:
 async def test_all_unsent_work_is_set_aside_if_the_rules_refuse_each_plan(seed, monkeypatch) -> None:
     refuse_each_plan(monkeypatch)
     await play(seed, monkeypatch, has_plan=False)
+
+
+# In 579, others have deleted a folder whose row a stopped mount must load again.
+@pytest.mark.parametrize("seed", sorted({*SEEDS[: len(SEEDS) // 5], 579}))
+async def test_no_work_is_lost_or_misplaced_after_very_many_changes_of_others(seed, monkeypatch) -> None:
+    feed = FakeServer.feed
+    monkeypatch.setattr(FakeServer, "feed", lambda self, asked: feed(self, Feed(asked.space, asked.since, 1)))
+    monkeypatch.setattr(recovery, "FOREIGN_MAX", 0)
+    await play(seed, monkeypatch, is_long=True)
 
 
 @pytest.mark.soak

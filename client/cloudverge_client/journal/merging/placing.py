@@ -70,6 +70,7 @@ class Placing:
             Place, bytes | None
         ] = {}  # the names of those with a conflict; None: not needed
         self._folders: dict[int, int] = {ROOT_INODE: ROOT_INODE}  # own folder -> the one to use
+        self._parents: set[int] = set()  # own folders for certain, even if no row tells that any more
         self._places: dict[int, Place] = {}  # where inodes were put
         self.ops: list[Operation] = []
         self.united: dict[int, int] = {}  # own inode -> that of others which stands for it
@@ -143,6 +144,7 @@ class Placing:
         while above not in self._folders and above not in way:
             way[above] = names = self._view.names(above)[:1]
             above = names[0][0] if names else ROOT_INODE
+        self._parents.update(way)
         is_needed = True  # a deleted folder is, if something is to be put there
         for each, names in way.items():
             is_done = each in self.revived or each in self.united
@@ -189,7 +191,7 @@ class Placing:
         """Whether the file is lost, or the move of another device wins."""
         if self._survey.is_gone(ino):
             row = self._view.row(ino)
-            return ino not in self._survey.others.folders and (row is None or row.is_file)
+            return not self._was_folder(ino) and (row is None or row.is_file)
         if self._draft.is_folder(ino):
             return ino not in self._mine.created and (not self._leaving[ino] or ino in self.chain(place[0]))
         is_plain_move = (
@@ -221,7 +223,10 @@ class Placing:
 
     def _is_folder(self, ino: int) -> bool:
         row = self._draft.inode(InodeId(ino)) or self._view.row(ino)
-        return ino in self._survey.others.folders or (row is not None and row.is_dir)
+        return self._was_folder(ino) or (row is not None and row.is_dir)
+
+    def _was_folder(self, ino: int) -> bool:
+        return ino in self._survey.others.folders or ino in self._parents
 
     def _is_damaged(self, ino: int) -> bool:
         """Whether this is a new copy that lacks bytes. It must not pass for the file."""
