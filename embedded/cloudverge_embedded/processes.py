@@ -13,6 +13,7 @@ from typing import Self
 
 import msgspec
 
+from cloudverge_host.processes import boot_id
 from cloudverge_wire.serviceusers import forbid_new_privileges
 
 _PR_SET_PDEATHSIG = 1
@@ -50,11 +51,6 @@ class Identity(msgspec.Struct, frozen=True):
                 os.kill(self.pid, number)
             except ProcessLookupError:
                 pass
-
-
-def boot_id() -> str:
-    """An id that changes with each start of the machine."""
-    return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
 
 
 def working_in(folder: Path) -> list[Identity]:

@@ -15,12 +15,12 @@ import asyncio
 import math
 import time
 from functools import cache
-from pathlib import Path
 from typing import TYPE_CHECKING, Final
 
 import asyncpg
 import structlog
 
+from cloudverge_host.processes import boot_id
 from cloudverge_wire.clockleaps import (
     RENEW_AFTER_S,
     TOLERATED_S,
@@ -93,14 +93,6 @@ def uptime_s() -> float:
 
 
 @cache
-def _boot_id() -> str:
-    """The same for all processes whose ``uptime_s`` can be compared; "": not known."""
-    try:
-        return Path("/proc/sys/kernel/random/boot_id").read_text().strip()
-    except OSError:
-        return ""
-
-
 class ClockKeeper:
     """Moves the clock of ``schema`` on. Any number of servers may do so, once they have entered the history."""
 
@@ -175,7 +167,7 @@ class ClockKeeper:
     ) -> bool:
         """Returns whether the time is left unsaved."""
         # With the history in it, the time between a backup and its restore does not count.
-        boot = _boot_id() and f"{_boot_id()} {row['history']}"
+        boot = boot_id() and f"{boot_id()} {row['history']}"
         date_s, periods = row["date_s"], list[Period]()
         if row["revision"] is None:
             from_s, shift_s, periods = date_s, 0.0, [Period(date_s, 0.0)]
