@@ -1,5 +1,6 @@
 """Tells whether a process still runs."""
 
+from functools import cache
 from pathlib import Path
 
 
@@ -18,6 +19,7 @@ def start_time(pid: int) -> int:
     return 0 if state in "ZX" and threads <= 1 else started
 
 
+@cache
 def boot_id() -> str:
     """An id that changes with each start of the machine; "": not known."""
     try:

@@ -14,7 +14,6 @@ disk can sleep. A power failure or a failover can lose that time. Retention is l
 import asyncio
 import math
 import time
-from functools import cache
 from typing import TYPE_CHECKING, Final
 
 import asyncpg
@@ -92,7 +91,6 @@ def uptime_s() -> float:
     return time.clock_gettime(time.CLOCK_BOOTTIME)
 
 
-@cache
 class ClockKeeper:
     """Moves the clock of ``schema`` on. Any number of servers may do so, once they have entered the history."""
 
