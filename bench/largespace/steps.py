@@ -68,8 +68,9 @@ class Steps:
         with self._meter.row(table.WAKE):
             wait_until(lambda: os.path.exists(last), "the mount shows the last change")
             cluster.sh("date > mnt/awake; sync mnt/awake")
+            # The mount loads the changed folder again in the background. That must not count for the next row.
+            renamed = cluster.sh("ls -U mnt/flat | grep -c 'new$'")
         self._meter.command("`find` of an unchanged tenth afterwards", "find mnt/top/area-5 | wc -l")
-        renamed = cluster.sh("ls -U mnt/flat | grep -c 'new$'")
         _expect(int(renamed), len(names) // 2, "renamed files that the mount shows")
 
     def opening(self) -> None:
