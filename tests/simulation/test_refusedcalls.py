@@ -9,7 +9,7 @@ import trio.testing
 
 from cloudverge_client.api.asyncspace import Space
 from cloudverge_client.api.files import Files
-from cloudverge_client.space.salvage import salvage
+from cloudverge_client.space.salvage import salvage, uploaded_extents
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.operations import Unlink
 from tests.simulation.test_refusals import ROOT, prepared
@@ -64,3 +64,20 @@ async def test_a_revoked_device_marks_a_copy_that_has_an_earlier_save(mount, tmp
     assert copies == (
         {"new.partial": b"first", "new.missing": b"0 5\n"} if is_rewritten else {"new": b"first"}
     )
+
+
+async def test_a_revoked_device_marks_a_copy_if_its_disk_cache_has_only_an_earlier_upload(mount, tmp_path):
+    vfs, ino = mount.vfs, await mount.file(mount.p, b"new", b"first")
+    await vfs.content.upload_all()
+    (first,) = uploaded_extents(vfs.ledger)[ino]
+    await vfs.write((await vfs.open(ino, os.O_RDWR, ROOT)).fh, 0, b"LA")
+    await vfs.content.upload_all()
+
+    def cached_pieces(chunk, start, end):
+        is_first = chunk == first.chunk and first.chunk_offset <= start < first.chunk_offset + first.length
+        return [(start, b"first"[start - first.chunk_offset : end - first.chunk_offset])] if is_first else []
+
+    vfs.content.cached_pieces, vfs.content.dirty_inodes = cached_pieces, list
+    folder = salvage(vfs.ledger, vfs.content, tmp_path / "recovery", Denied(Code.FORBIDDEN, "revoked"))
+    copies = {path.name: path.read_bytes() for path in folder.glob("files/p/*")}
+    assert copies == {"new.partial": b"first", "new.missing": b"0 2\n"}

@@ -28,6 +28,7 @@ from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_client.space.plaincopies import Copies
 from cloudverge_host.files import sync_path, sync_tree
 from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.operations import Write
@@ -55,7 +56,7 @@ def try_salvage(
         return None, True
     folder = recovery / f"{time.strftime('%Y%m%d-%H%M%S')}{NOT_SHIPPED}"
     paths = KnownPaths(ledger.rows, unstored)
-    current = current_spills(ledger)
+    current, newest = current_spills(ledger), {ino: _newest(each) for ino, each in uploaded.items()}
     try:
         folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         copies = Copies(folder / "files")
@@ -66,7 +67,7 @@ def try_salvage(
                 ino,
                 _pieces(ledger, content, ino, spilled, uploaded),
                 _shape(ledger, ino),
-                _pieces(ledger, content, ino, current, uploaded),
+                _pieces(ledger, content, ino, current, newest),
             )
             for ino in unstored
         ]
@@ -109,6 +110,15 @@ def uploaded_extents(ledger: Ledger) -> dict[InodeId, list[Extent]]:
     for op in chain((entry.op for entry in entries), (each.op for each in held)):
         if isinstance(op, Write) and op.extents:
             found.setdefault(op.ino, []).extend(op.extents)
+    return found
+
+
+def _newest(extents: list[Extent]) -> list[Extent]:
+    """The parts that no later one covers. The disk cache can have an earlier upload, and lack the last one."""
+    later, found = Ranges(), list[Extent]()
+    for each in reversed(extents):
+        found += (clip((each,), *gap)[0] for gap in later.gaps(each.offset, each.end))
+        later.add(each.offset, each.end)
     return found
 
 
