@@ -83,3 +83,8 @@ async def test_a_space_whose_right_has_ended_is_closed_before_the_next_request(t
         async with spaces.use("ann", place):
             pass
     assert patience.cancelled_caught
+
+
+@pytest.mark.trio
+async def test_a_space_that_has_dropped_its_changes_is_closed_before_the_next_request():
+    assert Slot("ann", files=SimpleNamespace(has_lost_right=False, is_broken=True)).is_ending

@@ -115,7 +115,8 @@ class Slot:
     @property
     def is_ending(self) -> bool:
         """Whether new requests must wait until it is closed. Then the servers say why, if the right has ended."""
-        return self.end.is_set() or (self.files is not None and self.files.has_lost_right)
+        files = self.files
+        return self.end.is_set() or (files is not None and (files.has_lost_right or files.is_broken))
 
 
 class Spaces:
