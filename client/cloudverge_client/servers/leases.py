@@ -503,6 +503,7 @@ class Leases(SoleUse):
         foreign[WHOLE_SPACE] = 0
         self.known.foreign = foreign  # the kernel room has this object
         self._heard, self._is_new = 0, True
+        self._newest = 0  # after a restore, versions can be lower
         self.resume()
 
     def status(self) -> MountStatus:

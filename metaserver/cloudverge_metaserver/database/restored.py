@@ -17,7 +17,7 @@ from typing import Final
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_wire.clusterid import raised
 
-# Terms must stay below 2^31, see ``leasing``. They grow more slowly than by one in a second.
+# Terms must stay below 2^31, see ``leasing``. They follow the clock, by one in a second.
 _TERM: Final = raised("home_epoch", 1, 1 << 31, 1 << 16)
 # Ids of names must stay below 2^44, because mounts pack them into cookies of listings.
 _NEXT_ID: Final = raised("next_id", 1 << 15, 1 << 44)

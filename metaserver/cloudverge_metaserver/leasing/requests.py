@@ -54,11 +54,11 @@ SPACES_MAX: Final = 10_000  # in memory; the one used longest ago is forgotten, 
 
 # A machine that returns to a snapshot must not repeat a term. A mount that has run all the time would take new recalls
 # for old ones, and never answer them. So terms follow the clock, and have a random step for a clock that is wrong.
-# They stay below those of a restore, which rise by one in a second, and far below the limit of 2^31.
+# They stay just below those of a restore, so that the clock soon leads again, and far below the limit of 2^31.
 _TERM: Final = """
     update meta.spaces set home_epoch = greatest(
         home_epoch + 1 + floor(random() * 256),
-        least(extract(epoch from pg_catalog.now() - timestamptz '2026-12-01 UTC') / 2, 1 << 29)
+        least(extract(epoch from pg_catalog.now() - timestamptz '2026-12-01 UTC') - 65536, 1 << 30)
     ) where space = $1 returning home_epoch, seq
 """
 _SHARING: Final = "select session from meta.leases where space = $1 and shares"

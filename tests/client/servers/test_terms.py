@@ -60,3 +60,24 @@ async def test_locks_are_reported_again_if_the_term_changes_during_their_report(
         await leases.run()
     assert reported == [1, 2]
     assert source.events.call_args.args[0].term == 2
+
+
+async def test_a_session_that_was_opened_again_takes_the_leases_of_a_lower_term(autojump_clock):
+    """A wrong date has raised the term, and then a backup from before it is restored on a new machine."""
+    versions = iter((9 << 32, *range(1 << 32, (1 << 32) + 100)))
+
+    async def acquire(request):
+        await trio.sleep(1)
+        version = next(versions)
+        return AcquireReply(request.term, version=version, change=((FOLDER, version),))
+
+    leases = leases_with(SimpleNamespace(acquire=acquire), Mock(take_in=AsyncMock()))
+    leases.report = AsyncMock()
+    leases.begin_term(9)
+    await leases.acquire((FOLDER,))
+    leases.reset()
+    leases.begin_term(1)
+    await leases.acquire((FOLDER,))
+    await leases.release((FOLDER,))
+    await leases.acquire((FOLDER,))
+    assert leases.may_change(FOLDER)

@@ -4,6 +4,7 @@ import asyncio
 
 import pytest
 
+from cloudverge_metaserver.database.restored import _TERM as RESTORED_TERM
 from cloudverge_metaserver.leasing.spaceleases import QUIET_S
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.messages import WHOLE_SPACE, Events, Recall
@@ -88,3 +89,13 @@ async def test_a_machine_that_returns_to_a_snapshot_does_not_repeat_its_terms(wo
         terms.add((await ann.events(0.0)).term)
     assert len(terms) > 10
     assert min(terms) > saved
+
+
+async def test_a_week_after_a_restore_a_rollback_leads_to_no_lower_term(world, device):
+    """A mount would keep its leases through recalls with lower numbers."""
+    ann, week_s = await device(), 7 * 24 * 3600
+    await world.sql("update meta.spaces set home_epoch = 0 returning 1")
+    restored = await world.value(f"select {RESTORED_TERM} from meta.spaces")
+    await world.sql("update meta.spaces set home_epoch = $1 returning 1", restored - week_s)
+    world.leasing = lone_leasing(world.database, 10.0)
+    assert restored - week_s // 2 < (await ann.events(0.0)).term < restored
