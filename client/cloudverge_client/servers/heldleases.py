@@ -136,6 +136,12 @@ class HeldLeases:
         self.version = 0
         return newest
 
+    def forget_versions(self) -> None:
+        """The rights stay, but each further message counts as newer."""
+        self.version = 0
+        for versions in (self.held, self.foreign, self._granted, self._returned):
+            versions.update(dict.fromkeys(versions, 0))
+
     def made(self, folder: InodeId) -> None:
         """This mount has created a folder. No other mount knows it."""
         if WHOLE_SPACE not in self.held:

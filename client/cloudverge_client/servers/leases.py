@@ -493,6 +493,9 @@ class Leases(SoleUse):
 
     def begin_term(self, term: int) -> None:
         """The metaserver has lost its memory of leases. The next EVENTS tells it what this mount has."""
+        if term < self.term:  # its machine has returned to a snapshot, and new messages would look outdated
+            self._newest = 0
+            self.known.forget_versions()
         self.term, self._heard = term, 0
         self._has_term.set()
 

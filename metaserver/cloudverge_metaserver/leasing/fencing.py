@@ -65,6 +65,13 @@ class Fencing:
             leases.end(session)
         return bool(gone)
 
+    async def fence_now(self, space: SpaceId, leases: SpaceLeases, session: SessionId) -> None:
+        """The mount must open its session again, and then begins without leases."""
+        async with self._database.on_space(space) as connection:
+            await fence(connection, space, {session})
+        self._meter.fenced()
+        leases.end(session)
+
     async def _too_late(
         self, connection: Connection, space: SpaceId, sessions: Collection[SessionId]
     ) -> set[SessionId]:

@@ -189,6 +189,10 @@ class Leasing:
         leases = await self.enter(identity, message, message.wait_s)
         if message.term != leases.term:
             return EventsReply(leases.term)
+        if max((message.version, *(version for _, version in message.held))) > leases.rules.version:
+            # The machine has returned to a snapshot. The mount would take new recalls for old ones, and ignore them.
+            await self._fencing.fence_now(identity.space, leases, message.session)
+            raise fenced()
         leases.declare(message)
         member = leases.members[message.session]
         member.knows_uploads, member.received = message.knows_uploads, message.version

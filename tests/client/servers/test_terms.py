@@ -8,8 +8,8 @@ import pytest
 import trio
 
 from cloudverge_client.servers.contact import Contact
-from cloudverge_client.servers.leases import Leases
-from cloudverge_protocol.messages import AcquireReply, SessionRef
+from cloudverge_client.servers.leases import GIVE_UP, Leases
+from cloudverge_protocol.messages import AcquireReply, Recall, SessionRef
 
 pytestmark = pytest.mark.trio
 FOLDER = 7
@@ -81,3 +81,14 @@ async def test_a_session_that_was_opened_again_takes_the_leases_of_a_lower_term(
     await leases.release((FOLDER,))
     await leases.acquire((FOLDER,))
     assert leases.may_change(FOLDER)
+
+
+async def test_a_running_session_obeys_the_recalls_of_a_lower_term():
+    leases = leases_with(SimpleNamespace(), Mock())
+    leases.begin_term(9)
+    leases.known.told(9 << 32, ())
+    leases.known.granted_to_change(FOLDER, (9 << 32) + 1)
+    leases.begin_term(1)
+    assert leases.may_change(FOLDER)
+    leases.give_back(Recall((1 << 32) + 1, GIVE_UP, (FOLDER,)), (), ())
+    assert not leases.may_read(FOLDER)

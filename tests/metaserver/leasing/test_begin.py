@@ -7,6 +7,7 @@ import pytest
 from cloudverge_metaserver.database.restored import _TERM as RESTORED_TERM
 from cloudverge_metaserver.leasing.spaceleases import QUIET_S
 from cloudverge_metaserver.upkeep.orphans import Reaper
+from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.messages import WHOLE_SPACE, Events, Recall
 from cloudverge_protocol.operations import Unlink
 from tests.fixtures.wiring import lone_leasing
@@ -99,3 +100,14 @@ async def test_a_week_after_a_restore_a_rollback_leads_to_no_lower_term(world, d
     await world.sql("update meta.spaces set home_epoch = $1 returning 1", restored - week_s)
     world.leasing = lone_leasing(world.database, 10.0)
     assert restored - week_s // 2 < (await ann.events(0.0)).term < restored
+
+
+@pytest.mark.parametrize("knows", ["a recall", "a lease"])
+async def test_a_mount_that_knows_versions_of_a_lost_time_is_fenced_and_delays_nobody(device, knows):
+    ann, bob = await device(), await device()
+    later = (await ann.acquire(change=(WHOLE_SPACE,))).change[0][1] + 5
+    ann.version = later if knows == "a recall" else 0
+    with pytest.raises(CloudVergeError) as raised:
+        await ann.events(0.0, held=((WHOLE_SPACE, later),) if knows == "a lease" else ())
+    assert raised.value.code == Code.FENCED
+    assert (await bob.acquire(change=(WHOLE_SPACE,))).change
