@@ -20,7 +20,7 @@ pytestmark = [pytest.mark.slow, pytest.mark.timeout(1000)]
 ROOT = Path(__file__).parents[2]
 MODULES = Path("/usr/lib/uml/modules")
 WITHIN_S = 900
-FILES = ("test_pagecache", "test_binding", "test_replay")
+FILES = ("test_pagecache", "test_binding", "test_replay", "test_paths")
 LEFT_OUT = (
     "cluster",  # PostgreSQL starts too slowly there
     "large_folder",  # thousands of files
