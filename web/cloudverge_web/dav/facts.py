@@ -108,16 +108,17 @@ class Facts:
         if not visit.opened[files].grant:
             wanted.pop(ROOT_INODE, None)
         sizes = {ino: self._known[key] for ino, key in wanted.items() if key in self._known}
-        if missing := list(wanted.keys() - sizes.keys()):
+        if len(wanted) == 1:
+            # Before a sync app downloads a new folder, it asks for that one's size alone, to warn of a large download.
+            # Lists do without, or each change in a very large folder would have all of it counted.
+            [(ino, key)] = wanted.items()
+            if sizes.setdefault(ino, NOT_COUNTED) == NOT_COUNTED:
+                with suppress(Unavailable):  # it takes too long
+                    sizes[ino] = self._known[key] = (await self._count(files, [ino], whole=True)).get(ino, 0)
+        elif missing := list(wanted.keys() - sizes.keys()):
             found = await self._count(files, missing)
             for ino in missing:
                 sizes[ino] = self._known[wanted[ino]] = found.get(ino, 0)
-        # Before a sync app downloads a new folder, it asks for that one's size alone, to warn of a large download.
-        # Lists do without, or each change in a very large folder would have all of it counted.
-        if list(sizes.values()) == [NOT_COUNTED]:
-            [(ino, key)] = wanted.items()
-            with suppress(Unavailable):  # it takes too long
-                sizes[ino] = self._known[key] = (await self._count(files, [ino], whole=True)).get(ino, 0)
         self._sizes.update(((files, ino), size) for ino, size in sizes.items())
 
     async def _count(self, files: Files, inos: list[int], *, whole: bool = False) -> dict[int, int]:
