@@ -23,6 +23,7 @@ async def missing_without(*silent):
 
     content = Mock(is_recovering=False, read_extent=read_extent)
     content.cached_pieces.return_value = content.unstored_pieces.return_value = []
+    content.spilled_pieces.return_value = []
     extents = [Extent(offset=100 * at, length=100, chunk=at + 1, chunk_offset=0) for at in range(6)]
     plan = _Plan(5, 600, extents, (), Ranges([(0, 600)]), True, Ranges([(100, 600)]))
     return await _Copier(content, needs_uploaded=False).copy(plan, io.BytesIO())

@@ -70,7 +70,9 @@ def test_backups_need_only_the_database_and_a_check_needs_no_mount(make_cluster,
     wait_until(lambda: not status("--check")[0], 60, "all is well", every_s=0.5)
     told = json.loads(status("--json")[1])
     assert "there is no complete backup" in told["clusters"][0].pop("backup")
-    assert told["clusters"] == [{"folder": str(cluster.home), "state": "running", "problems": []}]
+    assert told["clusters"] == [
+        {"folder": str(cluster.home), "state": "running", "problems": [], "notices": []}
+    ]
     cluster.sql("update meta.offsite set trouble = 'it is full'")
     expect_problem(status, "the last backup failed")
 

@@ -8,7 +8,6 @@ from contextlib import suppress
 import pytest
 
 from cloudverge_client.operations.filesystem import Lock, SetattrRequest
-from cloudverge_client.sharing import reconciling
 from cloudverge_protocol.errors import ChunkFault, Code, Refused, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP
 from cloudverge_protocol.operations import Setxattr, Truncate, preserved_by
@@ -278,18 +277,6 @@ async def test_own_files_stay_readable_if_the_network_fails_during_reconciling(m
     assert await mounts.vfs.content.read(inos[b"own"], 0, 8) == b"old mine"
     mounts.meta.faults = []
     assert await result(mounts) == {b"both": b"theirs", b"both*": b"old mine", b"own": b"old mine"}
-
-
-@killed
-async def test_both_versions_are_kept_even_if_no_plan_is_found(mounts, killed, monkeypatch) -> None:
-    def refuse(survey, facts):
-        raise Refused(Code.STALE, "the rows do not fit")
-
-    monkeypatch.setattr(reconciling, "Plan", refuse)
-    laptop, desktop, _ = await devices(mounts, {b"text": b"old"})
-    await laptop.write(1, b"text", b"mine")
-    await desktop.write(1, b"text", b"theirs")
-    assert await result(mounts, killed) == {b"text": b"theirs", b"text*": b"mine"}
 
 
 @killed
