@@ -19,7 +19,7 @@ def working_in(mount):
     folder = mount / "project/src"
     folder.mkdir(parents=True)
     (mount / "inbox").mkdir()
-    binary = shutil.copy(shutil.which("sleep"), folder / "sleep")
+    binary = shutil.copy("/bin/sleep", folder / "sleep")
     (folder / "main.c").write_text("one")
     mount.sync()
     with (
