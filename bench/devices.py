@@ -138,7 +138,10 @@ def percentiles(checks: Checks, what: str, times_s: list[float], p50_ms: float, 
 
 
 def elsewhere(devices: Devices, checks: Checks) -> None:
-    """Unpacking and reading while another device works in another folder."""
+    """Unpacking and reading while another device works in another folder, and while it pauses.
+
+    Names are brief in both cases. ``paths`` compares with a device that is really alone.
+    """
     ann, bob = devices.mounts[:2]
     repository = new_repository(ann / "repository")
     works: dict[str, Callable[[str], float]] = {
