@@ -2,7 +2,8 @@
 
 Requests on one connection are sent in the order of ``begin``, even if they arrive while it is being opened. The chain
 relies on this. A broken connection is opened again for the next request. All waiting is limited: ``CONNECT_S`` to
-connect, ``PROGRESS_S`` for an answer.
+connect, ``PROGRESS_S`` for an answer. A server of the same machine is reached without TLS
+(``cloudverge_wire.localsocket``).
 
 The mount chooses the next server of a chain. Its ticket lists the permitted places (``rights``). In addition,
 ``hosts`` from the metaserver prevents connections (which carry our server ticket) to other machines.
@@ -70,6 +71,7 @@ class Link:
             self._client = await FrameClient.connect(
                 host, port, self._hello, ssl=self._ssl, timeout_s=CONNECT_S
             )
+            self._client = await self._client.prefer_local(CONNECT_S)
         except CloudVergeError as error:
             self._give_up(error)
         except Exception as error:  # a malformed address from the caller

@@ -130,6 +130,7 @@ class Member(ABC):
             shares=Shares(caller_of, USER_BYTES),
             callers=Callers(caller_of),
             clock=self.clock.now_s,
+            also_locally=self._security.server is not None,  # without TLS, loopback costs little more
         )
 
     async def close(self) -> None:
@@ -155,7 +156,8 @@ class Member(ABC):
         member = self.home.membership
         assert member is not None
         name = f"chunkserver-{member.server}"
-        return HelloReply(PROTOCOL_VERSION, member.cluster, member.history, name, time.time_ns())
+        local = self._frames.local_socket if self._frames else ""
+        return HelloReply(PROTOCOL_VERSION, member.cluster, member.history, name, time.time_ns(), (), local)
 
 
 class ChunkServer(Member):

@@ -15,7 +15,8 @@ Reading order:
 4. ``metrics``: for Prometheus; ``sharedfiles``: how servers name a file that is shared with a user
 5. ``database``, ``dsn``, ``arraytypes``,
    ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL
-6. ``process``, ``arguments``, ``apart``, ``logging``, ``listen``, ``accept``, ``jointoken``, ``certificatenames``
+6. ``process``, ``arguments``, ``apart``, ``logging``, ``listen``, ``localsocket``, ``accept``, ``jointoken``,
+   ``certificatenames``
 7. ``publicurl``, ``relayed``: the one address
 8. ``serviceusers``, ``handover``, ``unprivileged``, ``reach``: how root starts a server as another user
 9. ``enrolment``: how a node on another machine gets and renews its certificate

@@ -1,9 +1,10 @@
-"""Accepts TCP connections, and limits how many an address may have.
+"""Accepts connections, and limits how many an address may have.
 
 Connections cost memory and a file each, before their callers have shown any right. So each address gets at most
 ``PER_ADDRESS`` of them, and a TLS handshake must be complete after ``TLS_WITHIN_S``. Further connections are closed.
 
 A connection from the relay counts for the address in its preface (see ``relayed``).
+A Unix socket admits only the server's own user (see ``localsocket``).
 """
 
 import asyncio
@@ -19,6 +20,7 @@ from typing import Final
 
 import structlog
 
+from cloudverge_wire.localsocket import check_user
 from cloudverge_wire.relayed import MAGIC, PREFACE_BYTES, address_in
 
 PER_ADDRESS: Final = 1024
@@ -88,13 +90,21 @@ class Acceptor:
                 log.warning("a connection could not be accepted", why=str(error))
                 await asyncio.sleep(PAUSE_S)
                 continue
-            leave = self._enter(name[0])
+            leave = self._enter_locally(sock) if sock.family == socket.AF_UNIX else self._enter(name[0])
             if leave is None:
                 sock.close()
                 continue
             task = asyncio.ensure_future(self._start(sock, leave))
             self._starting.add(task)
             task.add_done_callback(self._starting.discard)
+
+    def _enter_locally(self, sock: socket.socket) -> Leave | None:
+        """None if the caller is another user, or if there are too many connections."""
+        try:
+            check_user(sock)
+        except OSError:
+            return None
+        return self._enter("this machine")
 
     def _enter(self, client: str, *, is_relayed: bool = False) -> Leave | None:
         """None if there are too many connections."""
@@ -121,7 +131,8 @@ class Acceptor:
     async def _start(self, sock: socket.socket, leave: Leave) -> None:
         within_s = TLS_WITHIN_S if self._tls else None
         try:
-            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
+            if sock.family != socket.AF_UNIX:
+                sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
             if self._join_token:
                 leave = await self._after_preface(sock, leave)
             await asyncio.get_running_loop().connect_accepted_socket(

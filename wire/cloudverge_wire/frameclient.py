@@ -21,6 +21,7 @@ from cloudverge_protocol.frames import Frame, FrameReader
 from cloudverge_protocol.messages import ErrorReply, FrameType, Hello, HelloReply, Message
 from cloudverge_wire.limits import WRITE_HIGH_BYTES, write_frame
 from cloudverge_wire.listen import tune_stream
+from cloudverge_wire.localsocket import connect_locally
 
 Reply = tuple[Message, memoryview]
 
@@ -38,6 +39,10 @@ class _Call:
 
     def __init__(self, kind: FrameType, future: "asyncio.Future[Reply]", deadline: float) -> None:
         self.kind, self.future, self.deadline = kind, future, deadline
+
+
+def _is_same_server(one: HelloReply, other: HelloReply) -> bool:
+    return (one.cluster, one.server, one.local_socket) == (other.cluster, other.server, other.local_socket)
 
 
 class FrameClient(asyncio.BufferedProtocol):
@@ -83,6 +88,27 @@ class FrameClient(asyncio.BufferedProtocol):
             client.close()
             raise
         return client
+
+    async def prefer_local(self, timeout_s: float = CONNECT_TIMEOUT_S) -> "FrameClient":
+        """A connection through the server's ``localsocket``, which replaces this unused one. In any doubt, this one."""
+        if self.server is None or not self.server.local_socket:
+            return self
+        try:
+            sock = connect_locally(self.server.local_socket)
+        except OSError:  # the server is on another machine, or it runs as another user
+            return self
+        local = FrameClient(self.address, self._hello)
+        chosen = self
+        try:
+            await self._loop.create_unix_connection(lambda: local, sock=sock)
+            await local._greet(timeout_s)
+            if local.server is not None and _is_same_server(local.server, self.server):
+                chosen = local
+        except (OSError, CloudVergeError):
+            pass
+        finally:
+            (local if chosen is self else self).close()
+        return chosen
 
     async def call(
         self,
@@ -199,6 +225,7 @@ class FrameClient(asyncio.BufferedProtocol):
         sock = transport.get_extra_info("socket")
         if sock is not None:
             tune_stream(sock)
+        if sock is not None and sock.family != socket.AF_UNIX:
             sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_USER_TIMEOUT, UNACKNOWLEDGED_MS)
         transport.set_write_buffer_limits(high=WRITE_HIGH_BYTES)
 

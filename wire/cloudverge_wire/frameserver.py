@@ -10,6 +10,7 @@ import asyncio
 import ssl as tls
 import time
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 from cloudverge_protocol.frames import MAX_FRAME_BYTES
@@ -18,6 +19,7 @@ from cloudverge_wire.accept import Acceptor, Leave
 from cloudverge_wire.admission import Authenticate, Introduce
 from cloudverge_wire.limits import Callers, Shares
 from cloudverge_wire.listen import open_listener, tune_stream
+from cloudverge_wire.localsocket import open_local_listener
 from cloudverge_wire.peer import Answer, Peer
 
 __all__ = ["Answer", "FrameServer", "Peer", "serve_frames"]
@@ -28,13 +30,17 @@ AFTER_TOKEN_S: Final = 60.0
 
 
 class FrameServer:
-    """A listening frame port. ``port`` is the real one; ``peers`` are the current connections."""
+    """A listening frame port. ``port`` is the real one; ``peers`` are the current connections.
+
+    ``local_socket`` is the name of the Unix socket that serves the same requests, if there is one.
+    """
 
     def __init__(self, host: str, port: int) -> None:
         self.host = host
         self.port = port
         self.peers: set[Peer] = set()
-        self._acceptor: Acceptor | None = None
+        self.local_socket = ""
+        self._acceptors: list[Acceptor] = []
         self._looks: asyncio.TimerHandle | None = None
 
     def look(self) -> None:
@@ -48,8 +54,8 @@ class FrameServer:
         """Accept no more connections, answer running requests (for at most ``grace_s``), then close every
         connection.
         """
-        if self._acceptor is not None:
-            self._acceptor.close()
+        for acceptor in self._acceptors:
+            acceptor.close()
         if self._looks is not None:
             self._looks.cancel()
         await asyncio.gather(*(peer.finish(grace_s) for peer in list(self.peers)))
@@ -105,12 +111,13 @@ async def serve_frames(
     frame_bytes: int = MAX_FRAME_BYTES,
     join_token: str = "",
     clock: Callable[[], float] = time.time,
+    also_locally: bool = False,
 ) -> FrameServer:
     """Listen on ``host``:``port`` (0: any) and serve until ``close``.
 
     ``shares`` limits the unanswered requests of a caller, ``callers`` its connections. ``frame_bytes`` is the maximum
     size of a request, header and body. With ``join_token``, the relay can name its clients. Identities expire
-    by ``clock``, which must be the one that ``authenticate`` uses.
+    by ``clock``, which must be the one that ``authenticate`` uses. ``also_locally`` adds a ``localsocket``.
 
     ``authenticate`` returns the caller's identity or raises. If the identity has an attribute ``exp`` (Unix seconds),
     it is valid until then. ``handle(peer, kind, message, body)`` is a plain function, called in the order of arrival.
@@ -126,6 +133,12 @@ async def serve_frames(
         peer.leave = leave
         return peer
 
-    server._acceptor = Acceptor(listener, make, ssl, join_token)
+    server._acceptors.append(Acceptor(listener, make, ssl, join_token))
+    if also_locally:
+        with suppress(
+            OSError
+        ):  # for example, a sandbox forbids Unix sockets; the callers then stay with the port
+            local_listener, server.local_socket = open_local_listener()
+            server._acceptors.append(Acceptor(local_listener, make))
     server.look()
     return server

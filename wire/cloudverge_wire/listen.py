@@ -198,6 +198,9 @@ def _bound(family: int, address: Any) -> socket.socket:  # noqa: ANN401  # it de
 
 def tune_stream(sock: socket.socket) -> None:
     """Set the options of a frame connection: no Nagle delay, large buffers, and keepalive that detects a dead peer."""
+    if sock.family == socket.AF_UNIX:  # it has only this buffer, which the kernel never enlarges by itself
+        sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
+        return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)
     if allows_stream_buffer("wmem_max"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)

@@ -42,6 +42,7 @@ class HelloReply(Message, frozen=True):
     """What this server is. ``now_ns`` is its clock, for diagnosis only.
 
     ``metaservers``: HOST:PORT of each active metaserver, if this is one of several.
+    ``local_socket``: the name of a chunkserver's Unix socket, for the other chunkservers of its machine.
     """
 
     version: int
@@ -50,3 +51,4 @@ class HelloReply(Message, frozen=True):
     server: str
     now_ns: int
     metaservers: tuple[str, ...] = ()
+    local_socket: str = ""
