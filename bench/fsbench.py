@@ -30,7 +30,6 @@ import argparse
 import contextlib
 import fcntl
 import json
-import math
 import mmap
 import os
 import platform
@@ -46,12 +45,12 @@ from pathlib import Path
 
 from asuser import become
 from measure import (
-    DATA,
     RAM,
     TREE,
     MiB,
     TooLong,
     device_flushes,
+    download_source,
     fuse_servers,
     loopback_traffic,
     save_json,
@@ -85,10 +84,7 @@ class Bench:
         with open(blob, "rb") as f:
             self._map = mmap.mmap(f.fileno(), 0, prot=mmap.PROT_READ)
         self.blob = memoryview(self._map)
-        sdist = DATA / f"{TREE}.tar.gz"
-        if not sdist.exists():
-            DATA.mkdir(exist_ok=True)
-            sh(f"cd {DATA} && pip download -q --no-binary :all: --no-deps {TREE.replace('-', '==')}")
+        sdist = download_source(*TREE.split("-"))
         src = RAM / "src"
         if not (src / TREE).exists():
             src.mkdir(exist_ok=True)
@@ -154,11 +150,10 @@ class Bench:
         if flushes:
             m.flushes = device_flushes(self.a.disk) - flushes
 
-    def latencies_ms(self, step: Callable[[], object]) -> list[float]:
-        """Repeat a step that flushes. If the scale limits the time, a slow system stops early, but not before three."""
+    def latencies_ms(self, step: Callable[[], object], count: int, limit_s: float) -> list[float]:
+        """Repeat a step that flushes. A slow system stops after ``limit_s``, but not before three steps."""
         times: list[float] = []
-        limit_ms = self.p.get("fsyncs_s", math.inf) * 1000
-        while len(times) < self.p["fsyncs"] and (len(times) < 3 or sum(times) < limit_ms):
+        while len(times) < count and (len(times) < 3 or sum(times) < limit_s * 1000):
             began = time.perf_counter()
             step()
             times.append((time.perf_counter() - began) * 1000)

@@ -3,6 +3,7 @@
 import contextlib
 import json
 import os
+import runpy
 import subprocess
 import time
 from collections.abc import Iterable
@@ -13,6 +14,7 @@ GiB = 1 << 30
 DATA = Path("/tmp/bench-data")  # downloads, kept
 RAM = Path("/dev/shm/fsbench")  # prepared inputs, on tmpfs
 TREE = "Django-5.1"
+P99_SAMPLES = 300
 PATIENCE = 3.0  # seconds until two_client gives up on one file
 
 
@@ -34,6 +36,24 @@ def sh(cmd, **kw):
 def percentile(xs, p):
     xs = sorted(xs)
     return xs[min(len(xs) - 1, int(len(xs) * p / 100))]
+
+
+def p99(xs):
+    """None for too few samples: of 50, the 99th percentile would only be the slowest one."""
+    return percentile(xs, 99) if len(xs) >= P99_SAMPLES else None
+
+
+def download_source(name: str, version: str) -> Path:
+    """The source archive of a package on PyPI.
+
+    pip runs the package's build tools to read its name. Those come as wheels, because an older pip, such as Debian's,
+    may fail to build them. An environment made by Debian's Python has no pip of its own, so ``devenv`` finds one.
+    """
+    archive = DATA / f"{name}-{version}.tar.gz"
+    if not archive.exists():
+        pip = runpy.run_path(str(Path(__file__).resolve().parents[1] / "devenv.py"))["pip_command"]()
+        sh([*pip, "download", "-q", "--no-binary", name, "--no-deps", "-d", DATA, f"{name}=={version}"])
+    return archive
 
 
 def write_file(path, data, fsync=True):

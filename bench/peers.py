@@ -5,6 +5,7 @@
   peers.py bench [NAME ..] [--rounds N] [--scale tiny|small|medium|full] [--only GROUPS] [--out DIR]
                  [--first-round N] [--repeats N] [--disk DIR] [--settle SECONDS] [--measure SECONDS]
   peers.py network [NAME ..] [--round-trip-ms 1,20] [--mbit N] [--socket-limit BYTES] [the options of bench]
+  peers.py compare [--out DIR]
   peers.py start|remount|mount_second|umount_second|stop NAME
   peers.py crowd NAME [--scale ..]
   peers.py report DIR
@@ -17,6 +18,9 @@ its releases. They add to the results that DIR has. Each group is saved at once:
 
 ``network`` does the same with servers and clients at the two ends of a ``packetline``. CloudVerge then uses TLS.
 Each round trip has a folder in DIR, and a table in which limit-tcp is one plain TCP connection.
+
+``compare`` runs this checkout and the last release in turns for at most ten minutes: streams, small files and fsync
+on loopback, and a stream at 20 ms. It names the rows that are more than a fifth worse, and then exits with 1.
 
 All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME, or below --disk; the clients mount at
 /tmp/mnt-NAME. Everything started is put in one cgroup per peer: it gives the CPU time of all servers and clients,
@@ -34,6 +38,7 @@ import signal
 import subprocess
 import sys
 import time
+from collections.abc import Iterator
 from itertools import product
 from pathlib import Path
 
@@ -43,7 +48,8 @@ from idle import IDLE_GROUPS, Plan
 from measure import save_json
 from network import Network, open_network
 from peer import HERE, Conditions, warm_memory
-from report import competing_medians, fmt, notes, table
+from regressions import regressions
+from report import collect, competing_medians, fmt, notes, table
 from systems import PEERS, RELEASED, Local, system
 from workloads import GROUP_METRICS, SCALES
 
@@ -61,6 +67,8 @@ DEFAULT = [
 ]
 NETWORK_DEFAULT = ["cloudverge", "moosefs-g2", "juicefs-s3", "sshfs"]
 NETWORK_GROUPS = "project,stream,fsync,sqlite"
+COMPARE_GROUPS, COMPARE_ROUND_TRIP_MS = "seq,fsync,tree", 20
+COMPARE_ROUNDS, COMPARE_S = 7, 540
 PEER_COMMANDS = ["start", "remount", "mount_second", "umount_second", "stop"]
 
 
@@ -175,6 +183,44 @@ def bench(names, a, network: Network | None = None):
         write_chart(a.out, a.out / "chart.svg")
 
 
+def compare(a: argparse.Namespace) -> int:
+    """Returns the exit status. Each round starts new processes, because two processes of one version differ, too."""
+    names, ends = ["cloudverge", RELEASED[-1]], time.monotonic() + COMPARE_S
+    near, far = a.out / "loopback", a.out / f"{COMPARE_ROUND_TRIP_MS}ms"
+    if near.exists() or far.exists():
+        sys.exit(f"{a.out} has the results of another run: name a new folder with --out")
+    near.mkdir(parents=True)
+    on_loopback = argparse.Namespace(**vars(a) | dict(out=near, only=COMPARE_GROUPS, scale="small"))
+    on_network = argparse.Namespace(**vars(a) | dict(only="stream", scale="tiny"))
+    for number in range(1, COMPARE_ROUNDS + 1):
+        began = time.monotonic()
+        run_round(names, on_loopback, number, None)
+        with open_network([COMPARE_ROUND_TRIP_MS], 1000, None) as network:
+            run_round(names, on_network, number, network)
+        if time.monotonic() + (time.monotonic() - began) > ends:  # another round would not fit
+            break
+    found = []
+    for folder, groups in ((near, on_loopback.only), (far, on_network.only)):
+        print(f"\n## {folder.name}", table(folder, names[0], names[1:]), sep="\n\n")
+        found += [f"{folder.name}: {sentence}" for sentence in worse_rows(folder, *names, groups.split(","))]
+    verdict = (
+        "These rows failed, or are more than a fifth worse:"
+        if found
+        else "No row is more than a fifth worse."
+    )
+    print(f"\nCompared with {names[1]} in {number} rounds. {verdict}", *found, sep="\n  ")
+    return 1 if found else 0
+
+
+def worse_rows(folder: Path, ours: str, released: str, groups: list[str]) -> Iterator[str]:
+    values, errors, _ = collect(folder)
+    for group, name in product(groups, (ours, released)):
+        if group in errors[name] or not values[name].keys() & GROUP_METRICS[group].keys():
+            yield f"the group {group} failed for {name}: {errors[name].get(group, 'it did not run')}"
+    for group in groups:
+        yield from regressions(values[ours], values[released], GROUP_METRICS[group])
+
+
 def round_trips_in(folder: Path) -> dict[float, Path]:
     return dict(sorted((float(each.name.removesuffix("ms")), each) for each in folder.glob("*[0-9]ms")))
 
@@ -203,7 +249,7 @@ def parser():
         prog="./dev bench", description=__doc__, formatter_class=argparse.RawDescriptionHelpFormatter
     )
     ap.add_argument(
-        "command", choices=["list", "bench", "network", *PEER_COMMANDS, "crowd", "report", "chart"]
+        "command", choices=["list", "bench", "network", "compare", *PEER_COMMANDS, "crowd", "report", "chart"]
     )
     ap.add_argument("names", nargs="*")
     ap.add_argument("--rounds", type=int, default=3, help="how often each system runs; default: 3")
@@ -242,6 +288,10 @@ def arguments():
         ap.error(f"unknown system {unknown[0]}: ./dev bench list names all")
     if unknown := [g for g in (a.only or "").split(",") if g and g not in GROUP_METRICS]:
         ap.error(f"unknown group {unknown[0]}: choose from {','.join(GROUP_METRICS)}")
+    if a.command == "compare":
+        if a.names or a.only or a.scale:
+            ap.error("compare has fixed systems, groups and sizes; the command bench lets you choose them")
+        a.out = a.out or HERE / "results" / time.strftime("%Y-%m-%d-compare-%H%M%S")
     if a.command == "network":
         if unable := [n for n in a.names if not PEERS[n].runs_on_network]:
             ap.error(f"{unable[0]} runs only on loopback")
@@ -269,6 +319,8 @@ def main():
         print(json.dumps(crowd(system(a.names[0], conditions), SCALES[a.scale]["crowd"])))
     elif a.command == "bench":
         bench(a.names or DEFAULT, a)
+    elif a.command == "compare":
+        sys.exit(compare(a))
     elif a.command == "network":
         with open_network(a.round_trip_ms or [1, 20], a.mbit or 1000, a.socket_limit) as network:
             bench(a.names or NETWORK_DEFAULT, a, network)

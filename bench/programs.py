@@ -5,6 +5,7 @@ from __future__ import annotations
 import contextlib
 import ctypes
 import errno
+import math
 import multiprocessing
 import os
 import random
@@ -95,7 +96,8 @@ def w_sqlite(b: Bench, r: int) -> Metrics:
     with contextlib.closing(sqlite3.connect(b.dir / f"sqlite-{r}", isolation_level=None)) as database:
         database.execute("create table notes (note)")
         with b.traffic() as wire, b.clock() as committing:
-            times = b.latencies_ms(lambda: database.execute("insert into notes values (randomblob(100))"))
+            commit = lambda: database.execute("insert into notes values (randomblob(100))")
+            times = b.latencies_ms(commit, b.p["commits"], b.p.get("commits_s", math.inf))
     return dict(
         sqlite_commits=len(times) / committing.s,
         sqlite_commit_p50=percentile(times, 50),

@@ -9,7 +9,7 @@ import time
 from pathlib import Path
 
 from juicefs import JuiceFS, JuiceFSOnS3
-from measure import DATA, write_file
+from measure import DATA, download_source, write_file
 from ours import RELEASES, CloudVerge, Noop, OneMachine, Released, Unprivileged
 from peer import ADDR, Conditions, Peer, deb_version, out, wait
 from seaweedfs import SeaweedFS
@@ -195,22 +195,7 @@ p.main()
             subprocess.run([sys.executable, "-m", "venv", self.venv], check=True)
         subprocess.run([self.venv / "bin/pip", "install", "-q", "pyfuse3==3.5.0"], check=True)
         if not self.src.exists():
-            DATA.mkdir(exist_ok=True)
-            subprocess.run(
-                [
-                    "pip",
-                    "download",
-                    "-q",
-                    "--no-binary",
-                    "pyfuse3",
-                    "--no-deps",
-                    "-d",
-                    DATA,
-                    "pyfuse3==3.5.0",
-                ],
-                check=True,
-            )
-            with tarfile.open(f"{self.src}.tar.gz") as t:
+            with tarfile.open(download_source("pyfuse3", "3.5.0")) as t:
                 t.extractall(DATA)
 
     def mount(self, m):

@@ -10,30 +10,31 @@ import time
 from pathlib import Path
 
 from everyday import w_project, w_stream
-from measure import PATIENCE, GiB, MiB, TooLong, percentile, read_file, sh, write_file
+from measure import P99_SAMPLES, PATIENCE, GiB, MiB, TooLong, p99, percentile, read_file, sh, write_file
 from programs import w_copy, w_holes, w_shuffled, w_sqlite
 
 # sub: the folders of the source tree that are used. Those of "medium" have 977 files, and about as many for each
 # folder as the whole tree. crowd: the numbers of mounts. stored and spaces: see idle.py.
 SCALES = {
     "full": dict(
-        seq=512 * MiB, rnd=256 * MiB, fio_s=6, fsyncs=200, md=5000, ren=2000, par=64 * MiB, vis=100,
+        seq=512 * MiB, rnd=256 * MiB, fio_s=6, commits=200, md=5000, ren=2000, par=64 * MiB, vis=300,
         sub=("",), crowd=(4, 40),
         copy=GiB, samples=3000, holes=3200, stored=500 * MiB, spaces=30,
     ),
     "medium": dict(
-        seq=256 * MiB, rnd=128 * MiB, fio_s=4, fsyncs=200, md=2000, ren=1000, par=64 * MiB, vis=40,
+        seq=256 * MiB, rnd=128 * MiB, fio_s=4, commits=200, md=2000, ren=1000, par=64 * MiB, vis=40,
         sub=("django/conf", "django/contrib/admin"), crowd=(4, 40),
         copy=GiB, samples=3000, holes=3200, stored=500 * MiB, spaces=30,
     ),
     "small": dict(
-        seq=64 * MiB, rnd=32 * MiB, fio_s=3, fsyncs=50, md=500, ren=200, par=8 * MiB, vis=20,
+        seq=64 * MiB, rnd=32 * MiB, fio_s=3, commits=50, md=500, ren=200, par=8 * MiB, vis=20,
         sub=("django/db",), crowd=(2, 4),
         copy=64 * MiB, samples=200, holes=400, stored=50 * MiB, spaces=2,
     ),
 }  # fmt: skip
-# For a network, where other systems need up to a second for each file. fsyncs_s: see Bench.latencies_ms.
-SCALES["tiny"] = SCALES["small"] | dict(sub=("django/template",), fsyncs_s=1.5)
+# For a network, where other systems need up to a second for each file. commits_s: see Bench.latencies_ms.
+SCALES["tiny"] = SCALES["small"] | dict(sub=("django/template",), commits_s=1.5)
+FSYNCS_S = 15  # a system that needs longer for the calls of a p99 gets none
 # group: {metric: (unit, bigger is better)}
 GROUP_METRICS = {
     "project": {
@@ -59,6 +60,7 @@ GROUP_METRICS = {
         "rand_write_4k": ("IOPS", True),
     },
     "fsync": {
+        "fsync_4k_first": ("ms", False),
         "fsync_4k_p50": ("ms", False),
         "fsync_4k_p99": ("ms", False),
         "fsync_flushes": ("flushes/fsync", False),
@@ -192,15 +194,20 @@ def w_rand(b, r):
 
 
 def w_fsync(b, r):
+    """The first call of a new mount must connect to the servers, so it has a row of its own."""
+    b.cold()
     fd, block = os.open(b.dir / f"fsync-{r}", os.O_CREAT | os.O_WRONLY), bytes(b.data(4096, r))
+    save = lambda: (os.write(fd, block), os.fsync(fd))
     try:
+        (first,) = b.latencies_ms(save, 1, FSYNCS_S)
         with b.clock() as m:
-            lat = b.latencies_ms(lambda: (os.write(fd, block), os.fsync(fd)))
+            lat = b.latencies_ms(save, P99_SAMPLES, FSYNCS_S)
     finally:
         os.close(fd)
     return dict(
+        fsync_4k_first=first,
         fsync_4k_p50=percentile(lat, 50),
-        fsync_4k_p99=percentile(lat, 99),
+        fsync_4k_p99=p99(lat),
         fsync_flushes=m.flushes and m.flushes / len(lat),
     )
 
@@ -391,9 +398,9 @@ def visibility(b, r):
     ms = lambda xs: [x[0] for x in xs]
     return dict(
         visible_new_p50=percentile(ms(new), 50),
-        visible_new_p99=percentile(ms(new), 99),
+        visible_new_p99=p99(ms(new)),
         visible_update_p50=percentile(ms(upd), 50),
-        visible_update_p99=percentile(ms(upd), 99),
+        visible_update_p99=p99(ms(upd)),
         handover_new_p50=percentile([x[3] for x in new], 50),
         handover_update_p50=percentile([x[3] for x in upd], 50),
         new_not_at_once=100 * sum(not x[1] for x in new) / len(new),
