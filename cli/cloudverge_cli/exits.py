@@ -17,12 +17,11 @@ callers cannot find out what exists. ``cv doctor`` has meanings of its own for 3
 """
 
 import importlib.util
+import io
 import json
 import shlex
 import sys
-from importlib.metadata import distribution
 
-from cloudverge_host.systemd import is_packaged
 from cloudverge_protocol.errors import (
     ChunkFault,
     CloudVergeError,
@@ -31,7 +30,9 @@ from cloudverge_protocol.errors import (
     ProtocolFault,
     Refused,
     Unavailable,
+    file_error,
 )
+from cloudverge_protocol.terminaltext import clean_lines
 
 PROBLEM_FOUND = 3
 INTERRUPTED = 130
@@ -60,6 +61,24 @@ def exit_code(error: CloudVergeError) -> int:
     return next((code for kind, code in _EXITS if isinstance(error, kind)), 1)
 
 
+def report(program: str, error: CloudVergeError | OSError) -> int:
+    """Print the error that has ended a command; returns the exit code."""
+    fault = error if isinstance(error, CloudVergeError) else file_error(error)
+    return complain(program, fault.message, exit_code(fault))
+
+
+def complain(program: str, message: str, code: int) -> int:
+    """Print an error; returns the exit code."""
+    print(f"{program}: {clean_lines(message, sys.argv)}", file=sys.stderr)
+    return code
+
+
+def print_any_name() -> None:
+    """Let stdout take file names, which can have any bytes, in every locale."""
+    if isinstance(sys.stdout, io.TextIOWrapper):
+        sys.stdout.reconfigure(errors="surrogateescape")
+
+
 def is_foreign(error: ModuleNotFoundError) -> bool:
     """Whether a library is missing. If a module of ours is missing, this is a bug."""
     return not (error.name or "cloudverge").startswith("cloudverge")
@@ -67,6 +86,8 @@ def is_foreign(error: ModuleNotFoundError) -> bool:
 
 def missing_extra(command: str, module: str, missing: str | None) -> str:
     """The message for a command whose library is not installed."""
+    from cloudverge_host.systemd import is_packaged  # slow to import
+
     if is_packaged():
         return f"{command} needs the package cloudverge-server, which is not installed: install it with apt"
     extra = _EXTRA_OF_ROOM.get(module) or _EXTRA_OF_ROOM.get(module.partition(".")[0], "server")
@@ -79,14 +100,21 @@ def _installer() -> str:
     python = shlex.quote(sys.executable)
     if importlib.util.find_spec("pip") is not None:
         return f"{python} -m pip install"
-    if (distribution("cloudverge").read_text("INSTALLER") or "").strip() == "uv":
+    if _noted("INSTALLER").strip() == "uv":
         return f"uv pip install --python {python}"
     return f"pip --python {python} install"
 
 
+def _noted(name: str) -> str:
+    """A file that the installer has written about our package; "" if there is none."""
+    from importlib.metadata import distribution  # slow to import
+
+    return distribution("cloudverge").read_text(name) or ""
+
+
 def _origin() -> str:
     """The clone or wheel from which this program was installed, for pip; "" if it was an index."""
-    recorded = distribution("cloudverge").read_text("direct_url.json")
+    recorded = _noted("direct_url.json")
     origin = json.loads(recorded) if recorded else {}
     url = origin.get("url", "")
     if vcs := origin.get("vcs_info"):  # the same commit, so that adding an extra is not an upgrade

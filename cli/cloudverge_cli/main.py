@@ -1,16 +1,21 @@
-"""The command ``cv``: builds the app from the installed verbs, and imports only the chosen one."""
+"""The command ``cv``: builds the app from the installed verbs, and imports only the chosen one.
+
+Installed scripts import this module by its name before any work. So it imports typer only after ``shortcuts`` and
+``completing`` have declined the command line.
+"""
 
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import Any, Final
-
-import typer
+from typing import TYPE_CHECKING, Any, Final
 
 from cloudverge_cli.catalog import Verb, installed_verbs
-from cloudverge_cli.exits import INTERRUPTED, is_foreign, missing_extra
-from cloudverge_cli.running import complain, new_app, run_app
-from cloudverge_cli.tasks import VerbsByTask
+from cloudverge_cli.completing import COMPLETE_VARIABLE, complete_verb
+from cloudverge_cli.exits import INTERRUPTED, complain, is_foreign, missing_extra
+from cloudverge_cli.shortcuts import run_shortcut
+
+if TYPE_CHECKING:
+    import typer
 
 # Commands that people guess. The most similar verb would be a wrong hint.
 GUESSES: Final = {
@@ -27,11 +32,18 @@ WRONG_USAGE: Final = 2
 
 def main() -> None:
     """Entry point of ``cv``."""
-    sys.exit(run(sys.argv[1:], installed_verbs()))
+    arguments = sys.argv[1:]
+    if os.environ.get(COMPLETE_VARIABLE):
+        code = None if arguments else complete_verb(os.environ, installed_verbs)
+    else:
+        code = run_shortcut(arguments)
+    sys.exit(run(arguments, installed_verbs()) if code is None else code)
 
 
 def run(arguments: Sequence[str], verbs: dict[str, Verb]) -> int:
     """Run one command line; returns the exit code. Errors are one line on stderr."""
+    from cloudverge_cli.running import run_app
+
     if arguments and arguments[0] == "help":
         arguments = [*(word for word in arguments[1:] if not word.startswith("-")), "--help"]
     if arguments and (guess := arguments[0]) in GUESSES and guess not in verbs:
@@ -58,8 +70,11 @@ def _being_completed() -> list[str]:
     return typed.split()[1:]
 
 
-def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> typer.Typer:
+def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> "typer.Typer":
     """The typer app: the chosen verb completely, the others only with name and help."""
+    from cloudverge_cli.running import new_app
+    from cloudverge_cli.tasks import VerbsByTask
+
     app = new_app("CloudVerge: a network filesystem. cvmount ~/cloud mounts your space; cv does the rest.")
     app.callback(cls=VerbsByTask)(_nothing)
     for verb in verbs.values():
@@ -70,7 +85,9 @@ def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = 
     return app
 
 
-def _add(app: typer.Typer, name: str, loaded: Callable[..., Any] | typer.Typer) -> None:
+def _add(app: "typer.Typer", name: str, loaded: "Callable[..., Any] | typer.Typer") -> None:
+    import typer
+
     if isinstance(loaded, typer.Typer):
         app.add_typer(loaded, name=name)
     else:

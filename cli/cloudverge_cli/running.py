@@ -4,7 +4,6 @@ These are ``-h``, ``--version``, complete lines of help, completion by the shell
 with an exit code.
 """
 
-import io
 import re
 import sys
 from collections.abc import Sequence
@@ -14,8 +13,8 @@ from typing import Annotated, Any, Final, TypeAlias
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
 
-from cloudverge_cli.exits import exit_code
-from cloudverge_protocol.errors import CloudVergeError, file_error
+from cloudverge_cli.exits import complain, print_any_name, report
+from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.refusals import plain_complaint
 from cloudverge_protocol.terminaltext import clean_lines
 
@@ -26,8 +25,7 @@ _KINDS: Final = {"str": "TEXT", "path": "PATH", "int": "N", "float": "NUMBER"}  
 
 def run_app(app: typer.Typer, program: str, arguments: Sequence[str]) -> int:
     """Run ``arguments`` of ``program``; returns the exit code."""
-    if isinstance(sys.stdout, io.TextIOWrapper):
-        sys.stdout.reconfigure(errors="surrogateescape")  # file names can have any bytes, in every locale
+    print_any_name()
     try:
         return finished(app)(args=list(arguments), prog_name=program, standalone_mode=False) or 0
     except SystemExit as ended:
@@ -38,11 +36,8 @@ def run_app(app: typer.Typer, program: str, arguments: Sequence[str]) -> int:
         return error.exit_code
     except typer.Abort as aborted:
         return complain(program, f"nothing was done{_after_question(aborted)}", 1)
-    except CloudVergeError as error:
-        return complain(program, error.message, exit_code(error))
-    except OSError as error:
-        fault = file_error(error)
-        return complain(program, fault.message, exit_code(fault))
+    except (CloudVergeError, OSError) as error:
+        return report(program, error)
 
 
 def _after_question(aborted: typer.Abort) -> str:
@@ -51,12 +46,6 @@ def _after_question(aborted: typer.Abort) -> str:
         return ""
     print(file=sys.stderr)
     return "" if sys.stdin.isatty() else ": use --yes to confirm without a terminal"
-
-
-def complain(program: str, message: str, code: int) -> int:
-    """Print an error; returns the exit code."""
-    print(f"{program}: {clean_lines(message, sys.argv)}", file=sys.stderr)
-    return code
 
 
 def new_app(help_text: str = "") -> typer.Typer:

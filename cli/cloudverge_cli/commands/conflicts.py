@@ -5,7 +5,7 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_cli.commands.status import mounts_of
+from cloudverge_cli.commands.syncing import mounts_of
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.journal.conflictlist import UNMOVED, Conflict, ConflictList
 from cloudverge_client.words.units import show_when

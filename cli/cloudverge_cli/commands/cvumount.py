@@ -5,16 +5,16 @@ mount. ``--force`` does not wait, and unmounts even if programs use the mount. A
 """
 
 import contextlib
-import itertools
 import os
 import signal
 import sys
 import time
 from pathlib import Path
-from typing import Any, Final
+from typing import Final
 
 from cloudverge_cli.commands.occupants import occupants, occupants_of_shares
-from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_cli.commands.syncing import synced
+from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_host.mounts import mounted_at
 from cloudverge_host.systemd import service_of
@@ -44,15 +44,6 @@ def find(mountpoint: Path) -> MountRecord | None:
         return None
     known = ", ".join(record.mountpoint for record in all_mounts()) or "nothing"
     raise Refused(Code.NOT_FOUND, f"{mountpoint} is not a CloudVerge mount of yours; mounted are: {known}")
-
-
-def synced(record: MountRecord) -> dict[str, Any]:
-    """Wait until a mount or a share has uploaded everything, and show the progress. Returns its last answer."""
-    answers = ask(Path(record.socket), "sync")
-    first = next(answers)
-    if record.is_idle and not first.get("degraded"):  # so that many of them do not flicker on a terminal
-        return [first, *answers][-1]
-    return show(itertools.chain([first], answers))
 
 
 def drain(record: MountRecord) -> None:

@@ -11,7 +11,7 @@ import typer
 from cloudverge_cli.commands import terminal
 from cloudverge_cli.commands.flags import AsJson
 from cloudverge_cli.commands.inmount import ask_about, located
-from cloudverge_cli.commands.status import mounts_of
+from cloudverge_cli.commands.syncing import mounts_of
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.words.limits import LEAST, limit_in_words, parse_limits
 from cloudverge_client.words.pendingwork import count_in_words, fetching_in_words, size_in_words

@@ -12,8 +12,8 @@ from typing import Annotated, Any, Final, cast
 import typer
 from msgspec.structs import asdict
 
-from cloudverge_cli.commands.cvumount import synced
-from cloudverge_cli.commands.inmount import located, not_mounted, through_link
+from cloudverge_cli.commands import syncing
+from cloudverge_cli.commands.inmount import located
 from cloudverge_cli.commands.localcluster import look_at, named_but_missing
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
@@ -25,9 +25,9 @@ from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_host.clusterfolder import REPORT
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.openvaults import all_vaults
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_mount.process.statefolders import unmounted
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
+from cloudverge_protocol.errors import CloudVergeError
 
 WATCH_EVERY_S: Final = 1.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
@@ -225,39 +225,4 @@ def sync(
     ] = None,
 ) -> None:
     """Wait until everything that you changed so far is stored on the servers."""
-    mounts = mounts_of(path, idle=True)
-    errors = [error for record in mounts if (error := _sync(record))]
-    if path is None:
-        errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unmounted() if each.has_unsent]
-    if errors:
-        raise make_error(errors[0].code, "\n".join(clean(error.message) for error in errors))
-    if not mounts:
-        raise Refused(Code.NOT_FOUND, "nothing is mounted")
-
-
-def _sync(record: MountRecord) -> CloudVergeError | None:
-    """Returns the error, so that the other mounts are synced, too."""
-    try:
-        if reasons := synced(record).get("not_sent"):
-            if len(reasons) > 1:
-                raise Refused(
-                    Code.STALE, f"{reasons[-1]}. Further changes were not sent: cv status lists them"
-                )
-            raise Refused(Code.STALE, f"everything else is uploaded, but {reasons[0]}")
-    except CloudVergeError as error:
-        return make_error(error.code, f"{record.mountpoint}: {error.message}")
-    return None
-
-
-def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
-    """The mount with this path; None: all mounts. Each is followed by its open shares, with ``idle`` by all."""
-    mounts = all_mounts()
-    if path is not None:
-        mounts = [_mount_above(through_link(path, mounts), mounts)]
-    return [each for each in with_shares(mounts) if idle or not each.is_idle or each in mounts]
-
-
-def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:
-    if (record := mount_above(path, mounts)) is not None:
-        return record
-    raise not_mounted(path)
+    syncing.sync(path)

@@ -1,6 +1,6 @@
 """Text for a terminal: the progress of long work, and the text of other users without control characters.
 
-``cvumount`` imports this module, so it must not import typer.
+``cv sync`` imports this module, so it must not import typer.
 """
 
 import sys

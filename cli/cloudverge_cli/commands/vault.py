@@ -8,10 +8,10 @@ from typing import Annotated, Any, Final
 import typer
 
 from cloudverge_cli.commands import prompts
-from cloudverge_cli.commands.cvumount import synced
 from cloudverge_cli.commands.flags import Yes
 from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.past import state_arguments
+from cloudverge_cli.commands.syncing import synced
 from cloudverge_cli.commands.tables import say
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_cli.commands.vaultclosing import close_vault

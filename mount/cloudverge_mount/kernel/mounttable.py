@@ -6,7 +6,6 @@ the mount, so the process would wait for itself.
 
 import errno
 import os
-import subprocess
 from pathlib import Path
 
 from cloudverge_host.mounts import mounted_at
@@ -80,6 +79,8 @@ def unmount_command(path: Path, *, lazy: bool) -> list[str]:
 
 def unmount(path: Path, *, lazy: bool = False) -> None:
     """Unmount ``path``. Raises Refused(BUSY) if a program uses it."""
+    import subprocess  # slow to import, and ``cv sync`` needs only ``resolve``
+
     try:
         ended = subprocess.run(
             unmount_command(path, lazy=lazy),

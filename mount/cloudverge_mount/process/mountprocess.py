@@ -13,7 +13,6 @@ from typing import Final
 
 import structlog
 import trio
-from msgspec.structs import replace
 
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.space import memory
@@ -151,7 +150,7 @@ class MountProcess:
 
     def _list_shares(self, shares: tuple[MountRecord, ...]) -> None:
         """Raises OSError."""
-        record = replace(self._record, shares=shares)
+        record = self._record._replace(shares=shares)
         if self._is_listed and record != self._record:
             write_record(record)
             self._record = record
@@ -164,7 +163,7 @@ class MountProcess:
             try:
                 control = str(own_socket())
                 await nursery.start(self._control_at(control).run)
-                self._record = replace(self._record, socket=control)
+                self._record = self._record._replace(socket=control)
                 listed.enter_context(registered(self._record))
                 if self._shares is not None:
                     await self._shares.listen_again()

@@ -4,27 +4,28 @@ The process of a mount writes the file when the space is mounted, and removes it
 and its socket refuses connections, the next command that reads the file removes it. A command in another pid namespace
 cannot see the process, so it does not list the mount, but it leaves the files alone.
 The folder is private (0700), so its contents are trusted.
+
+``cv sync`` reads the records, and loading msgspec would be a third of its time. So this module uses ``json``.
 """
 
+import json
 import os
 import socket
 import tempfile
 from collections.abc import Iterable, Iterator
 from contextlib import contextmanager
 from pathlib import Path
+from typing import Any, NamedTuple
 
-import msgspec
 import platformdirs
 
-from cloudverge_host.files import write_atomically
 from cloudverge_host.processes import start_time
-from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
 
 SOCKET_PATH_BYTES_MAX = 107
 
 
-class MountRecord(msgspec.Struct, frozen=True):
+class MountRecord(NamedTuple):
     """One mount. ``started`` distinguishes the process from a later one with the same pid.
 
     The account is ``profile_user`` (empty: the owner of the cluster) at ``server_url`` or in ``cluster_folder``.
@@ -49,6 +50,35 @@ class MountRecord(msgspec.Struct, frozen=True):
     shares: tuple["MountRecord", ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
+
+
+def encode_record(record: MountRecord) -> bytes:
+    """A JSON object, which commands of other versions read, too."""
+    return json.dumps(_fields_of(record)).encode()
+
+
+def _fields_of(record: MountRecord) -> dict[str, Any]:
+    return record._asdict() | {"shares": [_fields_of(share) for share in record.shares]}
+
+
+def read_record(file: Path) -> MountRecord | None:
+    """None if the file is missing or damaged. Fields that only a later version knows are ignored."""
+    try:
+        return _record_of(json.loads(file.read_bytes()))
+    except (OSError, ValueError, TypeError, RecursionError):
+        return None
+
+
+def _record_of(fields: dict[str, Any]) -> MountRecord:
+    known = {name: fields[name] for name in MountRecord._fields if name in fields}
+    for name, value in known.items():
+        kind = list if name in ("arguments", "shares") else MountRecord.__annotations__[name]
+        if not isinstance(value, kind):
+            raise TypeError(name)
+    record = MountRecord(**known)
+    return record._replace(
+        arguments=tuple(known.get("arguments", ())), shares=tuple(map(_record_of, known.get("shares", ())))
+    )
 
 
 def is_alive(record: MountRecord) -> bool:
@@ -130,7 +160,9 @@ def registered(record: MountRecord) -> Iterator[None]:
 
 def write_record(record: MountRecord) -> None:
     """Replace the file of a listed mount. Raises OSError."""
-    write_atomically(Path(record.socket).with_suffix(".json"), jsontext.encode(record), is_durable=False)
+    from cloudverge_host.files import write_atomically  # it loads msgspec
+
+    write_atomically(Path(record.socket).with_suffix(".json"), encode_record(record), is_durable=False)
 
 
 def is_listed(record: MountRecord) -> bool:
@@ -157,14 +189,11 @@ def all_mounts() -> list[MountRecord]:
 
 
 def _read(file: Path) -> MountRecord | None:
-    try:
-        record = jsontext.decode(file.read_bytes(), MountRecord)
-    except (OSError, msgspec.DecodeError):
-        return None
-    if is_alive(record):
+    record = read_record(file)
+    if record is None or is_alive(record):
         return record
     # A container can have the folder at another path than the record names.
-    if is_listening(msgspec.structs.replace(record, socket=str(file.with_suffix(".sock")))):
+    if is_listening(record._replace(socket=str(file.with_suffix(".sock")))):
         return None
     for stale in (file, file.with_suffix(".sock"), *(Path(share.socket) for share in record.shares)):
         stale.unlink(missing_ok=True)

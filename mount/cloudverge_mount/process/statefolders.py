@@ -25,8 +25,10 @@ from cloudverge_host.mounts import mounted_at
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
     all_mounts,
+    encode_record,
     is_alive,
     is_listening,
+    read_record,
     with_shares,
 )
 from cloudverge_protocol import jsontext
@@ -121,7 +123,7 @@ def remember(record: MountRecord) -> None:
     """Let commands find the folder of this mount after its end. A full disk must not prevent the mount."""
     folder, links = Path(record.cache_dir), state_root() / "elsewhere"
     with contextlib.suppress(OSError):
-        (folder / "mount.json").write_bytes(jsontext.encode(record))
+        (folder / "mount.json").write_bytes(encode_record(record))
     if folder.parent != state_root():
         with contextlib.suppress(OSError):
             links.mkdir(mode=0o700, parents=True, exist_ok=True)
@@ -163,7 +165,7 @@ def unmounted() -> list[Unmounted]:
     running = with_shares(all_mounts())
     found = []
     for folder in sorted(folders - {Path(each.cache_dir).resolve() for each in running if each.cache_dir}):
-        last = _last_mount(folder)
+        last = read_record(folder / "mount.json")
         is_dead = last is not None and not last.share_of and _is_dead(last, running)
         mountpoint = (last.share_of or last.mountpoint) if last else ""
         each = Unmounted(str(folder), mountpoint, has_unsent(folder), is_dead)
@@ -178,10 +180,3 @@ def _is_dead(last: MountRecord, running: Sequence[MountRecord]) -> bool:
         return False
     there = mounted_at(Path(last.mountpoint))
     return there is not None and there.kind == "fuse.cloudverge"
-
-
-def _last_mount(folder: Path) -> MountRecord | None:
-    try:
-        return jsontext.decode((folder / "mount.json").read_bytes(), MountRecord)
-    except (OSError, msgspec.DecodeError):
-        return None

@@ -14,7 +14,6 @@ from typing import Final, cast
 
 import structlog
 import trio
-from msgspec.structs import replace
 
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.operations.filesystem import FileSystem
@@ -286,8 +285,7 @@ class Share:
     def record(self) -> MountRecord:
         """By which commands find this share."""
         own, place = self._household.record, self.named.place
-        return replace(
-            own,
+        return own._replace(
             mountpoint=str(self.config.mountpoint),
             space=self.named.name,
             cache_dir=str(self.folder or ""),

@@ -1,4 +1,4 @@
-"""The folder beside a mount that has the mountpoints of its shares. ``cvumount`` imports this: it must stay quick."""
+"""The folder beside a mount that has the mountpoints of its shares. ``cv sync`` imports this: it must stay quick."""
 
 import contextlib
 import os
@@ -7,10 +7,8 @@ from pathlib import Path
 from typing import Final
 
 from cloudverge_host.mounts import mounted_below
-from cloudverge_mount.kernel.emptymountpoint import WRITABLE
 from cloudverge_mount.kernel.mounttable import unmount_if_dead
 from cloudverge_protocol.errors import Code, Refused, file_error
-from cloudverge_protocol.moments import VIRTUAL_START
 
 SHARED: Final = "Shared"  # the folder of links in the mount
 
@@ -22,6 +20,8 @@ def sibling_of(mountpoint: Path) -> Path:
 
 def is_virtual(path: Path) -> bool:
     """Whether a mount makes this file or folder by itself. Not for the process of that mount."""
+    from cloudverge_protocol.moments import VIRTUAL_START  # it loads msgspec, which ``cv sync`` rarely needs
+
     try:
         return path.lstat().st_ino >= VIRTUAL_START
     except OSError:
@@ -47,6 +47,8 @@ def _is_own(folder: Path) -> bool:
 
 def clear(folder: Path) -> bool:
     """Remove what a killed process or a power cut has left here. Returns whether that included a mount."""
+    from cloudverge_mount.kernel.emptymountpoint import WRITABLE  # it loads subprocess
+
     had_mounts = False
     with contextlib.suppress(OSError):
         if _is_own(folder):

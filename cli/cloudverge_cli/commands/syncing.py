@@ -1,0 +1,65 @@
+"""Waits until mounts have uploaded everything: the work of ``cv sync``.
+
+Scripts run ``cv sync PATH`` after each step, so this module must stay quick to import: no typer, no msgspec.
+"""
+
+import itertools
+from pathlib import Path
+from typing import Any
+
+from cloudverge_cli.commands.inmount import not_mounted, through_link
+from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
+
+
+def sync(path: Path | None = None) -> None:
+    """Wait for the mount with this path; None: for all. Raises CloudVergeError unless everything is stored."""
+    mounts = mounts_of(path, idle=True)
+    errors = [error for record in mounts if (error := _sync(record))]
+    if path is None:
+        from cloudverge_mount.process.statefolders import unmounted  # slow to import
+
+        errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unmounted() if each.has_unsent]
+    if errors:
+        raise make_error(errors[0].code, "\n".join(clean(error.message) for error in errors))
+    if not mounts:
+        raise Refused(Code.NOT_FOUND, "nothing is mounted")
+
+
+def _sync(record: MountRecord) -> CloudVergeError | None:
+    """Returns the error, so that the other mounts are synced, too."""
+    try:
+        if reasons := synced(record).get("not_sent"):
+            if len(reasons) > 1:
+                raise Refused(
+                    Code.STALE, f"{reasons[-1]}. Further changes were not sent: cv status lists them"
+                )
+            raise Refused(Code.STALE, f"everything else is uploaded, but {reasons[0]}")
+    except CloudVergeError as error:
+        return make_error(error.code, f"{record.mountpoint}: {error.message}")
+    return None
+
+
+def synced(record: MountRecord) -> dict[str, Any]:
+    """Wait until a mount or a share has uploaded everything, and show the progress. Returns its last answer."""
+    answers = ask(Path(record.socket), "sync")
+    first = next(answers)
+    if record.is_idle and not first.get("degraded"):  # so that many of them do not flicker on a terminal
+        return [first, *answers][-1]
+    return show(itertools.chain([first], answers))
+
+
+def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
+    """The mount with this path; None: all mounts. Each is followed by its open shares, with ``idle`` by all."""
+    mounts = all_mounts()
+    if path is not None:
+        mounts = [_mount_above(through_link(path, mounts), mounts)]
+    return [each for each in with_shares(mounts) if idle or not each.is_idle or each in mounts]
+
+
+def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:
+    if (record := mount_above(path, mounts)) is not None:
+        return record
+    raise not_mounted(path)
