@@ -43,8 +43,6 @@ class Verb(NamedTuple):
 
 def installed_verbs(entries: Iterable["EntryPoint"] | None = None) -> dict[str, Verb]:
     """All installed verbs by name, in alphabetical order."""
-    from importlib.metadata import entry_points
-
-    found = entry_points(group=GROUP) if entries is None else entries
+    found = load("importlib.metadata").entry_points(group=GROUP) if entries is None else entries
     verbs = (Verb(entry.name, entry.module, entry.attr) for entry in found)
     return {verb.name: verb for verb in sorted(verbs, key=lambda verb: verb.name)}

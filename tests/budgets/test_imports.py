@@ -23,11 +23,11 @@ def loaded(mounts, code, *words, variables=None) -> set[str]:
 @pytest.mark.parametrize(
     ("words", "variables", "budget", "slow"),
     [
-        pytest.param(["sync", "cloud/file"], {}, 999, NOT_FOR_SYNC, id="sync"),
-        pytest.param(["status"], {}, 999, {"importlib.metadata"}, id="status"),
-        pytest.param([], tab("bash", "cv "), 999, NOT_FOR_TAB, id="bash"),
-        pytest.param([], tab("zsh", "cv "), 999, NOT_FOR_TAB, id="zsh"),
-        pytest.param([], tab("fish", "cv s"), 999, NOT_FOR_TAB, id="fish"),
+        pytest.param(["sync", "cloud/file"], {}, 114, NOT_FOR_SYNC, id="sync"),
+        pytest.param(["status"], {}, 250, {"importlib.metadata"}, id="status"),
+        pytest.param([], tab("bash", "cv "), 125, NOT_FOR_TAB, id="bash"),
+        pytest.param([], tab("zsh", "cv "), 135, NOT_FOR_TAB, id="zsh"),
+        pytest.param([], tab("fish", "cv s"), 135, NOT_FOR_TAB, id="fish"),
     ],
 )
 def test_a_quick_command_loads_few_modules(words, variables, budget, slow):

@@ -141,7 +141,7 @@ def test_the_files_of_a_killed_mount_are_removed(runtime):
     child = subprocess.Popen(["sleep", "60"])
     record = record_of(child.pid, runtime)
     file = runtime / f"{child.pid}.json"
-    file.write_text(json.dumps({name: getattr(record, name) for name in record.__struct_fields__}))
+    file.write_text(json.dumps(record._asdict()))
     (runtime / f"{child.pid}.sock").touch()
     assert len(all_mounts()) == 1
     child.kill()
