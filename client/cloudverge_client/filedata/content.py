@@ -55,7 +55,7 @@ from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.tasks import Task
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
-from cloudverge_protocol.ids import FILE_BYTES_MAX, PROTOCOL_VERSION, InodeId, ServerId
+from cloudverge_protocol.ids import FILE_BYTES_MAX, PROTOCOL_VERSION, ChunkId, InodeId, ServerId
 from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Hello
 
@@ -184,9 +184,13 @@ class Content:
         self._cache.resize(cache_bytes)
         self._budget.wake_all()
 
-    async def _hello(self, server: ServerId) -> Hello:
-        """Chunkservers get a ticket that is valid only for them, never the user's identity."""
-        return Hello(PROTOCOL_VERSION, await self._tickets.read(server, left_s=SHOWN_S), self._cluster)
+    async def _hello(self, server: ServerId, chunk: ChunkId | None) -> Hello:
+        """Chunkservers get a ticket that their requests contain anyway, never the user's identity."""
+        if chunk is None:
+            ticket = await self._tickets.read(server, left_s=SHOWN_S)
+        else:
+            ticket = await self._tickets.append(chunk, left_s=SHOWN_S)
+        return Hello(PROTOCOL_VERSION, ticket, self._cluster)
 
     async def aclose(self) -> None:
         """Close files and connections. Call it after ``run`` has been cancelled."""

@@ -7,7 +7,6 @@ The speed and the last failure of each server decide which replica a read asks f
 import ssl
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from functools import partial
 
 import trio
 
@@ -18,7 +17,7 @@ from cloudverge_client.servers.reconnect import Link
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ChunkId, ServerId
-from cloudverge_protocol.messages import ChunkLocate, Hello, Place
+from cloudverge_protocol.messages import ChunkGrant, ChunkLocate, Hello, Place
 
 CONNECT_TIMEOUT_S = 3.0
 GREET_EVERY_S = 20.0  # a ticket that is shown has 25 s at least
@@ -29,7 +28,8 @@ FIRST_GUESS_S = 0.005
 LOCATIONS_MAX = 8192
 SHARED_ASK_S = 0.2  # for the same request of another task; its time limit must not add to ours
 
-HelloTo = Callable[[ServerId], Awaitable[Hello]]  # how we introduce ourselves to one server
+# How we introduce ourselves to one server. The chunk is the one that the connection appends to, if any.
+HelloTo = Callable[[ServerId, ChunkId | None], Awaitable[Hello]]
 
 
 class Standing:
@@ -71,11 +71,18 @@ class ChunkClients:
         self.congestion = Congestion()
         self._links: dict[tuple[ServerId, str], Link] = {}
         self._addresses: dict[ServerId, tuple[str, int]] = {}
+        self._chunks: dict[tuple[ServerId, str], ChunkId] = {}  # of the links that append
         self._standings: dict[ServerId, Standing] = {}
 
     async def connection(self, place: Place, purpose: str, *, reads: bool = False) -> Connection:
         """A standing connection to the server at ``place``; raises Unavailable or what HELLO was answered."""
         return await self._link(place, purpose, reads).connection()
+
+    async def for_appends(self, grant: ChunkGrant, purpose: str, *, ahead: bool) -> Connection:
+        """``connection`` to the first server of a chunk. For ``ahead``, see ``Link.connection``."""
+        first = grant.places[0]
+        self._chunks[first.server, purpose] = grant.chunk
+        return await self._link(first, purpose, reads=False).connection(ahead=ahead)
 
     def is_connected(self, place: Place, purpose: str) -> bool:
         """Whether a connection for this purpose stands already."""
@@ -106,7 +113,7 @@ class ChunkClients:
         if link is None:
             link = self._links[server, purpose] = Link(
                 lambda: self._addresses[server],
-                partial(self._hello, server),
+                lambda: self._hello(server, self._chunks.get((server, purpose))),
                 self.nursery,
                 tls=self._tls,
                 connect_timeout_s=CONNECT_TIMEOUT_S,

@@ -1,7 +1,7 @@
 """Fetches chunk tickets before they are needed: a read ticket per server, and an append ticket per open chunk.
 
-A server only sees tickets that are useless on other servers. So its read ticket also serves for HELLO. A session for
-one granted folder uses it only for that, and reads bytes with range tickets (``filedata/download/rangetickets``).
+A server never sees the user's identity, so these tickets also serve for HELLO. A session for one granted folder uses
+its read tickets only for that, and reads bytes with range tickets (``filedata/download/rangetickets``).
 
 A ticket is used for at most ``USABLE`` of its life, and renewed in the background after half of it. So reads and
 appends wait for a ticket only at the first use or after a long pause.
@@ -88,21 +88,21 @@ class TicketBook:
         held = self._read.get(server)
         return held is not None and held.is_usable(self._clock(), left_s)
 
-    async def append(self, chunk: ChunkId) -> str:
-        """A ticket to append to our open ``chunk``. Raises Denied(FENCED) if that right has ended."""
+    async def append(self, chunk: ChunkId, *, left_s: float = 0.0) -> str:
+        """A ticket to append to our open ``chunk``, as in ``read``. Raises Denied(FENCED) if that right has ended."""
         now = self._last_use = self._clock()
         held = self._append.get(chunk)
-        if held is not None and held.is_usable(now):
+        if held is not None and held.is_usable(now, left_s):
             return held.ticket
-        await self._refresh(lambda: self._is_usable(chunk))
+        await self._refresh(lambda: self._is_usable(chunk, left_s))
         held = self._append.get(chunk)
         if held is None or not held.is_usable(self._clock()):
             raise Denied(Code.FENCED, f"the right to append to chunk {chunk} has ended")
         return held.ticket
 
-    def _is_usable(self, chunk: ChunkId) -> bool:
+    def _is_usable(self, chunk: ChunkId, left_s: float) -> bool:
         held = self._append.get(chunk)
-        return held is not None and held.is_usable(self._clock())
+        return held is not None and held.is_usable(self._clock(), left_s)
 
     async def _refresh(self, is_done: Callable[[], bool]) -> None:
         async with self._fetching:

@@ -84,6 +84,7 @@ class Connection:
         self._answered_start = 0.0  # of the newest call that has its reply
         self.fastest_s = math.inf  # of all answered calls
         self.closed = False
+        self.is_greeting = False  # the server has not accepted the HELLO of ``greet_ahead``
         self.server: HelloReply | None = None
 
     @classmethod
@@ -97,8 +98,9 @@ class Connection:
         tls: ssl.SSLContext | None = None,
         timeout_s: float = 5.0,
         congestion: Congestion | None = None,
+        ahead: bool = False,
     ) -> "Connection":
-        """Connect and send HELLO. Raises Unavailable, or the error that the server answers.
+        """Connect and ``greet``, or ``greet_ahead``. Raises Unavailable, or the error that the server answers.
 
         Raises Untrusted if the server cannot prove its identity, or if only one side uses TLS.
         """
@@ -107,7 +109,7 @@ class Connection:
         )
         nursery.start_soon(connection._receive_frames)
         try:
-            await connection.greet(hello, timeout_s=timeout_s)
+            await (connection.greet_ahead if ahead else connection.greet)(hello, timeout_s=timeout_s)
         except Unavailable as error:
             connection.close()
             if tls is None and error.code == Code.UNREACHABLE and await speaks_tls(host, port):
@@ -123,6 +125,31 @@ class Connection:
         reply, _ = await self.call(FrameType.HELLO, await hello(), timeout_s=timeout_s)
         assert isinstance(reply, HelloReply)
         self.server = reply
+
+    async def greet_ahead(self, hello: HelloSource, *, timeout_s: float = 5.0) -> None:
+        """Send HELLO without waiting for the answer. The server checks it before it reads the next request.
+
+        If it is refused, the connection is closed, its calls fail, and ``is_greeting`` stays set.
+        """
+        request_id = next(self._ids) & 0xFFFFFFFF
+        head = codec.encode_request(FrameType.HELLO, request_id, await hello())
+        waiter = self._waiting[request_id] = _Waiter(FrameType.HELLO, timeout_s)
+        self.is_greeting = True
+        if not self._is_watched:
+            self._is_watched = True
+            self._nursery.start_soon(self._watch)
+        await self._send((head,))
+        waiter.is_sent = True
+        self._nursery.start_soon(self._end_greeting, waiter)
+
+    async def _end_greeting(self, waiter: _Waiter) -> None:
+        await waiter.event.wait()
+        try:
+            self._reply_of(FrameType.HELLO, waiter)
+        except CloudVergeError as error:
+            self._fail_all(error)
+        else:
+            self.is_greeting = False
 
     async def call(
         self, kind: FrameType, message: Message, body: Sequence[Buffer] = (), *, timeout_s: float = 30.0

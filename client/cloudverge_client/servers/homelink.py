@@ -106,8 +106,11 @@ class HomeLink(Link):
                 told_on.close()
             self._former = {each for each in (*self._former, told_on) if not each.closed}
 
-    async def _connect(self, address: Address, timeout_s: float) -> Connection:
-        """Try ``address`` and the others, the one that has just failed last. Raises the most telling error."""
+    async def _connect(self, address: Address, timeout_s: float, *, ahead: bool = False) -> Connection:
+        """Try ``address`` and the others, the one that has just failed last. Raises the most telling error.
+
+        It ignores ``ahead``, because only the answer to HELLO shows whether a metaserver is the home.
+        """
         self._detour_until, self._detour_s = 0.0, FIRST_DETOUR_S
         named = self.named()
         self._tried = [each for each in self._tried if each in (address, *named)]

@@ -142,11 +142,25 @@ class Link:
         if self._distrusted is not None:
             self._distrusted()
 
-    async def connection(self) -> Connection:
-        """An open connection, for callers whose calls must leave in order."""
-        return await self._ready()
+    async def connection(self, *, ahead: bool = False) -> Connection:
+        """An open connection, for callers whose calls must leave in order.
 
-    async def _ready(self, *, probes: bool = False) -> Connection:
+        With ``ahead``, its HELLO may be unanswered yet: see ``Connection.greet_ahead``.
+        """
+        connection = self._connection
+        if connection is None or connection.closed:
+            return await self._ready(ahead=ahead)
+        if not self._greeting_due():
+            return connection
+        if not (ahead and connection.is_idle):
+            return await self._ready()
+        # Taking ``_opening`` would suspend an fsync before its append, and its commit could not go beside it.
+        asked_at = trio.current_time()
+        await connection.greet_ahead(self._hello, timeout_s=self._connect_timeout_s)
+        self._greeted_at = asked_at
+        return connection
+
+    async def _ready(self, *, probes: bool = False, ahead: bool = False) -> Connection:
         connection = self._connection
         if connection is not None and not connection.closed and not self._greeting_due():
             return connection
@@ -155,7 +169,8 @@ class Link:
             self._check(probes)
             connection = self._connection
             if connection is None or connection.closed:
-                connection = await self._open()
+                # After a failure, only the answer to HELLO shows that the pauses between tries may end.
+                connection = await self._open(ahead=ahead and not self._failures)
             elif self._greeting_due():
                 asked_at = trio.current_time()
                 await connection.greet(self._hello, timeout_s=self._connect_timeout_s)
@@ -174,13 +189,13 @@ class Link:
     def _greeting_due(self) -> bool:
         return trio.current_time() > self._greeted_at + self._greet_every_s
 
-    async def _open(self) -> Connection:
+    async def _open(self, *, ahead: bool) -> Connection:
         now = trio.current_time()
         if now < self._retry_at and self._last_error is not None:
             raise type(self._last_error)(self._last_error.code, self._last_error.message)
         address = self._address()
         try:
-            connection = await self._connect(address, self._connect_timeout_s)
+            connection = await self._connect(address, self._connect_timeout_s, ahead=ahead)
         except CloudVergeError as error:
             # A token can be too old after the machine was asleep. The caller may try a new one at once.
             pauses = not _is_refusal(error) or _is_refusal(self._last_error)
@@ -193,7 +208,9 @@ class Link:
         self._last_error = None
         return connection
 
-    async def _connect(self, address: tuple[str, int], timeout_s: float) -> Connection:
+    async def _connect(
+        self, address: tuple[str, int], timeout_s: float, *, ahead: bool = False
+    ) -> Connection:
         return await Connection.open(
             *address,
             self._hello,
@@ -201,6 +218,7 @@ class Link:
             tls=self._tls,
             timeout_s=timeout_s,
             congestion=self._congestion,
+            ahead=ahead,
         )
 
     def close(self) -> None:

@@ -106,6 +106,7 @@ async def _reserve_the_quota(world, quota_bytes=10 << 20):
 @case
 async def a_spare_chunk_stays_sealed_when_its_servers_restart(world):
     laptop, desktop, _ = await world.start()
+    await laptop.write("videos/large", VIDEO, syncs=True)  # only a stream gets a spare chunk at once
     await trio.sleep(1)
     assert world.cluster.database.has_rows(
         "update meta.chunks set sealing = true where state = 1 returning 1"

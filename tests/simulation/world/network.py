@@ -84,7 +84,8 @@ class Pipe:
 class ClientSocket:
     """The client's ``Transport``."""
 
-    def __init__(self, link):
+    def __init__(self, link, port):
+        self.port = port
         self._link, self._inbox, self._waiting = link, bytearray(), trio.lowlevel.ParkingLot()
         self._error, self._is_ended = 0, False
         self.sent_at, self.pipe = 0.0, None
@@ -224,7 +225,7 @@ class Network:
 
     async def connect_client(self, link, port):
         await round_trip(link)
-        return self._join(link, port, lambda: ClientSocket(link))
+        return self._join(link, port, lambda: ClientSocket(link, port))
 
 
 async def round_trip(link):

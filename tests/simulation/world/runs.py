@@ -34,6 +34,7 @@ from tests.simulation.world import (
     databasecases,
     device,
     fsynccases,
+    greetingcases,
     holdcases,
     idlecases,
     leasecheck,
@@ -52,6 +53,7 @@ CASES = (
     | fsynccases.CASES
     | claimcases.CASES
     | databasecases.CASES
+    | greetingcases.CASES
     | holdcases.CASES
     | pincases.CASES
     | reusecases.CASES

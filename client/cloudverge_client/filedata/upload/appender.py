@@ -8,9 +8,15 @@ fsync, which saves two scheduler turns.
 After any failed append, the chain is broken. Its parcels that are not durable are unsent again, the chunk is sealed
 in the background, and the next parcel uses another chunk. The lane never gives up. After repeated failures it tries
 every two seconds, and each waiting caller decides how long it waits.
+
+An append does not wait for the answer to the HELLO before it. That HELLO may be refused, for example because another
+member has left the space, which ends all older tickets. The server has then not read the append. So the lane sends it
+once more with a new ticket, and keeps its chunk. Later appends wait meanwhile, or they would leave a gap. The second
+try has the same bytes at the same offset, because a proposed commit may name them already.
 """
 
 from collections.abc import Callable, Iterable, Sequence
+from contextlib import suppress
 from typing import NamedTuple
 
 import structlog
@@ -28,7 +34,7 @@ from cloudverge_client.servers.chunkservers import ChunkClients
 from cloudverge_client.servers.chunktickets import TicketBook
 from cloudverge_client.servers.connection import Connection
 from cloudverge_client.tasks import Task
-from cloudverge_client.waiting import RetryPolicy
+from cloudverge_client.waiting import RetryPolicy, Rounds
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Unavailable
 from cloudverge_protocol.ids import ChunkId
@@ -41,6 +47,8 @@ SYNC_EVERY_S = 2.0  # of transfer time, because callers see progress only in rec
 RETRY = RetryPolicy(0.1, 2.0)
 WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
+KEEP_OPEN_S = 300.0  # after the last append, so that an occasional save does not have to connect again
+KEEP_OPEN_EVERY_S = 40.0  # a server closes a connection a minute after the ticket in its HELLO has ended
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
 FULL_PAUSE_S = 1.0
 STALL_TRIES = 4  # consecutive failures, before the user is told
@@ -137,6 +145,17 @@ class Lane:
         async with trio.open_nursery() as nursery:
             for _ in range(WORKERS):
                 Task.LANE.start(nursery, self._work)
+            Task.LANE.start(nursery, self._keep_open)
+
+    async def _keep_open(self) -> None:
+        """Greet the server for some minutes after the last append. This needs a valid ticket, and never connects."""
+        async for _ in Rounds(KEEP_OPEN_EVERY_S):
+            chain = self.chain
+            if chain is None or trio.current_time() > self._last_append_at + KEEP_OPEN_S:
+                continue
+            if not chain.parcels and self._clients.is_connected(chain.grant.places[0], chain.purpose):
+                with suppress(CloudVergeError):  # the next append meets the same trouble, and handles it
+                    await self._clients.for_appends(chain.grant, chain.purpose, ahead=True)
 
     def rest(self, now: float) -> None:
         """Give up the chunk after a long time without appends."""
@@ -218,7 +237,11 @@ class Lane:
     async def _prepare(self) -> Prepared | None:
         """Prepare the chunk, connection and ticket. Then take a parcel and reserve its offsets in one step."""
         chain = await self._chain_with_room()
-        connection = await self._connection(chain)
+        if chain.lone_append is not None:
+            await chain.lone_append.wait()
+            return None
+        # After a failure, the lane waits for the answer to HELLO, so that it sends no bytes in vain.
+        connection = await self._connection(chain, ahead=not self._streak)
         if connection is None:
             return None
         try:
@@ -228,17 +251,16 @@ class Lane:
                 raise
             self._break(chain, error)  # the metaserver has sealed the chunk, for example to empty a server
             return None
-        if self.chain is not chain or chain.retired or connection.closed:
+        if self.chain is not chain or chain.retired or connection.closed or chain.lone_append is not None:
             return None  # lost during the wait: start again
         return self._take(chain, connection, ticket)
 
-    async def _connection(self, chain: Chain) -> Connection | None:
-        first = chain.grant.places[0]
+    async def _connection(self, chain: Chain, *, ahead: bool) -> Connection | None:
         try:
-            return await self._clients.connection(first, chain.purpose)
+            return await self._clients.for_appends(chain.grant, chain.purpose, ahead=ahead)
         except CloudVergeError as error:
             if blames_server(error):
-                chain.failed_server = first.server
+                chain.failed_server = chain.grant.places[0].server
             self._break(chain, error)
             return None
 
@@ -249,6 +271,8 @@ class Lane:
             self._retire(chain)
         if self.chain is None:
             self.chain = await self._yard.open(self.name)
+            if self.name is LaneName.BULK:
+                self._yard.want()
         return self.chain
 
     def _retire(self, chain: Chain) -> None:
@@ -272,7 +296,12 @@ class Lane:
             self._sync_wanted = False
         self._last_append_at = now
         self._pace.spend(0 if parcel is None else parcel.length)
-        return Prepared(chain, connection, ticket, parcel, chain.begin(parcel, sync), sync)
+        offset = chain.begin(parcel, sync)
+        if offset < chain.grant.limit // 2 <= chain.end:  # small files seldom fill a chunk
+            self._yard.want()
+        if connection.is_greeting:
+            chain.lone_append = trio.Event()
+        return Prepared(chain, connection, ticket, parcel, offset, sync)
 
     def _wants_sync(self, chain: Chain, parcel: Parcel, now: float) -> bool:
         if self._sync_wanted or parcel.hurried or chain.is_full_with(parcel.length):
@@ -283,9 +312,12 @@ class Lane:
 
     async def _ship(self, prepared: Prepared) -> None:
         chain, connection, ticket, parcel, offset, sync = prepared
-        sent_at = trio.current_time()
+        sent_at, body = trio.current_time(), [] if parcel is None else parcel.body
         try:
-            await chain.append(connection, ticket, offset, [] if parcel is None else parcel.body, sync)
+            if chain.lone_append is None:
+                await chain.append(connection, ticket, offset, body, sync)
+            else:
+                await self._append_behind_hello(prepared, body, chain.lone_append)
         except CloudVergeError as error:
             self._break(chain, error)
             return
@@ -295,6 +327,27 @@ class Lane:
         if parcel is not None:
             self._speed.answered(parcel.length, sent_at, trio.current_time())
         self._arrive(chain)
+
+    async def _append_behind_hello(
+        self, prepared: Prepared, body: Sequence[Buffer], done: trio.Event
+    ) -> None:
+        chain, connection, ticket, _, offset, sync = prepared
+        try:
+            await chain.append(connection, ticket, offset, body, sync)
+        except CloudVergeError as error:
+            # The code need not be that of the refusal: a server that closes with unread bytes resets the connection.
+            if not (connection.closed and connection.is_greeting) or error.code == Code.TIMEOUT:
+                raise
+            chain.failed_server = 0
+            self._tickets.expire()
+            ticket = await self._tickets.append(chain.grant.chunk)
+            again = await self._connection(chain, ahead=False)
+            if again is None or chain.broken is not None:
+                raise
+            await chain.append(again, ticket, offset, body, sync)
+        finally:
+            chain.lone_append = None
+            done.set()
 
     def _arrive(self, chain: Chain) -> None:
         if chain.broken is not None:

@@ -1,8 +1,8 @@
 """Allocates chunks in advance, and seals them after use.
 
-One spare chunk is always allocated, so that no write waits for an allocation. After a failed append, the server is
-avoided for a while. A *retired* chunk (full, broken or never used) is sealed in the background with its receipts,
-however long that takes.
+A lane that will soon need its next chunk asks for a spare one, so that it does not wait for the allocation. After a
+failed append, the server is avoided for a while. A *retired* chunk (full, broken or never used) is sealed in the
+background with its receipts, however long that takes.
 
 After the session was opened again, all chunks of the old incarnation are forgotten. This mount never appends to them
 or seals them: closing the old incarnation does that.
@@ -41,6 +41,7 @@ class ChunkYard:
         self._avoid: dict[ServerId, float] = {}
         self.incomplete: dict[ChunkId, Chain] = {}  # sealed, but no reachable replica has all durable bytes
         self._allocating = trio.Lock()
+        self._is_wanted = False
         self._wanted = trio.Event()
         self._to_seal = trio.Event()
 
@@ -66,12 +67,13 @@ class ChunkYard:
         if grant is None:
             async with self._allocating:
                 grant = self._pop_spare() or await self._allocate()
-        self.want()
+        self._is_wanted = False  # this is the chunk that was wanted, even if ``keep_spares`` has not got it
         return grant
 
     def want(self) -> None:
         """Allocate a spare chunk in the background if there is none."""
         if not self._spares:
+            self._is_wanted = True
             self._wanted.set()
 
     def blame(self, server: ServerId) -> None:
@@ -115,15 +117,13 @@ class ChunkYard:
         return grant
 
     async def keep_spares(self) -> None:
-        """Allocate a spare chunk whenever there is none, for ever."""
+        """Allocate a spare chunk whenever one is wanted, for ever."""
         while True:
             await self._wanted.wait()
             self._wanted = trio.Event()
-            if self._spares:
-                continue
             try:
                 async with self._allocating:
-                    if not self._spares:
+                    if self._is_wanted and not self._spares:
                         self._spares.append(await self._allocate())
             except CloudVergeError as error:
                 log.info("no spare chunk", error=str(error))

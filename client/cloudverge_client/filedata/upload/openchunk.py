@@ -11,6 +11,8 @@ Pure, except for ``Chain.append``, which makes the call.
 from collections import deque
 from collections.abc import Sequence
 
+import trio
+
 from cloudverge_client.filedata.buffers import body_crcs
 from cloudverge_client.filedata.interface import MAX_EXTENTS
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
@@ -42,6 +44,7 @@ class Chain:
         self.failed_server = 0  # the server that caused the failure, or 0
         self.retired = False  # full or broken: no further append
         self.sealed = False
+        self.lone_append: trio.Event | None = None  # the end of an append that no other may follow yet
         self._acked: dict[int, Receipt] = {}
 
     @property
