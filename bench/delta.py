@@ -141,6 +141,20 @@ class Rows:
             fetched = growth(received, traffic(other, "bytes_received"))
         self._checks.note("  the download of a pinning device", 100 * fetched / len(old), "%", 3)
 
+    def again(self) -> None:
+        """The second save follows the fsync of the first without a pause."""
+        source, first = self._local / "draft", self._local / "first"
+        first.write_bytes(old := os.urandom(160 * MB))
+        source.write_bytes(old[: 50 * MB] + os.urandom(1000) + old[50 * MB :])
+        target, sent = self._made.path / source.name, traffic(self._made.path, "bytes_sent")
+        for origin in (first, source):
+            run("dd", f"if={origin}", f"of={target}", "bs=1M", "conv=fsync")
+        sent_bytes = growth(sent, traffic(self._made.path, "bytes_sent"))
+        self._checks.note("new bytes, 1 KB inserted, saved again at once", len(old) / MB, "MB")
+        self._checks.note("  sent beyond the first save", 100 * (sent_bytes / len(old) - 1), "%", 2)
+        with self._other_mount() as other:
+            run("cmp", source, other / source.name)
+
     def image(self) -> None:
         """debugfs replaces the files, as a program in the machine would."""
         tree, source = self._local / "tree", self._local / "disk.img"

@@ -45,6 +45,17 @@ def test_only_the_changed_part_is_stored_and_the_quota_counts_the_whole_file(clu
     )
 
 
+def test_a_long_file_that_is_saved_again_at_once_stores_only_its_change(cluster):
+    mount, data = cluster.mount(), os.urandom(3 * SIZE)
+    for at in (0, 2 * SIZE, SIZE):
+        data = data[:at] + os.urandom(1000) + data[at:]
+        with (mount / "file").open("wb") as file:
+            file.write(data)
+            os.fsync(file.fileno())
+    assert stored_bytes(cluster, mount) < 1.1 * len(data)
+    assert (cluster.mount(user=mount.user) / "file").read_bytes() == data
+
+
 def test_noreuse_uploads_every_byte(cluster, source):
     mount = cluster.mount("-o", "noreuse")
     subprocess.run(["cp", source, mount.path], check=True)

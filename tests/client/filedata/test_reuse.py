@@ -92,11 +92,15 @@ def cuts_at(offsets, length=32_768):
     return [Cut(n * length, (n + 1) * length, b"", ((CHUNK, at, length),)) for n, at in enumerate(offsets)]
 
 
+def reused_of(cuts):
+    return worth_reusing(cuts, cuts[-1].end)
+
+
 def test_scattered_bytes_are_uploaded_again_but_repeated_ones_are_not():
-    assert worth_reusing(cuts_at(range(0, 64 * 50_000, 50_000))) == []
-    assert len(worth_reusing(cuts_at([0] * 32, 65_536))) == 32
-    assert worth_reusing(cuts_at([0] * 256, 8192)) == []
-    assert len(worth_reusing(cuts_at(range(0, 64 * 32_768, 32_768)))) == 64
+    assert reused_of(cuts_at(range(0, 64 * 50_000, 50_000))) == []
+    assert len(reused_of(cuts_at([0] * 32, 65_536))) == 32
+    assert reused_of(cuts_at([0] * 256, 8192)) == []
+    assert len(reused_of(cuts_at(range(0, 64 * 32_768, 32_768)))) == 64
 
 
 def test_short_ranges_are_not_hashed_and_a_long_one_is_in_windows():

@@ -6,6 +6,7 @@ import random
 import pytest
 import trio
 
+from cloudverge_client.filedata.upload.reuse import search
 from cloudverge_client.journal import sender
 from cloudverge_metaserver.upkeep import cleaning
 from cloudverge_protocol.codec import decode
@@ -174,8 +175,7 @@ async def a_guest_reuses_its_own_bytes_and_not_those_of_others(world):
     assert (_reused(laptop) > 0.9 * len(NEW), _reused(desktop)) == (True, 0)
 
 
-async def _changed_while_it_is_hashed(world, contents):
-    laptop, _ = await _stored(world)
+async def _change_while_it_is_hashed(world, laptop, contents):
     cut, is_changed = trio.Event(), trio.Event()
     async with laptop.open("videos/new", os.O_RDWR | os.O_CREAT) as file:
         ask = laptop.space.content._reuser.pins.ask
@@ -202,12 +202,25 @@ async def _changed_while_it_is_hashed(world, contents):
 
 @case
 async def bytes_that_change_while_they_are_hashed_are_not_taken_from_the_servers(world):
-    await _changed_while_it_is_hashed(world, OLD)
+    laptop, _ = await _stored(world)
+    await _change_while_it_is_hashed(world, laptop, OLD)
 
 
 @case
 async def bytes_that_change_while_they_are_hashed_do_not_enter_the_index(world):
-    await _changed_while_it_is_hashed(world, OLD[::-1])
+    laptop, _ = await _stored(world)
+    await _change_while_it_is_hashed(world, laptop, OLD[::-1])
+
+
+@case
+async def tiles_that_change_while_they_are_hashed_are_neither_taken_nor_indexed(world):
+    laptop, _ = await _stored(world)
+    search.NEW_AFTER_BYTES, long = 0, OLD[::-1]
+    await laptop.write("videos/long", long, syncs=True)
+    await trio.sleep(2)
+    before = _reused(laptop)
+    await _change_while_it_is_hashed(world, laptop, b"shifted" + long)
+    assert _reused(laptop) - before > 1.5 * len(long)
 
 
 @case

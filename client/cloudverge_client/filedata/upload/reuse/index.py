@@ -52,6 +52,10 @@ class ReuseIndex:
         for data in cut_up(buffers, goes_on=goes_on):
             cuts.append(Cut(start, start + len(data), blake3(data).digest(), ()))
             start += len(data)
+        return self.find(scope, cuts)
+
+    def find(self, scope: bytes, cuts: Sequence[Cut]) -> list[Cut]:
+        """The same cuts, with the places that the index has for them."""
         rows = self._rows([cut.digest for cut in cuts])
         return [
             cut._replace(stored=_unpacked(scope, cut.digest, row))

@@ -77,17 +77,14 @@ def _ranges(file: DirtyFile) -> Iterator[list[Piece]]:
         yield pieces
 
 
-def worth_reusing(cuts: Sequence[Cut]) -> list[Cut]:
-    """The cuts that are stored; none if they lie in too many places.
+def worth_reusing(hits: list[Cut], window_bytes: int) -> list[Cut]:
+    """The stored cuts of a window; none if they lie in too many places.
 
     Each save scatters a file a little more. Uploading such a window whole makes it one extent again. A range that
     repeats, as zeroes do, counts less, because a reader fetches it once.
     """
-    hits = [cut for cut in cuts if cut.stored]
-    if not hits:
-        return []
     ranges = [(extent.chunk, extent.chunk_offset, extent.length) for extent in extents_of(hits)]
-    most = SPARE_RANGES + (cuts[-1].end - cuts[0].start) // BYTES_PER_RANGE
+    most = SPARE_RANGES + window_bytes // BYTES_PER_RANGE
     return hits if len(set(ranges)) <= most and len(ranges) <= 2 * most else []
 
 

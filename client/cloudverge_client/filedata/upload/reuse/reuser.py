@@ -27,6 +27,8 @@ from cloudverge_client.filedata.upload.reuse.plan import (
     next_window,
     worth_reusing,
 )
+from cloudverge_client.filedata.upload.reuse.search import Findings, Progress, look_up
+from cloudverge_client.filedata.upload.reuse.tiles import Contents
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.inodes import Extent
@@ -36,11 +38,11 @@ UNSAVED_MAX: Final = 4096
 
 
 class _Stream:
-    """The cuts of a file that are being uploaded, and the end of its last cut."""
+    """The cuts of a file that are being uploaded, and how far it is examined."""
 
     def __init__(self) -> None:
         self.uploading: deque[Uploading] = deque(maxlen=UPLOADING_MAX)
-        self.last_end = -1
+        self.progress = Progress()
 
 
 class Reuser:
@@ -71,24 +73,27 @@ class Reuser:
 
     async def examine(self, file: DirtyFile, *, is_due: bool) -> int:
         """Examine the next window of ``file``. Returns how many bytes have landed. Raises as ``ChunkPins.ask``."""
-        last_end = self.streams[file].last_end if file in self.streams else -1
-        if (window := next_window(file, last_end, is_due=is_due)) is None:
+        progress = self.streams[file].progress if file in self.streams else Progress()
+        if (window := next_window(file, progress.end, is_due=is_due)) is None:
             return 0
         if (buffers := self._bytes_of(window)) is None:  # the upload reports the loss
             file.mark_examined(window.start, window.end)
             return 0
         seq, scope = max(piece.seq for piece in window.pieces), self._scope()
         async with self._index_turn:
-            cuts = await trio.to_thread.run_sync(self._cut, scope, window, buffers, self._take_unsaved())
-        hits = worth_reusing(cuts)
+            cuts, hits, progress = await trio.to_thread.run_sync(
+                self._look_up, scope, window, buffers, progress, self._take_unsaved()
+            )
+        hits = worth_reusing(hits, window.end - window.start)
         await self.pins.ask({chunk for cut in hits for chunk, _, _ in cut.stored})
-        if not cuts or not file.size or scope != self._scope():
+        if progress.end == window.start or not file.size or scope != self._scope():
             return 0
         hits = [cut for cut in hits if self._is_usable(cut)]
-        file.mark_examined(window.start, cuts[-1].end)
-        stream, starts = self.streams.setdefault(file, _Stream()), {cut.start for cut in hits}
-        stream.last_end = cuts[-1].end
-        stream.uploading.extend(Uploading(cut, seq) for cut in cuts if cut.start not in starts)
+        file.mark_examined(window.start, progress.end)
+        stream, known = self.streams.setdefault(file, _Stream()), set(hits)
+        stream.progress = progress
+        # A cut that tiles cover gets a row, too. Otherwise, each save would upload its changed part again.
+        stream.uploading.extend(Uploading(cut, seq) for cut in cuts if cut not in known)
         return self._land(file, extents_of(hits), seq, window.start, buffers)
 
     def follow(self, file: DirtyFile) -> None:
@@ -132,11 +137,13 @@ class Reuser:
             buffers.append(data)
         return buffers
 
-    def _cut(self, scope: bytes, window: Window, buffers: Sequence[Buffer], rows: Sequence[Row]) -> list[Cut]:
+    def _look_up(
+        self, scope: bytes, window: Window, buffers: Sequence[Buffer], progress: Progress, rows: Sequence[Row]
+    ) -> Findings:
         """Runs in a thread."""
         if rows:
             self._index.add(rows)
-        return self._index.examine(scope, window.start, buffers, goes_on=window.goes_on)
+        return look_up(self._index, scope, Contents(window.start, buffers), progress, goes_on=window.goes_on)
 
     def _is_usable(self, cut: Cut) -> bool:
         return all(at + length <= self.pins.usable_bytes(chunk) for chunk, at, length in cut.stored)

@@ -1,0 +1,91 @@
+"""Looks for the bytes of a window in the index. It runs in a thread.
+
+A window is either *searched* or *skimmed*. A search cuts all bytes, and looks for tiles where it finds no cuts. After
+``NEW_AFTER_BYTES`` without a hit, the stream is probably new, and its windows are only skimmed: they are hashed as
+tiles, and samples of them are cut. As soon as the index knows one of those, the window is searched after all.
+"""
+
+from typing import Final, NamedTuple
+
+from cloudverge_client.filedata.upload.reuse.index import ReuseIndex, Row
+from cloudverge_client.filedata.upload.reuse.plan import Cut
+from cloudverge_client.filedata.upload.reuse.tiles import (
+    TILE_BYTES,
+    Contents,
+    fitted,
+    gaps_between,
+    samples_of,
+    tiles_around,
+    tiles_of,
+)
+from cloudverge_protocol.ids import ChunkId
+
+NEW_AFTER_BYTES: Final = 8 * 1024 * 1024
+PHASES_MAX: Final = 6  # for one window; each may hash it once more
+NO_CHUNK: Final = ChunkId(0)  # the row of a landmark has a distance instead of a place
+
+
+class Progress(NamedTuple):
+    """A stream is examined up to ``end``, and its last ``missed_bytes`` had no hit. ``phase``: of its last found tile."""
+
+    end: int = -1
+    missed_bytes: int = 0
+    phase: int | None = None
+
+
+class Findings(NamedTuple):
+    """``cuts`` have hashes for the index. ``hits`` are the stored bytes, sorted and without overlaps."""
+
+    cuts: list[Cut]
+    hits: list[Cut]
+    progress: Progress
+
+
+def look_up(
+    index: ReuseIndex, scope: bytes, contents: Contents, before: Progress, *, goes_on: bool
+) -> Findings:
+    """Examine a window. If the file ``goes_on``, the last bytes may be left for the next window."""
+    if before.end != contents.start:
+        before = Progress(contents.start, 0, before.phase)
+    if before.missed_bytes >= NEW_AFTER_BYTES and (tiles := _skim(index, scope, contents, goes_on=goes_on)):
+        return Findings(tiles, [], Progress(tiles[-1].end, before.missed_bytes))
+    cuts = index.examine(scope, contents.start, contents.buffers, goes_on=goes_on)
+    hits, phase = _with_tiles(index, scope, contents, cuts, before.phase)
+    if not hits:
+        end = cuts[-1].end if cuts else contents.start
+        return Findings(cuts, [], Progress(end, before.missed_bytes + end - contents.start, phase))
+    # The bytes after the last hit may be tiles whose end, or whose landmark, is only in the next window.
+    end = hits[-1].end if goes_on else contents.end
+    return Findings([cut for cut in cuts if cut.end <= end], hits, Progress(end, 0, phase))
+
+
+def _skim(index: ReuseIndex, scope: bytes, contents: Contents, *, goes_on: bool) -> list[Cut]:
+    """The tiles of new bytes, whose landmarks are added to the index. Empty if the bytes may be stored already."""
+    tiles = tiles_of(contents, goes_on=goes_on)
+    samples = list(samples_of(contents, tiles))
+    landmarks = [contents.landmark(cut.end) for cut in samples]
+    if any(cut.stored for cut in index.find(scope, tiles + samples + landmarks)):
+        return []
+    index.add([Row(scope, mark.digest, ((NO_CHUNK, -mark.end % TILE_BYTES, 0),)) for mark in landmarks])
+    return tiles
+
+
+def _with_tiles(
+    index: ReuseIndex, scope: bytes, contents: Contents, cuts: list[Cut], last_phase: int | None
+) -> tuple[list[Cut], int | None]:
+    """The stored cuts with the stored tiles between them, and the phase of the last such tile."""
+    hits = [cut for cut in cuts if cut.stored]
+    # The landmarks in the gaps come first, because they are the most likely to have the right phase.
+    landmarks = [contents.landmark(cut.end) for cut in sorted(cuts, key=lambda cut: bool(cut.stored))]
+    phases = [] if last_phase is None else [last_phase]
+    phases += [
+        (mark.end + mark.stored[0][1]) % TILE_BYTES for mark in index.find(scope, landmarks) if mark.stored
+    ]
+    last_end = contents.start
+    for phase in list(dict.fromkeys(phases))[:PHASES_MAX]:
+        gaps = gaps_between(hits, contents.start, contents.end)
+        found = list(fitted(index.find(scope, tiles_around(contents, gaps, phase)), gaps))
+        hits = sorted(hits + found)
+        if found and found[-1].end > last_end:
+            last_end, last_phase = found[-1].end, phase
+    return hits, last_phase
