@@ -8,7 +8,8 @@ import trio
 import trio.testing
 
 from cloudverge_client.filedata.download.memorycache import key_of
-from cloudverge_client.filedata.download.readahead import FIRST_TRAIL
+from cloudverge_client.filedata.download.readahead import FIRST_TRAIL, FIRST_WINDOW
+from cloudverge_client.filedata.download.reader import COLD_AFTER_S
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES
@@ -426,6 +427,20 @@ async def test_the_headers_of_photos_cost_at_most_a_block_more_than_the_kernel_a
         assert sum(each.length for each in reads(mount) if each.offset > 2_000_000) <= 9 * (
             (sum(steps_kib) << 10) + BLOCK_BYTES
         )
+
+
+async def test_only_the_first_header_after_a_pause_warms_the_connections_of_read_ahead(open_mount, no_hedges):
+    async with open_mount() as mount:
+        step, windows = 128 << 10, []
+        photos(mount, 4)
+        for number in range(4):
+            if number == 2:
+                mount.content._reader._cold_at -= COLD_AFTER_S
+            before = asked_bytes(mount)
+            await mount.names.read(INO + number, 0, step)
+            await trio.testing.wait_all_tasks_blocked(0.05)
+            windows.append(round((asked_bytes(mount) - before - step) / FIRST_WINDOW))
+        assert windows == [1, 0, 1, 0]
 
 
 async def test_after_a_whole_file_only_the_next_one_is_read_ahead_at_once(open_mount, no_hedges):

@@ -215,12 +215,12 @@ async def bytes_that_change_while_they_are_hashed_do_not_enter_the_index(world):
 @case
 async def tiles_that_change_while_they_are_hashed_are_neither_taken_nor_indexed(world):
     laptop, _ = await _stored(world)
-    search.NEW_AFTER_BYTES, long = 0, OLD[::-1]
+    usual_bytes, search.NEW_AFTER_BYTES, long = search.NEW_AFTER_BYTES, 0, OLD[::-1]
     await laptop.write("videos/long", long, syncs=True)
     await trio.sleep(2)
-    before = _reused(laptop)
+    before, search.NEW_AFTER_BYTES = _reused(laptop), usual_bytes
     await _change_while_it_is_hashed(world, laptop, b"shifted" + long)
-    assert _reused(laptop) - before > 1.5 * len(long)
+    assert _reused(laptop) - before > len(long) + 400_000  # the copy, and what the change has left
 
 
 @case

@@ -7,6 +7,8 @@ There are four patterns:
   jumps, as a player does, its window begins anew at once.
 - *Headers*: consecutive reads within the first ``HEADER_BYTES`` of a file. They get no window: the kernel reads ahead
   by itself, and a photo manager wants no more. But after a long file was read to its end, the next is a stream at once.
+  While read-ahead is *cold*, its connections must be opened, and TCP begins slowly on them. A download would stall for
+  ten round trips after its header. So one header gets a single window then, which warms them meanwhile.
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
@@ -78,7 +80,9 @@ class Readahead:
         self._tick = 0
         self._expects_stream = False
 
-    def note(self, ino: InodeId, offset: int, length: int, *, is_nearby: bool = False) -> Advice:
+    def note(
+        self, ino: InodeId, offset: int, length: int, *, is_nearby: bool = False, is_cold: bool = False
+    ) -> Advice:
         """Note a read of [offset, offset + length), and return its pattern. ``is_nearby``: see ``LineSpeed``."""
         stream = self._stream_of(ino)
         self._tick += 1
@@ -100,7 +104,7 @@ class Readahead:
             return self._ahead(stream)._replace(pattern="random") if is_seek else RANDOM
         if stream.end <= HEADER_BYTES and not stream.until:
             if not self._expects_stream:
-                return HEADER
+                return Advice("header", stream.end, stream.end + FIRST_WINDOW) if is_cold else HEADER
             self._expects_stream = False
         return self._ahead(stream)
 

@@ -9,6 +9,7 @@ miss fetches more than is needed. If it meets damage, its blocks are fetched one
 later. So good bytes stay readable next to damaged ones.
 """
 
+import math
 from typing import Final
 
 import structlog
@@ -42,6 +43,7 @@ log = structlog.get_logger(__name__)
 FETCH_BYTES = 2 * 1024 * 1024  # of one request for read-ahead
 AHEAD_BYTES = 24 * 1024 * 1024  # of all read-ahead in progress
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
+COLD_AFTER_S = 120.0  # without read-ahead; a scan of headers pays one needless window in this time
 DOUBTED_MAX = 32_000  # blocks
 GAP_RETRY: Final = RetryPolicy(10.0)  # while no server can be reached
 
@@ -80,6 +82,7 @@ class Reader:
         self._fetches: RangeIndex[_Fetch] = RangeIndex()
         self._doubted: set[int] = set()  # blocks of fetches that have met damage
         self._ahead_bytes = 0
+        self._cold_at = -math.inf
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
@@ -114,7 +117,8 @@ class Reader:
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
         """The clean bytes [offset, offset + length) of ``ino`` in pieces. Holes are zeroes."""
         await self._disk.scanned()
-        advice = self._patterns.note(ino, offset, length, is_nearby=self._sources.speed.is_nearby)
+        is_nearby, is_cold = self._sources.speed.is_nearby, trio.current_time() >= self._cold_at
+        advice = self._patterns.note(ino, offset, length, is_nearby=is_nearby, is_cold=is_cold)
         if advice.pattern == "random":
             self._gate.moved(ino)
         elif advice.pattern == "stream" and self._sources.speed.of_piece(FETCH_BYTES) < length:
@@ -361,6 +365,7 @@ class Reader:
             fetch.turn = None if is_on_disk else self._gate.enter(stream, stop - start)
             self._fetches.add(fetch)  # now, not when the task starts: the next read must see it
             self._ahead_bytes += weight
+            self._cold_at = trio.current_time() + COLD_AFTER_S
             self._nursery.start_soon(self._fetch_ahead, fetch, weight)
             start = stop
 
