@@ -4,7 +4,7 @@ A *window* is a range of consecutive unsent bytes. Its contents decide where it 
 same bytes give the same cuts at any offset.
 """
 
-from collections.abc import Iterable, Iterator, Sequence
+from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
 
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile

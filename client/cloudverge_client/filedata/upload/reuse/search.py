@@ -26,7 +26,7 @@ NO_CHUNK: Final = ChunkId(0)  # the row of a landmark has a distance instead of 
 
 
 class Progress(NamedTuple):
-    """A stream is examined up to ``end``, and its last ``missed_bytes`` had no hit. ``phase``: of its last found tile."""
+    """A stream is examined up to ``end``, and its last ``missed_bytes`` had no hit. ``phase``: of its last tile."""
 
     end: int = -1
     missed_bytes: int = 0

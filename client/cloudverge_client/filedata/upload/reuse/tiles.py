@@ -92,7 +92,7 @@ def gaps_between(hits: Iterable[Cut], start: int, end: int) -> list[Gap]:
 
 
 def fitted(tiles: Sequence[Cut], gaps: Iterable[Gap]) -> Iterator[Cut]:
-    """The parts of these sorted tiles that are stored and lie in the gaps. The parts do not overlap, and have no hash."""
+    """The parts of these sorted tiles that are stored and lie in the gaps. They do not overlap, and have no hash."""
     for start, end in gaps:
         at = start
         for tile in tiles:
