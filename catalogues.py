@@ -4,6 +4,7 @@ It finds the marked texts, and the messages of the errors that pages show, which
 """
 
 import ast
+import json
 import re
 from pathlib import Path
 from typing import Any, Final
@@ -19,6 +20,8 @@ from cloudverge_wire.languages import IN_SCRIPT, NAMES, RECOGNISED
 ROOT: Final = Path(__file__).parent
 FOLDER: Final = ROOT / "wire/cloudverge_wire/locale"
 WEB: Final = ROOT / "web/cloudverge_web"
+DESKTOP: Final = ROOT / "cli/cloudverge_cli/desktop"
+ON_DESKTOP: Final = "Used by the desktop program."
 KEYWORDS: Final[dict[str, Any]] = {"_": None, "ngettext": (1, 2), "pgettext": ((1, "c"), 2)}
 ERRORS: Final = ("Refused", "Denied", "NoRoom", "Unavailable", "Locked", "make_error")
 FRAGMENTS: Final = ("sentences", "rightsentences")  # their short patterns would match unrelated errors
@@ -48,7 +51,9 @@ def source_texts() -> Catalog:
         for path in ROOT.glob(f"{package}/cloudverge_{package}/{module}.py")
     }
     for path in sorted(ROOT.glob("*/cloudverge_*/**/*.py")):
-        if "cloudverge_protocol.translation" in (source := path.read_text()) or path in with_errors:
+        if path.parent == DESKTOP:
+            _add_desktop(found, path)
+        elif "cloudverge_protocol.translation" in (source := path.read_text()) or path in with_errors:
             _add_python(found, path, source, has_errors=path in with_errors)
     return found
 
@@ -57,6 +62,26 @@ def _add(
     found: Catalog, path: Path, text: str | tuple[str, ...], comment: str = "", context: str | None = None
 ) -> None:
     found.add(text, locations=[(path.name, 0)], auto_comments=[comment] if comment else [], context=context)
+
+
+def _add_desktop(found: Catalog, path: Path) -> None:
+    for node in ast.walk(ast.parse(path.read_text())):
+        match node:
+            case ast.Call(ast.Name("_" | "N_"), [ast.Constant(str(text))]):
+                _add(found, path, text, ON_DESKTOP)
+
+
+def desktop_texts() -> str:
+    """The contents of ``texts.json``. The desktop program runs without Babel, so it cannot read the catalogues."""
+    texts = {
+        code: {
+            each.id: each.string
+            for each in catalogue_of(code)
+            if ON_DESKTOP in each.auto_comments and each.string and not each.fuzzy
+        }
+        for code in NAMES.keys() - {"en"}
+    }
+    return json.dumps(texts, ensure_ascii=False, indent=1, sort_keys=True) + "\n"
 
 
 def _add_python(found: Catalog, path: Path, source: str, *, has_errors: bool) -> None:
@@ -136,6 +161,7 @@ def main() -> None:
         store(code, catalogue)
         missing = [each for each in catalogue if each.id and (each.fuzzy or not any(each.string or ""))]
         print(f"{code}.po: {len(missing)} of {len(catalogue)} texts need a translation")
+    (DESKTOP / "texts.json").write_text(desktop_texts())
 
 
 if __name__ == "__main__":

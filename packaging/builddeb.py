@@ -1,9 +1,9 @@
-"""``./dev deb``: builds the Debian packages cloudverge-client, -server, -heif and -csi, for the system that runs it.
+"""``./dev deb``: builds the Debian packages cloudverge-client, -server, -heif, -csi and -desktop, for this system.
 
 They fill one virtual environment on the system's Python. The client has all of our code and the libraries of a mount.
 The server adds the other libraries, the servers' programs and the units. The driver for Kubernetes adds its program and
-grpcio. The decoder for HEIF has a package of its own, because it is under the GPL. Files that are not generated are
-in ``debian``, as they are installed.
+grpcio. The decoder for HEIF has a package of its own, because it is under the GPL. The desktop program runs in the
+system's Python. Files that are not generated are in ``debian``, as they are installed.
 """
 
 import email.utils
@@ -30,6 +30,10 @@ DRIVER_PROGRAM: Final = "cloudverge-csi"
 WRITE_UNITS: Final = (
     "import sys; from cloudverge_cli.commands.unitfolder import write_packaged; write_packaged(sys.argv[1])"
 )
+WRITE_DESKTOP: Final = (
+    "import sys, cloudverge_cli.desktopfiles as files; files.write_desktop_files(sys.argv[1])"
+)
+FOLDERS: Final = {DRIVER_PROGRAM: "kubernetes", "cloudverge-desktop": "desktop"}
 
 
 def output(*command: str | Path) -> str:
@@ -141,7 +145,9 @@ def pack(tree: Path, version: str, target: Path) -> Path:
 
 def build(uv: str, scratch: Path) -> list[Path]:
     """Build all packages in an empty folder."""
-    client, server, heif, csi = (scratch / name for name in ("client", "server", "heif", "csi"))
+    client, server, heif, csi, desktop = (
+        scratch / name for name in ("client", "server", "heif", "csi", "desktop")
+    )
     output(uv, "build", "-q", "--wheel", "--python", PYTHON, "-b", LOCK, "-o", scratch, ROOT)
     (wheel,) = scratch.glob("*.whl")
     create_environment(client)
@@ -155,6 +161,7 @@ def build(uv: str, scratch: Path) -> list[Path]:
     for path in files_in(client / LIBRARIES) - without_heif:
         os.renames(client / LIBRARIES / path, heif / LIBRARIES / path)
     add_generated(client, scratch)
+    output(client / PREFIX / "bin/python", "-Pc", WRITE_DESKTOP, desktop / "usr")
     publish_programs(client)
     remove_traces(client)
     remove_traces(heif)
@@ -167,13 +174,13 @@ def build(uv: str, scratch: Path) -> list[Path]:
     }
     for path in of_server:
         os.renames(client / path, server / path)
-    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server, heif, csi)]
+    return [pack(tree, wheel.name.split("-")[1], scratch) for tree in (client, server, heif, csi, desktop)]
 
 
 def main(uv: str, folder: str) -> None:
     """Replace the packages in ``folder``, so that cloudverge-*.deb names one version.
 
-    The driver is in the folder ``kubernetes`` there, because that pattern installs a server.
+    The driver and the desktop program have folders of their own there, because that pattern installs a server.
     """
     if not (shutil.which("dpkg-deb") and PYTHON.exists()):
         sys.exit("dev: the packages can be built only on Debian or Ubuntu, with the package python3")
@@ -185,7 +192,7 @@ def main(uv: str, folder: str) -> None:
         except subprocess.CalledProcessError as error:
             sys.exit(f"{error.stdout}dev: {error.cmd[0]} failed, so no package was built")
         for package in packages:
-            target = Path(folder, "kubernetes" if package.name.startswith(DRIVER_PROGRAM) else "")
+            target = Path(folder, FOLDERS.get(package.name.partition("_")[0], ""))
             target.mkdir(parents=True, exist_ok=True)
             for old in target.glob(f"{package.name.partition('_')[0]}_*.deb"):
                 old.unlink()

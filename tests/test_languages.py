@@ -58,6 +58,10 @@ def test_the_catalogues_list_the_texts_of_the_source():
         assert entries(catalogues.catalogue_of(code)) == wanted, "run ./dev run python catalogues.py"
 
 
+def test_the_desktop_program_has_the_translations_of_the_catalogues():
+    assert (catalogues.DESKTOP / "texts.json").read_text() == catalogues.desktop_texts(), "run catalogues.py"
+
+
 class Visible(HTMLParser):
     """Collects the text that people read or hear."""
 

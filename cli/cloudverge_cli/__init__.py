@@ -5,6 +5,6 @@ the chosen verb is imported. So ``cv --help`` answers at once, and a storage nod
 ``commands`` and ``vaults``, this package imports no other package except ``protocol``.
 
 Reading order: ``catalog``, ``summaries``, ``exits``, ``running``, ``tasks``, ``main``, ``programs``; for a quick start
-``shortcuts`` and ``completing``; for the manual ``commandtree``, ``manpages``, ``reference``, ``installing`` and
-``nautilusfiles``; then the sub-packages ``commands``, ``vaults`` and ``nautilus``.
+``shortcuts`` and ``completing``; for the manual ``commandtree``, ``manpages``, ``reference``, ``installing``,
+``nautilusfiles`` and ``desktopfiles``; then the sub-packages ``commands``, ``vaults`` and ``desktop``.
 """

@@ -1,4 +1,4 @@
-"""The files that make the package ``nautilus`` an extension of the file manager."""
+"""The files that make the package ``desktop`` an extension of the file manager."""
 
 from importlib.resources import files
 from typing import Final
@@ -6,7 +6,7 @@ from typing import Final
 EXTENSIONS: Final = "nautilus-python/extensions"
 THEME: Final = "icons/hicolor"  # all themes fall back to it
 LOADER: Final = '''\
-"""CloudVerge in Nautilus. Written by cv install-helper --nautilus."""
+"""CloudVerge in Nautilus. Written by cv install-helper --nautilus, or for the package cloudverge-desktop."""
 
 from gi.repository import GObject, Nautilus
 
@@ -30,10 +30,10 @@ class CloudVerge(GObject.GObject, Nautilus.InfoProvider, Nautilus.MenuProvider):
 
 def nautilus_files(cv: str) -> dict[str, str]:
     """The text of each file, by its path below a data folder. ``cv``: a desktop's PATH may lack that program."""
-    package, found = files("cloudverge_cli.nautilus"), {}
+    package, found = files("cloudverge_cli.desktop"), {}
     for source, suffix, place in (
-        (package, ".py", f"{EXTENSIONS}/cloudverge_nautilus"),
-        (package / "icons", ".svg", f"{THEME}/scalable/emblems"),
+        (package, (".py", ".json"), f"{EXTENSIONS}/cloudverge_nautilus"),
+        (package / "icons", (".svg",), f"{THEME}/scalable/emblems"),
     ):
         for each in source.iterdir():
             if each.name.endswith(suffix):

@@ -48,6 +48,7 @@ def debian(tmp_path_factory, debs):
         fields = [
             subprocess.check_output(["dpkg-deb", "-f", each, "Depends"], text=True)
             for each in debs.rglob("*.deb")
+            if each.parent.name != "desktop"  # so the tests show that no other package needs GTK
         ]
         needed = {each.split()[0] for each in ",".join(fields).split(",")}
         needed -= {"cloudverge-client", "cloudverge-server"}

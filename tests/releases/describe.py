@@ -30,7 +30,8 @@ PROJECT = tomllib.loads((TREE / "pyproject.toml").read_text())["project"]
 def modules():
     for path in TREE.glob("*/cloudverge_*/**/*.py"):
         name = ".".join(path.relative_to(TREE).with_suffix("").parts[1:]).removesuffix(".__init__")
-        if not name.startswith("cloudverge_cli.nautilus."):  # only the file manager's Python can import these
+        # Only the system's Python can import these.
+        if not name.startswith(("cloudverge_cli.nautilus.", "cloudverge_cli.desktop.")):
             yield importlib.import_module(name)
 
 

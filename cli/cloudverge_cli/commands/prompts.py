@@ -3,6 +3,7 @@
 import contextlib
 import getpass
 import io
+import json
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -16,6 +17,11 @@ from cloudverge_protocol.terminaltext import clean_lines
 from cloudverge_protocol.typed import encoding_of, invitation_in
 
 MARK: Final = "\ufeff"
+
+
+def announce(step: str, **values: object) -> None:
+    """Tell the program that runs ``cv login --json`` about a step of the sign-in, in one line."""
+    print(json.dumps({"step": step, **values}), flush=True)
 
 
 def at_terminal() -> bool:
@@ -94,14 +100,18 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
 
 
 def invitation(file: Path | None, *, needed: bool = False) -> str:
-    """An invitation from a file, or typed when one is ``needed``; empty: none. Raises Refused."""
+    """An invitation from a file, or typed when one is ``needed``; empty: none. Raises Refused.
+
+    The file "-" is the next line of standard input, unless a file has that name.
+    """
     if file is None and not (needed and at_terminal()):
         return ""
-    text = (
-        secret_in(file, "invitation")
-        if file
-        else _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
-    )
+    if file is None:
+        text = _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
+    elif file == Path("-") and not file.exists():
+        text = line_of_stdin("invitation").strip()
+    else:
+        text = secret_in(file, "invitation")
     return invitation_in(text) or text
 
 

@@ -32,7 +32,7 @@ T = TypeVar("T")
 
 
 async def by_password(
-    entrance: Entrance, user: str, password: str, device: str, *, from_stdin: bool
+    entrance: Entrance, user: str, password: str, device: str, *, from_stdin: bool, as_json: bool = False
 ) -> Tokens:
     """Sign in. Asks for the code of a second factor, or sets one up, if auth wants that."""
 
@@ -46,14 +46,23 @@ async def by_password(
             raise
         is_new, has_app = step_after(error) is SignInStep.ENROLMENT, not has_only_passkeys(error)
     if not is_new:
-        if not has_app:
+        if as_json:
+            prompts.announce("code", has_app=has_app)
+        elif not has_app:
             say("to use your passkey, run cv login --browser")
         what = "code of your authenticator app, or recovery code" if has_app else "recovery code"
         return await asking(what, with_code, from_stdin=from_stdin)
-    say(f"{NEEDS_ENROLMENT}.")
-    show_offer(await entrance.offer(user, password))
+    offer = await entrance.offer(user, password)
+    if as_json:
+        prompts.announce("enrolment", secret=offer.secret)
+    else:
+        say(f"{NEEDS_ENROLMENT}.")
+        show_offer(offer)
     tokens = await asking("code of the app", with_code, from_stdin=from_stdin)
-    show_recovery_codes(tokens.recovery_codes)
+    if as_json:
+        prompts.announce("recovery-codes", codes=list(tokens.recovery_codes))
+    else:
+        show_recovery_codes(tokens.recovery_codes)
     return tokens
 
 
@@ -88,13 +97,16 @@ def show_recovery_codes(codes: Sequence[str]) -> None:
         typer.echo("\n".join(codes))
 
 
-async def by_browser(entrance: Entrance, device: str) -> Tokens:
+async def by_browser(entrance: Entrance, device: str, *, as_json: bool = False) -> Tokens:
     """Wait until the user has typed our code on the page."""
     try:
         begun = await entrance.begin_browser(device)
     except Denied:  # the fixed answer to an unknown route
         raise Refused(Code.NOT_SUPPORTED, "this cluster is too old for --browser: leave it out") from None
-    say(f"Open {begun.url} in a browser, on any device, and enter the code {begun.code}")
+    if as_json:
+        prompts.announce("browser", url=begun.url, code=begun.code)
+    else:
+        say(f"Open {begun.url} in a browser, on any device, and enter the code {begun.code}")
     with trio.move_on_after(begun.expires_s):
         while True:
             await trio.sleep(POLL_S)

@@ -15,7 +15,7 @@ from cloudverge_cli.commands import prompts, proving
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
 from cloudverge_cli.commands.prompts import approve
 from cloudverge_cli.commands.tables import say, show, show_json
-from cloudverge_cli.commands.trust import auth_behind, trusted_ca
+from cloudverge_cli.commands.trust import OtherCa, UnconfirmedCa, auth_behind, trusted_ca
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.choice import Wish, same_form
 from cloudverge_client.account.client import chosen, run
@@ -60,7 +60,16 @@ Device = Annotated[
     typer.Option("--device", metavar="NAME", help="Name of this device.", show_default="its host name"),
 ]
 InviteFile = Annotated[
-    Path | None, typer.Option("--invite-file", metavar="FILE", help="File with an invitation.")
+    Path | None,
+    typer.Option(
+        "--invite-file", metavar="FILE", help="File with an invitation; - is the first line of input."
+    ),
+]
+AsSteps = Annotated[
+    bool,
+    typer.Option(
+        "--json", help="For programs: print each step as a line of JSON, and read secrets from input."
+    ),
 ]
 
 
@@ -83,8 +92,10 @@ def signup(
     invite_file: InviteFile = None,
     device: Device = "",
     password_stdin: PasswordStdin = False,
+    as_json: AsSteps = False,
 ) -> None:
     """Create an account and sign in. Later commands use this account."""
+    password_stdin = password_stdin or as_json
     invite = prompts.invitation(invite_file) or invitation_in(address or server)
     server = _server_in(address, server, cluster)
 
@@ -97,9 +108,9 @@ def signup(
             if step_after(error) is not SignInStep.ENROLMENT:
                 raise
             say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
-            await _with_password(sign_in, password, from_stdin=password_stdin)
+            await _with_password(sign_in, password, from_stdin=password_stdin, as_json=as_json)
 
-    typer.echo(f"signed up at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up)}")
+    _enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up, "signed up", as_json=as_json)
 
 
 async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
@@ -112,9 +123,9 @@ async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
         await sign_in.by_sign_up(password, typed)
 
 
-async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool) -> None:
+async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool, as_json: bool = False) -> None:
     tokens = await proving.by_password(
-        sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin
+        sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin, as_json=as_json
     )
     if "@" in sign_in.user and is_user(tokens.user):
         sign_in.rename(tokens.user, Profiles().file(sign_in.cluster, tokens.user))
@@ -133,6 +144,7 @@ def login(
     browser: Annotated[
         bool, typer.Option("--browser", help="Sign in on the page, as for single sign-on or a passkey.")
     ] = False,
+    as_json: AsSteps = False,
 ) -> None:
     """Sign in. Later commands use this account.
 
@@ -142,6 +154,7 @@ def login(
     server = _server_in(address, server, cluster)
     if browser and password_stdin:
         raise Refused(Code.INVALID, "--browser needs no password: leave out --password-stdin")
+    password_stdin = password_stdin or as_json
 
     async def sign_in_(sign_in: SignIn) -> None:
         if not password_stdin and await _with_made_up_password(sign_in):
@@ -149,10 +162,11 @@ def login(
         if not password_stdin:
             await _mention_provider(sign_in)
         password = prompts.password(f"password of {sign_in.user}", from_stdin=password_stdin)
-        await prompts.with_either(password, partial(_with_password, sign_in, from_stdin=password_stdin))
+        use = partial(_with_password, sign_in, from_stdin=password_stdin, as_json=as_json)
+        await prompts.with_either(password, use)
 
     how = None if browser else sign_in_
-    typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, how)}")
+    _enter(wish_of(server, cluster, user), ca, fingerprint, device, how, "signed in", as_json=as_json)
 
 
 async def _mention_provider(sign_in: SignIn) -> None:
@@ -202,14 +216,17 @@ def _enter(
     fingerprint: str,
     device: str,
     how: Callable[[SignIn], Awaitable[None]] | None,
-) -> str:
-    """Sign in by ``how`` and make this the current profile. Returns the server and the user, for a message.
+    done: str,
+    *,
+    as_json: bool,
+) -> None:
+    """Sign in by ``how``, make this the current profile, and print a message that begins with ``done``.
 
     Without ``how``, the user signs in on the page, which also decides the name.
     """
     profiles = Profiles()
 
-    async def enter() -> str:
+    async def enter() -> None:
         try:
             return await enter_at(wish)
         except Unavailable:  # people know the address of the page
@@ -217,16 +234,15 @@ def _enter(
                 raise
         return await enter_at(replace(wish, server=auth))
 
-    async def enter_at(wish: Wish) -> str:
+    async def enter_at(wish: Wish) -> None:
         user, place = await _place(wish, ca, fingerprint, profiles)
         endpoints = place.endpoints
         async with AuthClient(endpoints.auth_url, endpoints.tls()) as auth:
             cluster = (await auth.keys()).cluster
             name, way = device or socket.gethostname(), how
             if way is None:
-                tokens = await proving.by_browser(
-                    Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem)), name
-                )
+                entrance = Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem))
+                tokens = await proving.by_browser(entrance, name, as_json=as_json)
                 if not is_user(tokens.user) or wish.user not in ("", tokens.user):
                     raise Refused(
                         Code.INVALID,
@@ -236,9 +252,17 @@ def _enter(
             new = Credentials(cluster, user, server=place.server, folder=place.folder, ca=endpoints.ca_pem)
             await way(sign_in := SignIn(auth, profiles.file(cluster, user), new, device=name))
         profiles.make_current(cluster, sign_in.user)
-        return f"{endpoints.auth_url} as {sign_in.user}"
+        if as_json:
+            prompts.announce("done", server=place.server or place.folder, user=sign_in.user)
+        else:
+            typer.echo(f"{done} at {endpoints.auth_url} as {sign_in.user}")
 
-    return trio.run(enter)
+    try:
+        trio.run(enter)
+    except (UnconfirmedCa, OtherCa):
+        if as_json:
+            prompts.announce("fingerprint")
+        raise
 
 
 async def _place(wish: Wish, ca: Path | None, fingerprint: str, profiles: Profiles) -> tuple[str, Place]:

@@ -16,7 +16,7 @@ from cloudverge_cli.commands import syncing
 from cloudverge_cli.commands.inmount import located
 from cloudverge_cli.commands.localcluster import look_at, named_but_missing
 from cloudverge_cli.commands.terminal import clean
-from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
+from cloudverge_cli.commands.verdict import all_problems, name_of, problems_of, verdict
 from cloudverge_cli.exits import PROBLEM_FOUND
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
 from cloudverge_client.status import MountStatus
@@ -71,6 +71,7 @@ def status(
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
             told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
+            told |= {"problems": all_problems(mounts, lines, clusters)}
             told |= {"unmounted": [each._asdict() for each in left], "clusters": clusters}
             typer.echo(json.dumps(told | {"vaults": [asdict(each) for each in vaults]}))
         else:

@@ -45,6 +45,14 @@ def same_fingerprint(one: str, other: str) -> bool:
     return mine == yours and len(mine) == HEX_DIGITS
 
 
+class UnconfirmedCa(Refused):
+    """Nobody has compared the fingerprint of a cluster's CA."""
+
+
+class OtherCa(Denied):
+    """A cluster's CA does not have the fingerprint that the user was given."""
+
+
 async def trusted_ca(
     url: str,
     *,
@@ -63,13 +71,13 @@ async def trusted_ca(
     shown = fingerprint_of(pem)
     if fingerprint:
         if not same_fingerprint(fingerprint, shown):
-            raise Denied(Code.FORBIDDEN, f"the CA of {url} has another fingerprint: {shown}")
+            raise OtherCa(Code.FORBIDDEN, f"the CA of {url} has another fingerprint: {shown}")
         return pem
     if not is_vouched_for and not ask(
         f"The certificate authority of {url} has this SHA-256 fingerprint:\n  {shown}\n"
         "Is this the fingerprint that you were given?"
     ):
-        raise Refused(
+        raise UnconfirmedCa(
             Code.INVALID,
             f"the certificate authority of {url} ({shown}) is not trusted: use --ca FILE, "
             "or cv login --fingerprint HEX",

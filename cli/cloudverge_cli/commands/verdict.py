@@ -49,6 +49,15 @@ def verdict(
     return Verdict(True, f"all is well: {_uploading(pending)}{pins}")
 
 
+def all_problems(
+    mounts: Sequence[MountStatus], unmounted: Sequence[str], clusters: Sequence[Status]
+) -> list[str]:
+    """Each problem once. The verdict names only the most important one."""
+    of_mounts = (problem for mount in mounts for problem in problems_of(mount))
+    of_clusters = (problem for cluster in clusters for problem in cluster["problems"])
+    return list(dict.fromkeys([*of_mounts, *unmounted, *of_clusters]))
+
+
 def _uploading(pending: list[str]) -> str:
     return f"uploading {', '.join(pending)}" if pending else "everything is uploaded"
 

@@ -170,7 +170,7 @@ def _is_browser(request: Request) -> bool:
 
 def _add_codes(router: APIRouter, entering: Entering) -> None:
     codes, devices = Codes(), entering.devices
-    confirming: TTLCache[str, str] = TTLCache(CODES_MAX, HALFWAY_S)
+    confirming: TTLCache[str, tuple[str, str]] = TTLCache(CODES_MAX, HALFWAY_S)  # secret, next page
 
     def expired() -> Refused:
         return Refused(Code.NOT_FOUND, "this address has expired: run cv web again")
@@ -189,13 +189,14 @@ def _add_codes(router: APIRouter, entering: Entering) -> None:
         secret = codes.take(code) if came_from == "none" else ""  # not from a link or picture of another page
         if not secret:
             raise expired()
+        target = next_page(request.query_params.get("next", ""))
         (device, who), current = await devices.find(secret), await entering.current(request)
         if current and current[1].key == who.key:
             await devices.end(device)
-            return RedirectResponse("/", 303)
+            return RedirectResponse(target, 303)
         if not _is_browser(request):
-            return await entering.enter(request, secret, RedirectResponse("/", 303))
-        confirming[step := secrets.token_urlsafe(24)] = secret
+            return await entering.enter(request, secret, RedirectResponse(target, 303))
+        confirming[step := secrets.token_urlsafe(24)] = secret, target
         return entering.pages.public(
             "enter.html", step=step, name=who.user, other=current and current[1].user
         )
@@ -204,11 +205,11 @@ def _add_codes(router: APIRouter, entering: Entering) -> None:
     async def confirm(request: Request) -> Response:
         """The user has seen the name of the account."""
         form = await form_of(request)
-        secret = confirming.pop(form.text("step"), "")
+        secret, target = confirming.pop(form.text("step"), ("", "/"))
         if form.text("cancel"):
             with suppress(Denied):  # it has expired, or has been revoked
                 await devices.end((await devices.find(secret))[0])
             return RedirectResponse("/", 303)
         if not secret:
             raise expired()
-        return await entering.enter(request, secret, RedirectResponse("/", 303))
+        return await entering.enter(request, secret, RedirectResponse(target, 303))

@@ -8,10 +8,11 @@ from typing import Any, Final
 
 from gi.repository import Gio, GLib, Nautilus  # type: ignore[import-not-found]
 
-from . import windows
-from .actions import FREE, KEEP, LINK, VERSIONS, Actions, Item, offered
+from .actions import ENTRIES, Actions, Entry, Item, offered
 from .marks import Marks
+from .menu import Menu
 from .processes import Runner
+from .texts import _
 
 ATTRIBUTE: Final = "xattr::cloudverge.state"  # GIO's name for user.cloudverge.state
 TICK_S: Final = 2
@@ -42,8 +43,8 @@ class NautilusView:
 class Extension:
     """The methods of Nautilus's InfoProvider and MenuProvider. None of them touches a file."""
 
-    def __init__(self, marks: Marks, actions: Actions, runner: Runner) -> None:
-        self._marks, self._actions, self._runner = marks, actions, runner
+    def __init__(self, marks: Marks, menu: Menu) -> None:
+        self._marks, self._menu = marks, menu
         self._is_ticking = False
 
     def update_file_info(self, file: Any) -> None:
@@ -67,7 +68,7 @@ class Extension:
     def get_file_items(self, files: Sequence[Any]) -> list[Any]:
         """The menu of a selection."""
         items = [self._item(file) for file in files]
-        return [_entry("file", label, partial(self._do, label, items)) for label in offered(items)]
+        return [_entry("file", each, partial(self._menu.do, each, items)) for each in offered(items)]
 
     def _item(self, file: Any) -> Item:
         """A renamed file may be unknown. Nautilus asks for the menu again when its mark arrives."""
@@ -79,37 +80,17 @@ class Extension:
         path = _path_of(folder)
         if not path or not self._marks.has_files_in(path):
             return []
-        return [_entry("folder", label, partial(self._do_in, label, path)) for label in (KEEP, FREE)]
-
-    def _do_in(self, label: str, folder: str) -> None:
-        failed = partial(windows.tell, f"{windows.name_of(folder)} cannot be found")
-        self._runner.run(self._actions.real_folder(folder), lambda item: self._do(label, [item]), failed)
-
-    def _do(self, label: str, items: Sequence[Item]) -> None:
-        path, run = items[0].path, self._runner.run
-        what = windows.name_of(path) if len(items) == 1 else f"{len(items)} items"
-
-        def refresh(_: None) -> None:
-            self._marks.refresh(item.path for item in items if self._marks.state(item.path))
-
-        if label == KEEP:
-            run(
-                self._actions.keep(items),
-                refresh,
-                partial(windows.tell, f"Cannot keep {what} on this device"),
-            )
-        elif label == FREE:
-            run(self._actions.free(items), refresh, partial(windows.tell, f"Cannot free the space of {what}"))
-        elif label == LINK:
-            failed = partial(windows.tell, f"Cannot make a link to {what}")
-            run(self._actions.link(path), partial(windows.copy_link, path), failed)
-        elif label == VERSIONS:
-            windows.VersionsWindow(path, self._actions, self._runner).open()
+        return [_entry("folder", each, partial(self._menu.do_in, each, path)) for each in ENTRIES]
 
 
 def extension_for(cv: str) -> Extension:
     """The extension that runs the program at this path."""
-    return Extension(Marks(NautilusView()), Actions(cv), Runner())
+    marks = Marks(NautilusView())
+
+    def refresh(items: Sequence[Item]) -> None:
+        marks.refresh(item.path for item in items if marks.state(item.path))
+
+    return Extension(marks, Menu(Actions(cv), Runner(), changed=refresh))
 
 
 def _path_of(file: Any) -> str:
@@ -117,7 +98,7 @@ def _path_of(file: Any) -> str:
     return file.get_location().get_path() or "" if file.get_uri_scheme() == "file" else ""
 
 
-def _entry(menu: str, label: str, act: Callable[[], None]) -> Any:
-    entry = Nautilus.MenuItem(name=f"CloudVerge::{menu}-{label.replace(' ', '-')}", label=label)
-    entry.connect("activate", lambda _: act())
-    return entry
+def _entry(menu: str, entry: Entry, act: Callable[[], None]) -> Any:
+    made = Nautilus.MenuItem(name=f"CloudVerge::{menu}-{entry.name}", label=_(entry.label))
+    made.connect("activate", lambda _item: act())
+    return made

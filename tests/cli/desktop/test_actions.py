@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_cli.nautilus.actions import FREE, KEEP, LINK, VERSIONS, Actions, Failed, Item, Result, offered
+from cloudverge_cli.desktop.actions import FREE, KEEP, LINK, VERSIONS, Actions, Failed, Item, Result, offered
 
 ACTIONS = Actions("cv")
 

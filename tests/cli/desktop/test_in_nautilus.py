@@ -5,7 +5,7 @@ import os
 import httpx
 import pytest
 
-from tests.cli.nautilus.desktop import nautilus
+from tests.cli.desktop.nautilus import nautilus
 from tests.fixtures.cluster import program
 from tests.fixtures.needs import needs
 

@@ -2,8 +2,8 @@
 
 import pytest
 
-from cloudverge_cli.nautilus import marks
-from cloudverge_cli.nautilus.marks import READS_MAX, READS_PER_TICK, Marks
+from cloudverge_cli.desktop import marks
+from cloudverge_cli.desktop.marks import READS_MAX, READS_PER_TICK, Marks
 
 
 class Manager:
