@@ -85,6 +85,22 @@ def test_sync_fails_for_a_mount_that_does_not_listen_or_has_died(mounts, fields,
 
 
 @pytest.mark.parametrize("verb", ["sync", "status"])
+@pytest.mark.parametrize(
+    ("path", "code"), [("dead", 1), ("dead/a", 1), ("deadly", 0), ("bound/a", 0), ("scratch/a", 0)]
+)
+def test_a_mount_does_not_answer_for_an_unlisted_one_inside_it(mounts, verb, path, code):
+    mounts.add("cloud", DONE)
+    ours = "fuse.cloudverge"
+    rows = [("", 1, ours), ("/dead", 2, ours), ("/bound", 1, ours), ("/scratch", 3, "tmpfs")]
+    lines = (f"9 8 0:{device} / {mounts.folder}/cloud{at} rw - {kind} x rw\n" for at, device, kind in rows)
+    (mounts.folder / "table").write_text("".join(lines))
+    with_table = "import cloudverge_host.mounts as m; m.MOUNTINFO = m.Path('table');"
+    process = mounts.start(with_table + AS_INSTALLED, verb, f"cloud/{path}")
+    _, err = process.communicate()
+    assert (process.returncode, b"is not in one of your" in err) == (code, bool(code))
+
+
+@pytest.mark.parametrize("verb", ["sync", "status"])
 def test_ctrl_c_ends_the_wait_silently(mounts, verb):
     def interrupt(process):
         wait_until(lambda: mounts.asked)

@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import Any
 
 from cloudverge_cli.commands.terminal import with_bar
+from cloudverge_host.mounts import is_mounted, mounted_at, mounted_below
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
@@ -25,11 +26,26 @@ def through_link(path: Path, mounts: Sequence[MountRecord]) -> Path:
     return absolute
 
 
+def mount_with(path: Path, mounts: Sequence[MountRecord]) -> MountRecord | None:
+    """The mount or share that serves this absolute path.
+
+    A dead mount, or one of another user, is not among ``mounts``. The mount around it must not answer in its place.
+    """
+    if (record := mount_above(path, mounts)) is None:
+        return None
+    top = Path(record.mountpoint)
+    for inner in filter(path.is_relative_to, mounted_below(top)):
+        there = mounted_at(Path(inner))
+        if there is not None and there.kind == "fuse.cloudverge" and not is_mounted(top, there.device):
+            return None
+    return record
+
+
 def located(path: Path) -> tuple[MountRecord, str]:
     """The mount with this path, and the path in it."""
     mounts = all_mounts()
     absolute = through_link(path, mounts)
-    if (record := mount_above(absolute, mounts)) is not None:
+    if (record := mount_with(absolute, mounts)) is not None:
         return record, str(absolute.relative_to(record.mountpoint))
     raise not_mounted(path, ": mount the space first")
 

@@ -7,10 +7,10 @@ import itertools
 from pathlib import Path
 from typing import Any
 
-from cloudverge_cli.commands.inmount import not_mounted, through_link
+from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 
 
@@ -60,6 +60,6 @@ def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
 
 
 def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:
-    if (record := mount_above(path, mounts)) is not None:
+    if (record := mount_with(path, mounts)) is not None:
         return record
     raise not_mounted(path)
