@@ -27,8 +27,7 @@ AREAS = {
     "client/": "simulation/test_world_chunks devices/test_visibility posix/ simulation/",
     "client/account/": "faults/test_revocation faults/test_key_rotation oneaddress/",
     "client/api/": "api/ web/test_saving",
-    "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads "
-    "budgets/test_round_trips",
+    "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
     "client/filedata/download/": "faults/test_cached_files faults/test_damage budgets/test_disk",
     "client/history/": HISTORY,
     "client/history/ownversions": "releases/test_identity",
@@ -40,7 +39,7 @@ AREAS = {
     "client/metadata/": "client/metadata/ simulation/test_offlinestarts",
     "client/operations/": "client/operations/ posix/test_tools",
     "client/pins/": "simulation/test_world_pins faults/test_offline_start",
-    "client/servers/": "simulation/test_world_idle faults/test_kill_servers faults/test_cut_network budgets/test_round",
+    "client/servers/": "simulation/test_world_idle faults/test_kill_servers faults/test_cut_network",
     "client/sharing/": LEASES,
     "client/space/": "faults/test_only_copy faults/test_set_aside faults/test_offline operating/test_restore",
     "csi/": "csi/ packaging/test_driver",

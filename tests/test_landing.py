@@ -38,6 +38,13 @@ def test_the_usual_tests_and_the_shares_are_all_tests():
     assert collected() | collected("--slow", *in_shares) == collected("--all")
 
 
+def test_the_budgets_for_round_trips_and_modules_run_at_each_landing():
+    files = ["tests/budgets/test_round_trips.py", "tests/budgets/test_imports.py"]
+    command = [sys.executable, "-m", "pytest", "--collect-only", "-q", "--slow", *files]
+    listed = subprocess.run(command, cwd=ROOT, capture_output=True, text=True, check=False)
+    assert listed.returncode == pytest.ExitCode.NO_TESTS_COLLECTED, listed.stdout
+
+
 def test_the_shares_take_about_the_same_time():
     sums = [sum(map(MEASURED.get, share)) for share in landing.shares_of(MEASURED)]
     assert max(sums) < 1.25 * min(sums), "split the longest file in tests/durations.txt"
@@ -99,7 +106,8 @@ def test_the_single_slow_tests_exist():
 
 
 def test_each_module_of_simulated_cases_has_a_test_file():
-    used = "".join(path.read_text() for path in ROOT.glob("tests/simulation/test_world_*.py"))
+    files = [*ROOT.glob("tests/simulation/test_world_*.py"), *ROOT.glob("tests/budgets/test_*.py")]
+    used = "".join(path.read_text() for path in files)
     modules = [path.stem for path in ROOT.glob("tests/simulation/world/*cases.py")]
     assert modules
     assert [module for module in modules if not re.search(rf"\b{module}\.CASES", used)] == []

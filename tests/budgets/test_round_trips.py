@@ -3,4 +3,4 @@
 from tests.fixtures.simulating import simulated
 from tests.simulation.world import greetingcases
 
-output_of_cases, test_case = simulated(greetingcases.CASES)
+output_of_cases, test_case = simulated(greetingcases.CASES, is_slow=False)
