@@ -84,6 +84,16 @@ def test_sync_fails_for_a_mount_that_does_not_listen_or_has_died(mounts, fields,
     assert agreed(mounts, "sync", "cloud")[0] == code
 
 
+@pytest.mark.parametrize(("link", "asked"), [("cloud/link", ["cloud", "other"]), ("outside", ["other"])])
+def test_sync_of_a_symlink_waits_for_the_mount_of_its_target(mounts, link, asked):
+    mounts.add("cloud", DONE)
+    mounts.add("other", FULL)
+    (mounts.folder / link).parent.mkdir(exist_ok=True)
+    (mounts.folder / link).symlink_to(mounts.folder / "other")
+    code, _, _, requests = agreed(mounts, "sync", f"{link}/")
+    assert (code, requests) == (4, [(name, "sync") for name in asked])
+
+
 @pytest.mark.parametrize("verb", ["sync", "status"])
 @pytest.mark.parametrize(
     ("path", "code"), [("dead", 1), ("dead/a", 1), ("deadly", 0), ("bound/a", 0), ("scratch/a", 0)]

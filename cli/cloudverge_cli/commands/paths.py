@@ -10,14 +10,14 @@ from collections.abc import Callable, Sequence
 from dataclasses import dataclass
 from pathlib import Path
 
-from cloudverge_cli.commands.inmount import not_mounted, through_link
+from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import show
 from cloudverge_client.account.answers import Step, Thing
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 
@@ -61,7 +61,7 @@ def locate(
 ) -> Located:
     """The path that ``text`` names; raises Refused. A colon may also be part of an existing name."""
     absolute = through_link(Path(text), mounts)
-    mount = mount_above(absolute, mounts)
+    mount = mount_with(absolute, mounts)
     space, colon, below = text.partition(":")
     named = bool(colon and space) and "/" not in space
     if mount is not None and (not named or exists(text)):

@@ -4,6 +4,7 @@ Scripts run ``cv sync PATH`` after each step, so this module must stay quick to 
 """
 
 import itertools
+import os
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +17,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_erro
 
 def sync(path: Path | None = None) -> None:
     """Wait for the mount with this path; None: for all. Raises CloudVergeError unless everything is stored."""
-    mounts = mounts_of(path, idle=True)
+    mounts = mounts_of(None, idle=True) if path is None else _mounts_behind(path)
     errors = [error for record in mounts if (error := _sync(record))]
     if path is None:
         from cloudverge_mount.process.statefolders import unmounted  # slow to import
@@ -26,6 +27,20 @@ def sync(path: Path | None = None) -> None:
         raise make_error(errors[0].code, "\n".join(clean(error.message) for error in errors))
     if not mounts:
         raise Refused(Code.NOT_FOUND, "nothing is mounted")
+
+
+def _mounts_behind(path: Path) -> list[MountRecord]:
+    """A symlink counts for its own mount and for its target's, so ``cp file link/; cv sync link/`` waits."""
+    mounts = all_mounts()
+    named = through_link(path, mounts)
+    is_mountpoint = any(
+        each.mountpoint == str(named) for each in mounts
+    )  # a frozen mount would block the lookup
+    places = {named, named if is_mountpoint else Path(os.path.realpath(named))}
+    found = [record for place in sorted(places) if (record := mount_with(place, mounts))]
+    if not found:
+        raise not_mounted(named)
+    return list({each.mountpoint: each for each in with_shares(found)}.values())
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:
