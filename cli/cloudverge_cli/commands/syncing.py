@@ -4,19 +4,20 @@ Scripts run ``cv sync PATH`` after each step, so this module must stay quick to 
 """
 
 import itertools
+import os
 from pathlib import Path
 from typing import Any
 
-from cloudverge_cli.commands.inmount import not_mounted, through_link
+from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above, with_shares
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 
 
 def sync(path: Path | None = None) -> None:
     """Wait for the mount with this path; None: for all. Raises CloudVergeError unless everything is stored."""
-    mounts = mounts_of(path, idle=True)
+    mounts = mounts_of(None, idle=True) if path is None else _mounts_behind(path)
     errors = [error for record in mounts if (error := _sync(record))]
     if path is None:
         from cloudverge_mount.process.statefolders import unmounted  # slow to import
@@ -26,6 +27,20 @@ def sync(path: Path | None = None) -> None:
         raise make_error(errors[0].code, "\n".join(clean(error.message) for error in errors))
     if not mounts:
         raise Refused(Code.NOT_FOUND, "nothing is mounted")
+
+
+def _mounts_behind(path: Path) -> list[MountRecord]:
+    """A symlink counts for its own mount and for its target's, so ``cp file link/; cv sync link/`` waits."""
+    mounts = all_mounts()
+    named = through_link(path, mounts)
+    is_mountpoint = any(
+        each.mountpoint == str(named) for each in mounts
+    )  # a frozen mount would block the lookup
+    places = {named, named if is_mountpoint else Path(os.path.realpath(named))}
+    found = [record for place in sorted(places) if (record := mount_with(place, mounts))]
+    if not found:
+        raise not_mounted(named)
+    return list({each.mountpoint: each for each in with_shares(found)}.values())
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:
@@ -60,6 +75,6 @@ def mounts_of(path: Path | None, *, idle: bool = False) -> list[MountRecord]:
 
 
 def _mount_above(path: Path, mounts: list[MountRecord]) -> MountRecord:
-    if (record := mount_above(path, mounts)) is not None:
+    if (record := mount_with(path, mounts)) is not None:
         return record
     raise not_mounted(path)
