@@ -21,6 +21,7 @@ from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, Restart, Settin
 from cloudverge_embedded.storagenode import load_node, stop_node
 from cloudverge_host.clusterfolder import Folder, advice_for, default_root
 from cloudverge_host.systemd import is_packaged, is_shutting_down
+from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.retention import POLICY
 
@@ -170,7 +171,7 @@ def up(
     for reason in reasons_for_root(report):
         typer.echo(reason, err=True)
     if as_json:
-        typer.echo(msgspec.json.encode(report).decode())
+        typer.echo(jsontext.encode(report | {"folder": str(root)}).decode())
     else:
         typer.echo(_summary(root, report))
 

@@ -6,6 +6,7 @@ saves is checked again after later steps.
 
 import hashlib
 import os
+import re
 import subprocess
 from contextlib import ExitStack, closing
 
@@ -261,6 +262,18 @@ def test_only_the_recommended_package_has_the_decoder_for_heif_and_it_names_the_
         assert [each for each in debs.rglob("*.deb") if library in shown("-c", each)] == [heif]
     assert "GPL" in shown("-f", heif, "Description")
     assert "cloudverge-heif" in shown("-f", server, "Recommends")
+
+
+def test_only_the_desktop_package_needs_gtk_and_the_pattern_for_a_server_leaves_it_out(debs):
+    def needs_gtk(package):
+        return "gtk" in subprocess.check_output(
+            ["dpkg-deb", "-f", package, "Depends", "Recommends"], text=True
+        )
+
+    (desktop,) = filter(needs_gtk, debs.rglob("*.deb"))
+    assert desktop.match("desktop/cloudverge-desktop_*.deb")
+    listed = subprocess.check_output(["dpkg-deb", "-c", desktop], text=True)
+    assert re.search(r"^-rwxr-xr-x .* \./usr/bin/cloudverge-desktop$", listed, re.MULTILINE)
 
 
 @needs("lintian")

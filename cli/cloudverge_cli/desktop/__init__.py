@@ -6,6 +6,6 @@ extended attribute.
 
 Nautilus holds Python's lock while it is idle, so Python threads would not run. All waiting is left to GIO.
 
-Reading order: without GNOME's libraries texts, marks, actions, starting and overview; then processes, widgets,
+Reading order: without GNOME's libraries texts, marks, actions, overview and starting; then processes, widgets,
 versions, menu and extension for the file managers; pages, signin, statepage, mainwindow and launcher for the program.
 """

@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 from typing import Any, Final, NamedTuple
 
 from .actions import Steps, checked, message_in, web_address
@@ -89,6 +90,18 @@ def _conflict(mountpoint: str, conflict: dict[str, Any]) -> tuple[str, str]:
     return text, os.path.dirname(mountpoint + (yours or path))
 
 
+def is_attached(status: dict[str, Any]) -> Steps[bool]:
+    """After an eject, the process of a mount still answers while it uploads, but its folder is no longer mounted."""
+    result = yield ["findmnt", "--nocanonicalize", "--mountpoint", status["mounts"][0]["mountpoint"]]
+    return result.is_ok
+
+
+def _ejected(state: Overview) -> Overview:
+    return state._replace(
+        icon="media-eject-symbolic", headline=_("Your folder is not connected"), is_mounted=False
+    )
+
+
 class Watcher:
     """Asks about the mount at ``folder``. ``cv`` is the path of that program."""
 
@@ -99,21 +112,20 @@ class Watcher:
         """The present state."""
         result = yield [self._cv, "status", "--json", "--", self._folder]
         if not result.is_ok:
-            why = (message_in(result.errors),)
-            return Overview(
-                "media-eject-symbolic", _("Your folder is not connected"), "", why, is_mounted=False
-            )
+            return _ejected(Overview("", "", problems=(message_in(result.errors),)))
         status, conflicts = json.loads(result.output), []
         if any(each.get("conflicts") for each in status["mounts"]):
             conflicts = json.loads(
                 (yield from checked([self._cv, "conflicts", "--json", "--", self._folder]))
             )
-        return overview_of(status, conflicts)
+        state = overview_of(status, conflicts)
+        return state if (yield from is_attached(status)) else _ejected(state)
 
     def recent(self) -> Steps[list[str]]:
         """The newest changes, as sentences."""
         output = yield from checked([self._cv, "log", f"--limit={RECENT_LINES}", "--", self._folder])
-        return os.fsdecode(output).splitlines()
+        lines = (line for line in os.fsdecode(output).splitlines() if not line.startswith("WHEN "))
+        return [re.sub(" {2,}", " · ", line, count=2) for line in lines]  # the columns of its table
 
     def clear_conflicts(self) -> Steps[None]:
         """Clear their list. No file changes."""

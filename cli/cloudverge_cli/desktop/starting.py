@@ -6,6 +6,7 @@ import re
 from typing import Any, NamedTuple
 
 from .actions import Failed, Steps, checked, message_in
+from .overview import is_attached
 
 
 class Setup(NamedTuple):
@@ -80,7 +81,8 @@ class Starter:
 
     def mount_if_necessary(self, setup: Setup) -> Steps[None]:
         """For each later start. It undoes an eject."""
-        if not (yield [self._cv, "status", "--json", "--", setup.folder]).is_ok:
+        status = yield [self._cv, "status", "--json", "--", setup.folder]
+        if not (status.is_ok and (yield from is_attached(json.loads(status.output)))):
             yield from self.mount(setup)
 
     def first_mount(self, setup: Setup) -> Steps[str]:

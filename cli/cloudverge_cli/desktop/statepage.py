@@ -2,6 +2,7 @@
 
 # ruff: noqa: ANN401  the objects of GTK have no annotations
 
+import time
 from collections.abc import Callable
 from functools import partial
 from typing import Any, Final
@@ -13,7 +14,9 @@ from .texts import _
 from .widgets import GLib, Gtk, button, column, label, launch, open_folder, row, tell
 
 LOOK_EVERY_S: Final = 3
-LOOKS_PER_LOG: Final = 10  # the log costs requests to the servers
+LOOKS_PER_LOG: Final = (
+    10  # and so many more for each second that the log took, to spare the server of a large space
+)
 
 
 class StatePage:
@@ -62,11 +65,12 @@ class StatePage:
         if state.uploads and not state.problems:  # the log waits for the uploads, and changes with them
             self._looks_until_log = 0
         elif self._looks_until_log < 0 and state.is_mounted and not self._is_reading_log:
-            self._is_reading_log, self._looks_until_log = True, LOOKS_PER_LOG
-            self._runner.run(self._watcher.recent(), self._show_recent, lambda _why: self._show_recent([]))
+            self._is_reading_log, show = True, partial(self._show_recent, time.monotonic())
+            self._runner.run(self._watcher.recent(), show, lambda _why: show([]))
 
-    def _show_recent(self, lines: list[str]) -> None:
+    def _show_recent(self, asked_at_s: float, lines: list[str]) -> None:
         self._is_reading_log = False
+        self._looks_until_log = LOOKS_PER_LOG * (1 + int(time.monotonic() - asked_at_s))
         self._fill(self._recent, _recent, lines)
 
     def _fill(self, box: Any, make: Callable[..., Any], *facts: object) -> None:

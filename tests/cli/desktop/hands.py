@@ -1,4 +1,4 @@
-"""A second extension, for tests: it reports the widgets that Nautilus shows, and operates them.
+"""A second extension, for tests: it reports the widgets that Nautilus or our program shows, and operates them.
 
 It answers the file ``request`` in the home folder with the file ``answer``. Coordinates and keys would depend on fonts
 and on timing.
@@ -75,8 +75,18 @@ def press(text):
     found = [each for each in shown("GtkModelButton", "GtkButton") if labels(each)[:1] == [text]]
     if not found or not found[-1].is_sensitive():
         return False
-    found[-1].emit("clicked")
+    GLib.idle_add(
+        found[-1].emit, "clicked", priority=GLib.PRIORITY_HIGH
+    )  # after the answer: it may end the program
     return True
+
+
+def fill(*values):
+    """Type into the first entries."""
+    entries = shown("GtkEntry", "GtkPasswordEntry")
+    for entry, value in zip(entries, values, strict=False):
+        entry.set_text(value)
+    return len(entries) >= len(values)
 
 
 def texts():

@@ -1,8 +1,19 @@
-"""The menu of the extension for Nautilus, and its commands."""
+"""The menus of the file managers, and their commands."""
 
 import pytest
 
-from cloudverge_cli.desktop.actions import FREE, KEEP, LINK, VERSIONS, Actions, Failed, Item, Result, offered
+from cloudverge_cli.desktop.actions import (
+    FREE,
+    KEEP,
+    LINK,
+    SHARE,
+    VERSIONS,
+    Actions,
+    Failed,
+    Item,
+    Result,
+    offered,
+)
 
 ACTIONS = Actions("cv")
 
@@ -19,9 +30,9 @@ def commands(steps, answer=lambda command: Result(True)):
 @pytest.mark.parametrize(
     ("items", "entries"),
     [
-        ([Item("/a", "online")], [KEEP, LINK, VERSIONS]),
-        ([Item("/a", "pinned")], [FREE, LINK, VERSIONS]),
-        ([Item("/a", "online", is_folder=True)], [KEEP, FREE]),
+        ([Item("/a", "online")], [SHARE, LINK, VERSIONS, KEEP]),
+        ([Item("/a", "pinned")], [SHARE, LINK, VERSIONS, FREE]),
+        ([Item("/a", "online", is_folder=True)], [SHARE, LINK, VERSIONS, KEEP, FREE]),
         ([Item("/a", "pinned"), Item("/b", "online")], [KEEP, FREE]),
         ([Item("/a", "pinned"), Item("/outside", "")], []),
         ([], []),
@@ -46,3 +57,9 @@ def test_an_error_ends_the_action_with_the_message_of_the_command():
     refusal = Result(False, errors=b"still to upload: 1 file\ncv: /a\xff\x1b is in a pinned folder\n")
     with pytest.raises(Failed, match=r"^/a\ufffd\ufffd is in a pinned folder$"):
         commands(ACTIONS.free([Item("/a", "pinned")]), lambda command: refusal)
+
+
+@pytest.mark.parametrize("address", [b"file:///etc/passwd\n", b"ssh://host\n", b"http://a\nhttp://b\n", b""])
+def test_only_the_address_of_a_web_page_is_opened(address):
+    with pytest.raises(Failed, match="is not the address of a web page"):
+        commands(ACTIONS.share("/a"), lambda command: Result(True, address))

@@ -18,7 +18,7 @@ def state(path):
     return os.getxattr(path, "user.cloudverge.state").decode()
 
 
-def test_a_user_sees_the_states_and_keeps_frees_links_and_restores_with_the_menu(cluster, tmp_path):
+def test_a_user_sees_the_states_and_keeps_frees_links_shares_and_restores_with_the_menu(cluster, tmp_path):
     mount = cluster.mount()
     folder, report = mount / "work", mount / "work/report.txt"
     folder.mkdir()
@@ -46,9 +46,16 @@ def test_a_user_sees_the_states_and_keeps_frees_links_and_restores_with_the_menu
         files.press("Close")
 
         files.choose("report.txt", "Copy link")
-        files.expect_text("Everybody who has it can download the file")
-        assert "report.txt" in httpx.get(files.ask("clipboard"), trust_env=False).raise_for_status().text
+        files.expect_text("only for people who have access already")
+        address = files.ask("clipboard")
+        assert address.endswith("/work/report.txt")
+        assert httpx.get(address, headers={"accept": "text/html"}, trust_env=False).is_redirect
+        assert "no links" in program("cv", "links", "--cluster", cluster.home, "--user", mount.user)
         files.press("Close")
+
+        files.choose("", "Share…")
+        page = httpx.get(files.opened(), follow_redirects=True, trust_env=False).raise_for_status()
+        assert page.url.raw_path.endswith(b"/work?share")
 
         files.choose("report.txt", "Versions")
         files.press("Restore")
