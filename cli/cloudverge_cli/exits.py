@@ -34,6 +34,7 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.terminaltext import clean_lines
 
+WRONG_USAGE = 2
 PROBLEM_FOUND = 3
 INTERRUPTED = 130
 _EXITS: tuple[tuple[type[CloudVergeError], int], ...] = (

@@ -5,6 +5,7 @@ root can install the helper for mount(8).
 """
 
 import os
+import shlex
 import shutil
 import sys
 from pathlib import Path
@@ -30,6 +31,7 @@ COMPLETIONS: Final = {
     "zsh": "zsh/site-functions/_{}",
     "fish": "fish/vendor_completions.d/{}.fish",
 }
+NO_SPACE: Final = "[[ ${COMPREPLY-} != *= ]] || compopt -o nospace"
 FSTAB: Final = """\
 To mount your space at every start, run cv autostart, or add this line to /etc/fstab:
   cloudverge  /mnt/cloud  fuse.cloudverge  nofail,_netdev  0  0
@@ -77,11 +79,18 @@ def install_helper(
             _write(target / place.format(program), _completion(program, shell))
     typer.echo(f"manual pages and completions are in {target}; they work in new terminals")
     if not os.access(folder, os.W_OK):
-        raise Denied(
-            Code.FORBIDDEN, f"you cannot write to {folder}: to use /etc/fstab, run this command as root"
-        )
+        raise Denied(Code.FORBIDDEN, _without_helpers(folder))
     _link_helper(folder, UMOUNT_HELPER)
     typer.echo(f"mount(8) finds CloudVerge through {_link_helper(folder, HELPER)}\n\n{FSTAB}")
+
+
+def _without_helpers(folder: Path) -> str:
+    """Most users need nothing more. The PATH of sudo lacks a user's ``cv``, so the advice has its whole path."""
+    remedy = f"run sudo {shlex.quote(_program('cv'))} install-helper" if os.geteuid() else "use --dir DIR"
+    return (
+        f"only the helpers for /etc/fstab are not installed, because you cannot write to {folder}.\n"
+        f"cvmount and cv autostart work without them. If you want to mount through fstab, {remedy}"
+    )
 
 
 def _install_extension(target: Path) -> None:
@@ -128,6 +137,8 @@ def _apps() -> dict[str, typer.Typer]:
 def _completion(program: str, shell: str) -> str:
     variable = f"_{program.upper()}_COMPLETE"
     script: str = get_completion_script(prog_name=program, complete_var=variable, shell=shell)
+    if shell == "bash":  # bash would put a space between a mount option and its value
+        script = script.replace("    return 0", f"    {NO_SPACE}\n    return 0")
     first_tab = f'\n_{program}_completion "$@"' if shell == "zsh" else ""  # makes zsh read the file
     return f"{script}{first_tab}\n"
 

@@ -11,7 +11,7 @@ from typing import TYPE_CHECKING, Any, Final
 
 from cloudverge_cli.catalog import Verb, installed_verbs
 from cloudverge_cli.completing import COMPLETE_VARIABLE, complete_verb
-from cloudverge_cli.exits import INTERRUPTED, complain, is_foreign, missing_extra
+from cloudverge_cli.exits import INTERRUPTED, WRONG_USAGE, complain, is_foreign, missing_extra
 from cloudverge_cli.shortcuts import run_shortcut
 
 if TYPE_CHECKING:
@@ -23,11 +23,17 @@ GUESSES: Final = {
     "shares": "cv grants and cv links list what is shared",
     "unshare": "cv revoke ends a grant or a link",
     "team": "cv space create makes a team, and cv member manages its members",
+    "invite": "cv admin invite create invites a new user, and cv member add adds a user to a team",
+    "user": "cv admin user manages the users, and cv whoami shows your account",
+    "quota": "cv status shows your quota, and cv admin quota sets one",
+    "versions": "cv history PATH lists the versions of a file, and cv restore brings one back",
+    "version": "cv --version shows that of CloudVerge, and cv history PATH lists those of a file",
+    "undelete": "cv trash lists deleted files, and cv restore PATH brings one back",
     "mount": "use cvmount DIR",
     "umount": "use cvumount DIR",
     "unmount": "use cvumount DIR",
 }
-WRONG_USAGE: Final = 2
+GUESSES.update({f"{word}s": GUESSES[word] for word in ("invite", "user", "quota", "team")})
 
 
 def main() -> None:
@@ -42,6 +48,11 @@ def main() -> None:
 
 def run(arguments: Sequence[str], verbs: dict[str, Verb]) -> int:
     """Run one command line; returns the exit code. Errors are one line on stderr."""
+    if not arguments and not os.environ.get(COMPLETE_VARIABLE):
+        from cloudverge_cli.start import start_text
+
+        print(start_text(verbs), file=sys.stderr)
+        return WRONG_USAGE
     from cloudverge_cli.running import run_app
 
     if arguments and arguments[0] == "help":

@@ -8,6 +8,7 @@ from typing import Annotated, Final
 
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_protocol.errors import Code, Refused, file_error
 from cloudverge_protocol.typed import encoding_of
 
@@ -98,7 +99,7 @@ def _in_settings(text: str) -> tuple[set[str], set[str]]:
 def secret_text(path: Path) -> str:
     """The text in a small file of a user, whatever editor has made it."""
     try:
-        with path.expanduser().open("rb") as file:
+        with expanded(path).open("rb") as file:
             data = file.read(_SECRET_FILE_BYTES_MAX)
     except OSError as error:
         raise file_error(error, f"{path} cannot be read") from None

@@ -12,6 +12,7 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.settings import Wish
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import pem_of
@@ -27,7 +28,7 @@ def with_links(wish: Wish, certificate: Path | None, key: Path | None, url: str 
     if certificate is None or key is None:
         without = None if url is None else ""  # a proxy has the certificate
         return msgspec.structs.replace(wish, links_url=url, certificate=without, certificate_key=without)
-    certificate, key = certificate.expanduser().absolute(), key.expanduser().absolute()
+    certificate, key = expanded(certificate).absolute(), expanded(key).absolute()
     name = name_for_links(certificate, key, urlsplit(url or "").hostname or wish.listen or "")
     files = {"certificate": str(certificate), "certificate_key": str(key)}
     return msgspec.structs.replace(wish, links_url=url or f"https://{name}", **files)
@@ -40,7 +41,7 @@ def with_one_address(wish: Wish, certificate: Path | None, key: Path | None, sto
     if certificate is None or key is None:
         without = None if wish.public_url is None else ""  # a proxy has the certificate
         return msgspec.structs.replace(wish, certificate=without, certificate_key=without)
-    certificate, key = certificate.expanduser().absolute(), key.expanduser().absolute()
+    certificate, key = expanded(certificate).absolute(), expanded(key).absolute()
     host, names = urlsplit(wish.public_url or stored_url).hostname or "", _names_in(_load(certificate, key))
     if host not in names and f"*.{host.partition('.')[2]}" not in names:
         raise Refused(

@@ -15,6 +15,7 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.clusterfile import reasons_for_root
 from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.operatorclient import ClusterFolder
@@ -147,7 +148,7 @@ def _settings(folder: Folder) -> Settings:
 
 def _checked(folder: Folder, given: Path) -> Path:
     """The real path of a folder that can take a chunkserver."""
-    disk = Path(os.path.realpath(given.expanduser()))
+    disk = Path(os.path.realpath(expanded(given)))
     if not os.path.isdir(disk):
         raise Refused(Code.NOT_FOUND, f"{given} is not a folder: mount the disk, and name its mountpoint")
     if is_our_mount(disk):

@@ -6,6 +6,7 @@ started through its unit if it has one, and otherwise not watched. With ``--meta
 metaserver (``metaservernode``).
 """
 
+import shlex
 import os
 import signal
 import subprocess
@@ -19,6 +20,7 @@ import httpx
 import msgspec
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded import metaservernode
 from cloudverge_embedded.logs import tail
 from cloudverge_embedded.nodesetup import Wanted, settle
@@ -91,7 +93,7 @@ def join(
     Later, cv join without URL and CODE starts the storage node again. For systemd, use ExecStart=cv join.
     """
     usual = default_folder().with_name("cloudverge-metaserver") if metaserver else default_folder()
-    place = NodeFolder(folder.expanduser().absolute() if folder else usual)
+    place = NodeFolder(expanded(folder).absolute() if folder else usual)
     if Folder(place.root).settings_file.exists():
         raise Refused(
             Code.INVALID, f"{place.root} contains a cluster: choose another --dir for the storage node"
@@ -127,7 +129,7 @@ def _bucket_for(place: NodeFolder, path: Path, *, is_metaserver: bool) -> Bucket
         raise Refused(
             Code.INVALID, f"{place.root} stores chunks on its disk: choose another --dir for the gateway"
         )
-    return read_bucket_file(path.expanduser(), is_private=False)
+    return read_bucket_file(expanded(path), is_private=False)
 
 
 def _prepare(place: NodeFolder, node: Node) -> Start:
@@ -150,7 +152,7 @@ def _run_in_background(place: NodeFolder, node: Node, *, is_new: bool) -> None:
         typer.echo(
             f"joined cluster {node.cluster}: process {_start(place, node)} at {node.host}, {place.log}"
         )
-        typer.echo(f"to start it with this machine: cv autostart {place.root}")
+        typer.echo(f"to start it with this machine: cv autostart {shlex.quote(str(place.root))}")
     if node.is_metaserver:
         if trouble := metaservernode.trouble_of(node, authority, token):
             typer.echo(trouble, err=True)

@@ -4,6 +4,7 @@ Both hold the up lock. So several of them may run at the same time, in any state
 finds the work done. All waiting has a deadline.
 """
 
+import shlex
 import asyncio
 import os
 import random
@@ -157,7 +158,7 @@ def check_free(folder: Folder) -> None:
         raise Refused(
             Code.INVALID,
             f"{folder.root} is the folder of a {node.noun} of the cluster at {node.auth_url}. Start the node with "
-            f"cv join --dir {folder.root}, or choose another folder for a cluster",
+            f"cv join --dir {shlex.quote(str(folder.root))}, or choose another folder for a cluster",
         )
     if strangers := folder.strangers():
         raise Refused(
@@ -204,7 +205,7 @@ def _check_restored(folder: Folder) -> None:
         raise Refused(
             Code.BUSY,
             "the restore of this cluster has not finished: "
-            f"run cv restore-backup {os.fsdecode(backup)} --dir {folder.root}",
+            f"run cv restore-backup {shlex.quote(os.fsdecode(backup))} --dir {shlex.quote(str(folder.root))}",
         )
 
 

@@ -3,6 +3,7 @@
 A metaserver runs as ``cloudverge``, so that a storage node on the same machine cannot read its secrets.
 """
 
+import shlex
 import os
 from typing import NamedTuple
 
@@ -33,6 +34,6 @@ def start_for(place: NodeFolder, command: list[str], *, is_metaserver: bool = Fa
         user = able_user(name, place.root.resolve().parent)
         offer(place.root, user)
     except Refused as obstacle:
-        again = f"Then run cv down --dir {place.root} and cv join"
+        again = f"Then run cv down --dir {shlex.quote(str(place.root))} and cv join"
         return Start(command, dict(os.environ), f"the {noun} runs as root: {obstacle.message}. {again}")
     return Start(command_as(user, place.root, OF_NODE, command), environment_for(server, os.environ))

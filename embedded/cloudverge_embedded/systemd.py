@@ -4,6 +4,7 @@ Outside its unit, it ends with the session that started it, and nothing restarts
 ``cv join`` and ``cv down``, which must then do the work directly.
 """
 
+import shlex
 import sys
 from pathlib import Path
 
@@ -15,7 +16,7 @@ def own_service(kind: str, root: Path) -> Service | None:
     service = service_of(kind, root)
     if service is not None and not service.is_own:
         _warn(
-            f"{service.file} starts another installation of CloudVerge: take it over with cv adopt --dir {root}"
+            f"{service.file} starts another installation of CloudVerge: take it over with cv adopt --dir {shlex.quote(str(root))}"
         )
         return None
     return service
@@ -30,7 +31,7 @@ def start_service(service: Service, root: Path, *, is_new: bool) -> bool:
         service.file.parent == PACKAGED_UNITS
         and systemctl("enable" if is_new else "is-enabled", service.name) is None
     ):
-        _warn(f"the servers in {root} do not start with this machine: cv autostart {root} changes that")
+        _warn(f"the servers in {root} do not start with this machine: cv autostart {shlex.quote(str(root))} changes that")
     if service.is_active:  # systemd has not noticed their end yet, and would do nothing
         service.stop()
     if not (has_started := service.start()):

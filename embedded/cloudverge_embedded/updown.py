@@ -8,6 +8,7 @@ import asyncpg  # noqa: F401  report a missing extra here, not in a child's log
 import msgspec
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.inmount import warn_if_in_mount
 from cloudverge_embedded.browsercertificate import with_addresses
 from cloudverge_embedded.certificates import fingerprint
@@ -156,7 +157,7 @@ def up(
     Addresses, certificates and --web can change only while it is stopped.
     """
     root = _absolute(folder)
-    saved = str(backups.expanduser().absolute()) if backups else None
+    saved = str(expanded(backups).absolute()) if backups else None
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
@@ -216,7 +217,7 @@ def _warn(folder: Folder, old: Settings | None, replicas: int | None, backups: s
 
 
 def _absolute(folder: Path | None) -> Path:
-    return folder.expanduser().absolute() if folder else default_root()
+    return expanded(folder).absolute() if folder else default_root()
 
 
 def _summary(root: Path, report: Report) -> str:

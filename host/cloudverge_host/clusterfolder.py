@@ -20,11 +20,16 @@ REPORT = "cluster.json"
 SUPERVISOR_LOCK = "supervisor.lock"
 
 
+def expanded(path: Path | str) -> Path:
+    """A typed path with ~ replaced. As in a shell, ~NAME of no user is a plain name; pathlib would raise."""
+    return Path(os.path.expanduser(path))
+
+
 def default_root() -> Path:
     """The cluster folder if the user gives none."""
     chosen = os.environ.get(DATA_DIR_VARIABLE)
     if chosen:
-        return Path(chosen).expanduser().absolute()
+        return expanded(chosen).absolute()
     return ROOT_FOLDER if os.geteuid() == 0 else platformdirs.user_data_path("cloudverge")
 
 
@@ -224,4 +229,4 @@ class Folder:
 
 def chosen_folder(folder: Path | None) -> Folder:
     """The folder that ``--dir`` names, or the default one."""
-    return Folder(folder.expanduser().absolute() if folder else default_root())
+    return Folder(expanded(folder).absolute() if folder else default_root())

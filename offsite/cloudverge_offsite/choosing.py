@@ -1,5 +1,6 @@
 """``cv offsite set``: gives a target to the cluster. A target has one writer, and one recovery key for ever."""
 
+import shlex
 from collections.abc import Callable
 from pathlib import Path
 from typing import NamedTuple
@@ -91,7 +92,7 @@ async def _check_writer(vault: Vault, heads: list[Head], record: Record, *, take
         raise Refused(
             Code.EXISTS,
             f"{vault.location} has the backups of another cluster: choose another target. To get that cluster back, "
-            f"run cv restore-backup {vault.location} --dir NEW_FOLDER",
+            f"run cv restore-backup {shlex.quote(vault.location)} --dir NEW_FOLDER",
         )
     await record.check_mark(known.mark)
     if not known.is_same(own) and not take_over:

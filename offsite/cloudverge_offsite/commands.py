@@ -11,6 +11,7 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
@@ -145,7 +146,7 @@ def _new_key(cluster: Folder, key_file: Path | None, location: str) -> RecoveryK
     known = stored_key(cluster)
     key = known or RecoveryKey()
     if key_file is not None:
-        key_file = key_file.expanduser().absolute()
+        key_file = expanded(key_file).absolute()
         check_outside(cluster, key_file, "the recovery key")
         if key_file.is_relative_to(location):
             raise Refused(

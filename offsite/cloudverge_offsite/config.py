@@ -4,6 +4,7 @@ from pathlib import Path
 
 import msgspec
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.settings import Settings
@@ -47,7 +48,8 @@ def needed_config(folder: Folder) -> Config:
         )
     if config is None:
         raise Refused(
-            Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set"
+            Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set DIR, "
+            "or cv offsite set s3://BUCKET/FOLDER"
         )
     return config
 
@@ -97,7 +99,7 @@ def address_of(
             raise Refused(
                 Code.INVALID, "--endpoint, --region and --credentials-file need a target s3://BUCKET"
             )
-        return Address(str(Path(target).expanduser().absolute()))
+        return Address(str(expanded(target).absolute()))
     location = target.rstrip("/")
     if known is None or known.location != location or endpoint not in ("", known.endpoint):
         known = Address(location)

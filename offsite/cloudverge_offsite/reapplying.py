@@ -3,6 +3,7 @@
 Where that cannot be known for sure, it lists who has access.
 """
 
+import shlex
 import asyncio
 import secrets
 from pathlib import Path
@@ -110,7 +111,7 @@ class Reapplying:
         told = [*search.faults, *_in_words([step for step in steps if step.words], search)]
         if asyncio.run(_apply(dsn, steps)):
             write_atomically(self._folder.admin_invitation, secrets.token_hex(32).encode())
-            claim = f"cv admin claim --invite-file {self._folder.admin_invitation}"
+            claim = f"cv admin claim --invite-file {shlex.quote(str(self._folder.admin_invitation))}"
             told.append(f"no administrator is left: become one with {claim}")
         access, report = asyncio.run(_access(dsn)), self._folder.root / REPORT
         write_atomically(report, "".join(f"{clean(line)}\n" for line in (*told, *access)).encode())

@@ -11,6 +11,7 @@ from typing import Annotated
 
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_cli.commands.tables import say
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import show_when
@@ -124,7 +125,7 @@ def restore_backup(
     replace = partial(_replace, cluster, listen, yes=yes, old_rights=old_rights)
     if not _is_offsite(saved):
         _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint, disk=disks)
-        backup = Path(saved).expanduser().absolute()
+        backup = expanded(saved).absolute()
         return commands.report_restore(cluster, backup, replace(backup, None, restore_metadata))
     address = address_for(cluster, saved, endpoint, region, credentials_file)
     vault = vault_at(cluster, address, key_file)
@@ -193,7 +194,7 @@ def _replace(
 
 def _say_former_disks(cluster: Folder, former: Sequence[str], given: Sequence[Path]) -> None:
     """They are never taken unasked: after a trial restore, the real cluster still uses them."""
-    known = {path.expanduser().resolve() for path in (*given, *cluster.root.glob("chunkserver-*"))}
+    known = {expanded(path).resolve() for path in (*given, *cluster.root.glob("chunkserver-*"))}
     for home in map(Path, former):
         if not known & {home, home.parent}:
             say(
@@ -217,7 +218,7 @@ def export(
     buckets: BucketFiles = None,
 ) -> None:
     """Write the files in a backup as plain files. This needs no servers, no FUSE and no root."""
-    exporting.check_empty(to := to.expanduser().absolute())
+    exporting.check_empty(to := expanded(to).absolute())
     with ExitStack() as stack:
         source: Source
         if _is_offsite(saved):
@@ -228,7 +229,7 @@ def export(
             backup = stack.enter_context(_metadata(vault, head := chosen_head(vault, at)))
         else:
             _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint)
-            load_info(backup := Path(saved).expanduser().absolute())
+            load_info(backup := expanded(saved).absolute())
             if not (chunks or buckets or bucket_files(backup)):
                 raise Refused(
                     Code.INVALID, f"{saved} has no file contents: name the storage disks with --chunks DISK"
@@ -250,8 +251,8 @@ def _own_storage(
     backup: Path, cluster: str, chunks: Sequence[Path], buckets: Sequence[Path], identify: Identify
 ) -> Source:
     """The disks, then the buckets that the backup, a cluster's folder among the disks, or the user names."""
-    disks = [each.expanduser() for each in chunks]
-    files = [*bucket_files(backup, *disks), *(each.expanduser() for each in buckets)]
+    disks = [expanded(each) for each in chunks]
+    files = [*bucket_files(backup, *disks), *(expanded(each) for each in buckets)]
     return Sources([DiskContents(disks, cluster, identify), BucketContents(files, cluster, identify)])
 
 
@@ -272,7 +273,7 @@ def _report(
 
 def _is_offsite(saved: str) -> bool:
     """An empty or missing folder counts, because the message about it names the likely cause."""
-    path = Path(saved).expanduser()
+    path = expanded(saved)
     if inside := next(path.glob(f"*/{formats.WRITER}"), None):
         raise Refused(Code.INVALID, f"{saved} is no backup: name the one in it, {inside.parent}")
     is_nothing = not path.exists() or (path.is_dir() and not any(path.iterdir()))
@@ -280,7 +281,7 @@ def _is_offsite(saved: str) -> bool:
 
 
 def _refuse_options(saved: str, **options: object) -> None:
-    load_info(Path(saved).expanduser().absolute())
+    load_info(expanded(saved).absolute())
     for name, value in options.items():
         if value:
             flag = name.replace("_", "-")

@@ -12,6 +12,7 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.folders import DUMP, restore_files
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.backup.restore import restore_database, settled
@@ -53,7 +54,7 @@ class Restore:
             note_unfinished()
         restore_files(folder, backup)
         for disk in self._disks:
-            attach_disk(folder, disk.expanduser().absolute())
+            attach_disk(folder, expanded(disk).absolute())
         settings = settled(folder, wish)  # a wrong address fails before the long part
         if self._source is None:
             return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))

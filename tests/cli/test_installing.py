@@ -7,6 +7,8 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_cli.catalog import installed_verbs
+from cloudverge_cli.main import run
 from cloudverge_cli.manpages import manual_page
 
 BIN = Path(sys.executable).parent
@@ -78,3 +80,25 @@ def test_the_extension_for_nautilus_needs_no_root_and_nothing_of_our_environment
     states = subprocess.check_output([sys.executable, "-S", "-c", script], cwd=extensions, text=True).split()
     icons = {path.name for path in tmp_path.glob("icons/hicolor/scalable/emblems/*")}
     assert icons == {f"emblem-cloudverge-{state}.svg" for state in states}
+
+
+@pytest.mark.parametrize(("typed", "offered"), [("ro,allow_o", "ro,allow_other\n"), ("upl", "-o nospace\nupload=\n")])
+def test_bash_completes_mount_options_and_waits_for_a_value(installed, typed, offered):
+    script = f"""
+        source {installed[0]}/bash-completion/completions/cvmount
+        compopt() {{ echo "$@"; }}
+        COMP_WORDS=(cvmount -o {typed}); COMP_CWORD=2
+        _cvmount_completion {BIN}/cvmount
+        echo "${{COMPREPLY[@]}}"
+    """
+    assert subprocess.run(["bash", "-c", script], capture_output=True, text=True).stdout == offered
+
+
+def test_a_user_learns_that_only_fstab_needs_root(tmp_path, monkeypatch, capsys):
+    monkeypatch.setattr(os, "geteuid", lambda: 1000)
+    words = ["install-helper", "--dir", str(tmp_path / "closed"), "--share", str(tmp_path)]
+    assert run(words, installed_verbs()) == 1
+    out, err = capsys.readouterr()
+    assert out.startswith("manual pages and completions are in")
+    assert "only the helpers for /etc/fstab" in err
+    assert f"sudo {BIN}/cv install-helper" in err

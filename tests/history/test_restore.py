@@ -237,3 +237,13 @@ def test_what_a_program_writes_after_a_restore_of_its_open_file_is_kept(mount):
         cv("restore", mount / "log")
         log.write(" more")
     assert (mount / "log").read_text() == "one more"
+
+
+def test_a_misspelt_path_is_named_on_stderr_and_changes_no_result(mount: Mount) -> None:
+    (mount / "Recipes").mkdir()
+    for verb, *more in (["trash"], ["history"], ["trash", "--json"]):
+        done = try_program("cv", verb, mount / "Recipes/Recepes", *more)
+        assert done.returncode == 0
+        assert done.stdout.startswith(("nothing is in the trash", "no version of", "[]"))
+        assert f"does not exist: check the spelling. cv trash {mount / 'Recipes'} lists" in done.stderr
+    assert try_program("cv", "trash", mount / "Recipes").stderr == ""

@@ -9,5 +9,5 @@ Reading order:
 - folders that the servers cannot read: vault, vaultclosing;
 - volumes for Kubernetes: manifests, volume;
 - accounts and rights: signin, proving, twofactor, devices, spaces, sharing, explain, admin, adminsignin, adminmail;
-- their shared parts: flags, inmount, paths, grantedpaths, prompts, trust, tables.
+- their shared parts: flags, inmount, paths, grantedpaths, knownusers, prompts, trust, tables.
 """

@@ -94,7 +94,7 @@ def _take_over(unit: Unit, units: Units) -> None:
 def _find(folder: Path | None) -> list[Unit]:
     """The units for this folder, or for all usual ones. Raises Refused."""
     usual = [default_cluster_folder(), default_folder(), default_folder().with_name("cloudverge-metaserver")]
-    places = [Path(os.path.abspath(folder.expanduser()))] if folder else dict.fromkeys(usual)
+    places = [Path(os.path.abspath(os.path.expanduser(folder)))] if folder else dict.fromkeys(usual)
     if found := [_checked(unit) for unit in map(unit_of_folder, places) if unit]:
         return found
     raise Refused(

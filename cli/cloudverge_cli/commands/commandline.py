@@ -42,6 +42,15 @@ def _only_one(*options: tuple[str, object]) -> None:
         raise Refused(Code.INVALID, f"{' and '.join(given)} cannot be used together: choose one")
 
 
+def _complete_option(incomplete: str) -> list[str]:
+    """The offers for Tab: the options before the last comma, and one more."""
+    from cloudverge_mount.kernel.mountoptions import KERNEL_VALUES, KERNEL_WORDS, OWN_VALUES, OWN_WORDS
+
+    before, comma, _ = incomplete.rpartition(",")
+    names = [*OWN_WORDS, *KERNEL_WORDS, "noatime", *(f"{name}=" for name in OWN_VALUES | KERNEL_VALUES)]
+    return [before + comma + name for name in sorted(names)]
+
+
 NewMountpoint = Annotated[
     Path,
     typer.Argument(metavar="DIR", readable=False, help="The folder to mount at. It is created if necessary."),
@@ -97,6 +106,7 @@ Options = Annotated[
         "-o",
         metavar="OPTIONS",
         help="Mount options, such as ro, allow_other, preserve_owner, acl, noatime. The manual lists all of them.",
+        autocompletion=_complete_option,
     ),
 ]
 

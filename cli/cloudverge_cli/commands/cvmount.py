@@ -19,6 +19,7 @@ import trio
 from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.prompts import at_terminal
 from cloudverge_cli.commands.status import status_of
+from cloudverge_cli.commands.terminal import quoted
 from cloudverge_cli.commands.trust import trusted_ca
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.choice import Wish, same_form
@@ -222,7 +223,7 @@ def summary(config: MountConfig) -> str:
     place = config.server_url or f"this machine, in {config.cluster_folder}"
     return (
         f"{config.mountpoint} is mounted, with {free} free. Your files are stored on {place}.\n{_offline(config)}"
-        f"{_shares(config)}{_first_warning(config)}To unmount: {_unmount_command()} {config.mountpoint}"
+        f"{_shares(config)}{_first_warning(config)}To unmount: {_unmount_command()} {quoted(str(config.mountpoint))}"
     )
 
 

@@ -5,6 +5,7 @@ from typing import Annotated
 
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_client.account.choice import Wish
 
 Server = Annotated[
@@ -39,4 +40,4 @@ Until = Annotated[
 
 def wish_of(server: str, cluster: Path | None, user: str) -> Wish:
     """The account that the options name."""
-    return Wish(server, cluster.expanduser().absolute() if cluster else None, user)
+    return Wish(server, expanded(cluster).absolute() if cluster else None, user)

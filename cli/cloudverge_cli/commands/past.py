@@ -6,7 +6,6 @@ The running mount does the work (``process/pastrequests``), so PATH must be in a
 import contextlib
 import os
 import re
-import shlex
 import sys
 import time
 from itertools import pairwise
@@ -20,7 +19,7 @@ from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.paths import Located, wish_for
 from cloudverge_cli.commands.tables import say, show
-from cloudverge_cli.commands.terminal import clean
+from cloudverge_cli.commands.terminal import clean, quoted
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
@@ -113,6 +112,20 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
         filter(None, (row.get("is_other_file") and "another file", _remark(row)))
     )
     show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
+    if not versions:
+        _say_if_missing(path)
+
+
+def _say_if_missing(path: Path) -> None:
+    """An empty answer for a misspelt path would look like lost files. Stdout and the exit status stay as released."""
+    absolute = resolve(path)
+    try:
+        absolute.lstat()
+    except (FileNotFoundError, NotADirectoryError):
+        above = quoted(str(next(filter(os.path.isdir, absolute.parents))))
+        say(f"{path} does not exist: check the spelling. cv trash {above} lists what was deleted there")
+    except OSError:
+        pass  # the mount cannot tell
 
 
 def _remark(version: dict[str, Any]) -> str:
@@ -227,6 +240,8 @@ def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) 
     }
     none = "nothing is in the trash" if answer["is_complete"] else "nothing is among the last deletions"
     show(deleted[:most], columns, as_json=as_json, none=none)
+    if not deleted:
+        _say_if_missing(place)
     if most and len(deleted) > most:
         typer.echo(f"and {len(deleted) - most} more")
     if not answer["is_complete"]:
@@ -303,6 +318,7 @@ def undo(
     if not plan["count"]:
         _fail_if_left(plan)
         typer.echo("there is nothing to undo")
+        _say_if_missing(place)
         return
     if not yes:
         if plan.get("failed"):
@@ -316,7 +332,7 @@ def undo(
     again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
     again += ["--device", answer["caller"]] if answer.get("caller") else []
     typer.echo(
-        f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(_quoted, again))}"
+        f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(quoted, again))}"
     )
     _fail_if_left(answer)
 
@@ -364,13 +380,6 @@ def _own_devices(place: Path) -> dict[str, int]:
     with contextlib.suppress(CloudVergeError):  # a machine has no account
         run(wish_for(Located("", "", mount=located(place)[0]), Wish()), read)
     return found
-
-
-def _quoted(word: str) -> str:
-    """For a shell, with printable characters only."""
-    if word.isprintable():
-        return shlex.quote(word)
-    return "$'" + repr(b'"' + os.fsencode(word))[3:]  # with this quote in front, repr escapes the other kind
 
 
 def _fail_if_left(answer: dict[str, Any]) -> None:
@@ -474,6 +483,8 @@ def _show_purge(path: Path) -> None:
     typer.echo(
         "These paths lose their earlier versions:" if own or others else "No file has earlier versions."
     )
+    if not (own or others):
+        _say_if_missing(path)
     for each in own[:SHOWN]:
         typer.echo(f"  {clean(each)}")
     if more := len(own[SHOWN:]) + preview["more"]:

@@ -14,7 +14,7 @@ from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
-from cloudverge_protocol.typed import encoding_of, invitation_in
+from cloudverge_protocol.typed import encoding_of, invitation_in, user_of
 
 MARK: Final = "\ufeff"
 
@@ -44,6 +44,21 @@ def approve(consequence: str, *, yes: bool) -> None:
     raise Refused(
         Code.INVALID, "nothing was changed" if at_terminal() else f"{consequence} Use --yes to confirm."
     )
+
+
+def user(default: str) -> str:
+    """The name that the user types. Enter, or the lack of a terminal, gives the default. Raises Refused."""
+    if not at_terminal():
+        return default
+    print(f"user name [{default}]: ", end="", file=sys.stderr, flush=True)
+    try:
+        line = sys.stdin.readline(SECRET_BYTES_MAX)
+    except UnicodeError:
+        raise Refused(Code.INVALID, "the user name is not text in the encoding of this terminal") from None
+    if not line:
+        print(file=sys.stderr)
+        raise Refused(Code.INVALID, "no user name was given")
+    return user_of(line) or default
 
 
 def password(what: str, *, from_stdin: bool, twice: bool = False) -> str:

@@ -2,21 +2,25 @@
 
 import contextlib
 import os
+import re
 import time
 from pathlib import Path
-from typing import Annotated, Any
+from typing import Annotated, Any, NoReturn
 
 import typer
 
+from cloudverge_client.account.choice import Wish
+from cloudverge_cli.exits import WRONG_USAGE
+from cloudverge_cli.commands.knownusers import complete_user, give_to_typed
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_cli.commands.grantedpaths import placed
-from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
+from cloudverge_cli.commands.paths import Found, Located, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.terminal import clean
 from cloudverge_client.account.answers import Grant, NewGrant, NewLink
 from cloudverge_client.account.client import run
-from cloudverge_client.account.receivers import give_to_named, teams_called, text_for_team
+from cloudverge_client.account.receivers import teams_called, text_for_team
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS, holder_of, why_paused
@@ -35,7 +39,8 @@ Receiver = Annotated[
     typer.Option(
         "--to",
         metavar="NAME",
-        help="The user who gets access, or team:NAME for one of your teams.",
+        help="The user who gets access, by user name or full name, or team:NAME for one of your teams.",
+        autocompletion=complete_user,
         show_default=False,
     ),
 ]
@@ -45,6 +50,7 @@ Restricted = Annotated[
         "--to",
         metavar="NAME",
         help="Only this user or team:NAME can open it, after signing in. It is a grant then.",
+        autocompletion=complete_user,
     ),
 ]
 Changed = Annotated[
@@ -183,8 +189,8 @@ async def _give_to(
             "share its folder, or use cv link for a public link",
         )
     body: Body = {**_grant_body(found), **end}
-    made, receiver = await give_to_named(
-        to, spaces, lambda whom: people.grant(body | whom.fields(is_file=kind == "file", rw=rw))
+    made, receiver = await give_to_typed(
+        people, to, spaces, lambda whom: people.grant(body | whom.fields(is_file=kind == "file", rw=rw))
     )
     if not receiver.team and (teams := teams_called(to, spaces)):
         texts = " or ".join(text_for_team(each, spaces) for each in teams)
@@ -359,12 +365,20 @@ def links(server: Server = "", cluster: Cluster = None, user: User = "", as_json
 
 
 def revoke(
-    number: Annotated[int, typer.Argument(metavar="ID", min=1, help="Number of the grant, token or link.")],
+    named: Annotated[
+        str,
+        typer.Argument(
+            metavar="ID", help="Number of the grant, token or link. A path only lists its numbers, and ends nothing."
+        ),
+    ],
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",
 ) -> None:
     """End a grant, a machine token or a link."""
+    wish, number = wish_of(server, cluster, user), _number_in(named)
+    if number is None:
+        _list_instead(named, wish)
 
     async def ask(people: People) -> None:
         found = None
@@ -373,7 +387,40 @@ def revoke(
         await people.revoke(number)
         typer.echo(clean(f"{_described(found) if found else f'grant, token or link {number}'} is revoked"))
 
-    run(wish_of(server, cluster, user), ask)
+    run(wish, ask)
+
+
+def _number_in(text: str) -> int | None:
+    """None for a path. Releases took all forms of a whole number, such as +3 and 3.0."""
+    if not (found := re.fullmatch(r"\s*([-+]?\d(?:_?\d){0,99})(?:\.0+)?\s*", text, re.ASCII)):
+        return None
+    if int(found[1]) < 1:
+        raise typer.BadParameter("must be at least 1", param_hint="'ID'")
+    return int(found[1])
+
+
+def _list_instead(path: str, wish: Wish) -> NoReturn:
+    """A path is wrong usage, whatever else fails. So a script never takes the list for a revocation."""
+    say("cv: nothing is revoked, because cv revoke takes the number of a grant or a link")
+    try:
+        located = locate_here(path)
+        shares = run(wish_for(located, wish), lambda people: _shares_of(people, located))
+    except (CloudVergeError, OSError) as error:
+        say(f"{getattr(error, 'message', error)}. cv grants and cv links list the numbers")
+    else:
+        say(f"these give access to {path}:" if shares else f"you see no grant or link for {path}")
+        for each in shares:
+            say(f"  cv revoke {each.id}   ends {_described(each)}")
+    raise typer.Exit(WRONG_USAGE)
+
+
+async def _shares_of(people: People, located: Located) -> list[Grant]:
+    """Those of the folders above it count, too: the path stays shared until they end."""
+    if located.grant is not None:
+        return [each for each in await people.grants() if each.id == located.grant][:1]
+    found = await find(people, located)
+    given = [each for each in await people.grants() if (each.direction, each.space) == ("given", found.space)]
+    return await placed(people, [each for each in given if each.root in found.chain])
 
 
 def _described(found: Grant) -> str:

@@ -10,6 +10,7 @@ from typing import Annotated
 
 import trio
 import typer
+from msgspec import structs
 
 from cloudverge_cli.commands import prompts, proving
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
@@ -110,7 +111,17 @@ def signup(
             say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
             await _with_password(sign_in, password, from_stdin=password_stdin, as_json=as_json)
 
-    _enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up, "signed up", as_json=as_json)
+    wish, ask = wish_of(server, cluster, user), None if user or password_stdin else _typed_name
+    _enter(wish, ca, fingerprint, device, sign_up, "signed up", as_json=as_json, ask_name=ask)
+
+
+def _typed_name(default: Credentials) -> str:
+    return prompts.user(default.user)
+
+
+def _name_unless_owner(default: Credentials) -> str:
+    """The owner of a cluster on this machine signs in without any question, which scripts rely on."""
+    return default.user if _made_up_password(default) else _typed_name(default)
 
 
 async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
@@ -148,8 +159,8 @@ def login(
 ) -> None:
     """Sign in. Later commands use this account.
 
-    With --password-stdin, the code of a second factor is the second line. With --browser, the browser may be on
-    another machine.
+    At a terminal, it asks for your name unless you give --user. With --password-stdin, the code of a second factor
+    is the second line. With --browser, the browser may be on another machine.
     """
     server = _server_in(address, server, cluster)
     if browser and password_stdin:
@@ -166,7 +177,9 @@ def login(
         await prompts.with_either(password, use)
 
     how = None if browser else sign_in_
-    _enter(wish_of(server, cluster, user), ca, fingerprint, device, how, "signed in", as_json=as_json)
+    ask = None if user or password_stdin or browser else _name_unless_owner
+    wish = wish_of(server, cluster, user)
+    _enter(wish, ca, fingerprint, device, how, "signed in", as_json=as_json, ask_name=ask)
 
 
 async def _mention_provider(sign_in: SignIn) -> None:
@@ -182,14 +195,18 @@ def _server_in(address: str, server: str, cluster: Path | None) -> str:
     return same_form(address or server)
 
 
+def _made_up_password(new: Credentials) -> str:
+    """The password in the folder of a cluster on this machine; "" if this user has none."""
+    kept = file_in_cluster_folder(Path(new.folder), new.cluster, new.user).load() if new.folder else None
+    return kept.password if kept else ""
+
+
 async def _with_made_up_password(sign_in: SignIn) -> bool:
     """Sign in the owner of a cluster on this machine with the password in its folder. Returns False if that fails."""
-    new = sign_in.profile
-    kept = file_in_cluster_folder(Path(new.folder), new.cluster, new.user).load() if new.folder else None
-    if kept is None or not kept.password:
+    if not (password := _made_up_password(sign_in.profile)):
         return False
     try:
-        await _with_password(sign_in, kept.password, from_stdin=False)
+        await _with_password(sign_in, password, from_stdin=False)
     except Denied as error:
         if error.code != Code.UNAUTHORIZED or step_after(error) is SignInStep.ANOTHER_CODE:
             raise
@@ -219,6 +236,7 @@ def _enter(
     done: str,
     *,
     as_json: bool,
+    ask_name: Callable[[Credentials], str] | None,
 ) -> None:
     """Sign in by ``how``, make this the current profile, and print a message that begins with ``done``.
 
@@ -243,14 +261,11 @@ def _enter(
             if way is None:
                 entrance = Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem))
                 tokens = await proving.by_browser(entrance, name, as_json=as_json)
-                if not is_user(tokens.user) or wish.user not in ("", tokens.user):
-                    raise Refused(
-                        Code.INVALID,
-                        f"the browser is signed in as {tokens.user}, not {user}: sign out there first",
-                    )
+                _refuse_other_user(tokens.user, wish, user)
                 user, way = tokens.user, partial(SignIn.by_tokens, tokens=tokens)
             new = Credentials(cluster, user, server=place.server, folder=place.folder, ca=endpoints.ca_pem)
-            await way(sign_in := SignIn(auth, profiles.file(cluster, user), new, device=name))
+            new = structs.replace(new, user=ask_name(new)) if ask_name else new
+            await way(sign_in := SignIn(auth, profiles.file(cluster, new.user), new, device=name))
         profiles.make_current(cluster, sign_in.user)
         if as_json:
             prompts.announce("done", server=place.server or place.folder, user=sign_in.user)
@@ -263,6 +278,13 @@ def _enter(
         if as_json:
             prompts.announce("fingerprint")
         raise
+
+
+def _refuse_other_user(in_browser: str, wish: Wish, expected: str) -> None:
+    if not is_user(in_browser) or wish.user not in ("", in_browser):
+        raise Refused(
+            Code.INVALID, f"the browser is signed in as {in_browser}, not {expected}: sign out there first"
+        )
 
 
 async def _place(wish: Wish, ca: Path | None, fingerprint: str, profiles: Profiles) -> tuple[str, Place]:

@@ -7,6 +7,7 @@ from typing import Annotated
 
 import typer
 
+from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
 from cloudverge_cli.commands.tables import say, show, show_json
@@ -38,6 +39,7 @@ MemberName = Annotated[
         metavar="USER",
         help="The user's name, or group:NAME for a group of the sign-in provider.",
         callback=_member_of,
+        autocompletion=complete_user,
     ),
 ]
 RoleName = Annotated[Role, typer.Argument(metavar="ROLE", help="owner, editor or reader.")]

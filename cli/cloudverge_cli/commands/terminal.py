@@ -3,6 +3,8 @@
 ``cv sync`` imports this module, so it must not import typer.
 """
 
+import os
+import shlex
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
@@ -15,6 +17,13 @@ from cloudverge_protocol.terminaltext import clean as clean
 PLAIN_EVERY_S: Final = 5.0
 
 Status = dict[str, Any]
+
+
+def quoted(word: str) -> str:
+    """A word of a command that the user may paste into a shell, with printable characters only."""
+    if word.isprintable():
+        return shlex.quote(word)
+    return "$'" + repr(b'"' + os.fsencode(word))[3:]  # with this quote in front, repr escapes the other kind
 
 
 def show(

@@ -7,6 +7,7 @@ finds. Whatever it calls a problem makes ``cv status --check`` fail.
 from collections.abc import Callable, Sequence
 from typing import Any, Final, NamedTuple, cast
 
+from cloudverge_cli.commands.terminal import quoted
 from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import fetching_in_words, pending_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state
@@ -84,7 +85,7 @@ def _files_unreadable(mount: MountStatus) -> str:
         return ""
     if "mountpoint" not in mount:  # the answer to the operator is about all spaces
         return "some files cannot be read: cv fsck counts them, and cv doctor lists those of a space"
-    return f"some files cannot be read: cv doctor {mount['mountpoint']} lists them"
+    return f"some files cannot be read: cv doctor {quoted(str(mount['mountpoint']))} lists them"
 
 
 def _clocks_wrong(mount: MountStatus) -> str:

@@ -40,7 +40,7 @@ class Target:
 
 def absolute(path: os.PathLike[str] | str | None) -> Path | None:
     """A path of an option, which keeps its meaning in another working directory."""
-    return Path(os.path.abspath(Path(path).expanduser())) if path else None
+    return Path(os.path.abspath(os.path.expanduser(path))) if path else None
 
 
 def choose_target(

@@ -88,7 +88,7 @@ def disk_warning(status: Status) -> list[str]:
     if backup.get("is_same_bucket"):
         return [
             _("the backup is in the same bucket as the only copy of older files"),
-            _("run cv offsite set for another store"),
+            _("run cv offsite set TARGET for another store"),
         ]
     if not status.get("is_on_one_disk"):
         moved = [_("the backup is on a disk of the cluster"), _("run cv offsite set DIR for another place")]

@@ -12,6 +12,7 @@ from typing import Annotated, Final
 
 import typer
 
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.folders import MANUAL_KEEP_DAYS, backups_in, load_info, place_of
 from cloudverge_embedded.backup.holds import (
     LOST_CHANGES,
@@ -72,13 +73,13 @@ def backup(
     whoever can read it can read all files.
     """
     cluster, settings = existing_cluster(folder)
-    place = to.expanduser().absolute() if to else place_of(cluster, settings)
+    place = expanded(to).absolute() if to else place_of(cluster, settings)
     warn_if_in_mount(place)
     made = make_backup(cluster, settings, place, keep, automatic=False)
     typer.echo(f"the backup is in {made}")
     typer.echo(
         "it has names, rights and keys, but no file contents. Those are only on the storage servers (cv nodes): if "
-        "their disks are lost, this backup brings back no file. cv offsite set makes complete backups",
+        "their disks are lost, this backup brings back no file. cv offsite set DIR makes complete backups",
         err=True,
     )
     typer.echo(
@@ -140,7 +141,7 @@ def restore_backup(
 
     The exit status is 0 only if all files can be read afterwards.
     """
-    saved = saved.expanduser().absolute()
+    saved = expanded(saved).absolute()
     cluster = chosen_folder(folder)
     report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_metadata))
 

@@ -19,7 +19,7 @@ from cloudverge_protocol.errors import CloudVergeError
 
 WARNING: Final = (
     "warning: the off-site backups are in the same bucket as the cluster's contents, so the loss of that bucket takes "
-    "both. Choose another store for the backups with cv offsite set"
+    "both. Choose another store for the backups with cv offsite set TARGET"
 )
 NOTE_SAME_BUCKET: Final = "update meta.offsite set is_same_bucket = $1"
 

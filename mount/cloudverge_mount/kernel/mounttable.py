@@ -21,8 +21,8 @@ def connection_of(device: str) -> Path:
 
 
 def resolve(path: Path) -> Path:
-    """The absolute path of a mountpoint. Does not access the mount."""
-    absolute = Path(os.path.abspath(path.expanduser()))
+    """The absolute path of a mountpoint. Does not access the mount. As in a shell, ~NAME of no user is a plain name."""
+    absolute = Path(os.path.abspath(os.path.expanduser(path)))
     return absolute if absolute == absolute.parent else Path(os.path.realpath(absolute.parent), absolute.name)
 
 

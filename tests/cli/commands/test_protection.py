@@ -1,5 +1,6 @@
 """What ``cv status`` and the first mount say about backups and disks."""
 
+import shlex
 import pytest
 
 from cloudverge_cli.commands import cvmount, status
@@ -140,3 +141,16 @@ def test_a_notice_is_shown_once_also_for_a_share_and_is_no_problem(said):
     notices = [line for line in lines if line.startswith("notice: ")]
     assert (lines[0], len(notices), notices[0]) == (WELL, 2, "notice: a hold")
     assert "\x1b" not in notices[1]
+
+
+def test_the_command_to_unmount_can_be_pasted_into_a_shell(monkeypatch, tmp_path):
+    monkeypatch.setattr(cvmount, "mount_at", lambda _: None)
+    (place := tmp_path / "Ann's $files").mkdir()
+    hint = cvmount.summary(MountConfig(mountpoint=place, server_url="https://x")).rpartition("To unmount: ")[2]
+    assert shlex.split(hint)[-1] == str(place)
+
+
+def test_a_device_with_several_mounts_is_named_once(said):
+    lines = said(shared_with=["desk", "phone", "desk"], waits_for=["desk", "desk"])
+    assert [line.split()[-1] for line in lines if "also on" in line] == ["desk", "phone"]
+    assert len([line for line in lines if "for desk" in line and "waits  " in line]) == 1

@@ -334,3 +334,33 @@ def test_a_change_sends_only_what_is_named(cv, enter, monkeypatch):
         sent.assert_awaited_with(4, changes)
     assert cv("grant", "--change", 4) == cv("grant", "ann:photos", "--change", 4, "--ro") == 1
     assert cv("grant", "--to", "bob") == cv("link") == cv("who")  # the path is missing
+
+
+def test_revoking_a_path_lists_what_gives_access_to_it_and_revokes_nothing(cv, enter, people):
+    enter("ann")
+    cv("grant", "ann:photos", "--to", "bob")
+    cv("grant", "ann:music", "--to", "bob")
+    cv("link", "ann:photos/cat.jpg")
+    assert (cv("revoke", "ann:photos/cat.jpg"), cv.out) == (2, "")
+    assert "nothing is revoked" in cv.err
+    assert cv.err.splitlines()[2:] == [
+        "  cv revoke 1   ends grant 1 of ann:photos to bob",
+        "  cv revoke 3   ends link 3 to ann:photos/cat.jpg",
+    ]
+    assert len(people.grants) == 3
+
+
+@pytest.mark.parametrize("text", ["ann:music", "ann:nothing", "/nowhere", "", "0", "1.5", "./1", "\u0661"])
+def test_anything_but_a_number_stays_wrong_usage_of_revoke(cv, enter, people, text):
+    enter("ann")
+    cv("grant", "ann:photos", "--to", "bob")
+    assert (cv("revoke", text), cv.out) == (2, "")
+    assert people.grants
+
+
+@pytest.mark.parametrize("text", [" 1\n", "+1", "01", "1.0"])
+def test_revoke_takes_each_released_form_of_a_number(cv, enter, people, text):
+    enter("ann")
+    cv("grant", "ann:photos", "--to", "bob")
+    assert cv("revoke", text) == 0
+    assert not people.grants

@@ -5,6 +5,9 @@ import re
 
 import pytest
 
+from cloudverge_protocol.errors import Refused
+from cloudverge_host.clusterfolder import Folder
+from cloudverge_offsite import config as offsite_config
 from cloudverge_cli import commandtree
 from cloudverge_cli.catalog import installed_verbs
 from cloudverge_cli.commands import past
@@ -115,3 +118,20 @@ def test_a_team_has_the_name_of_its_folder_in_shared():
     team = Space(id=9, name="Family", role="editor", kind="team", owner="ann")
     assert names_of([team], "bob") == ["Family (ann)"]
     assert names_of([team], "ann") == ["Family"]
+
+
+@pytest.mark.parametrize("path", ["~nobody9/m", "~$a.docx"])
+@pytest.mark.parametrize(
+    "words",
+    [["sync"], ["history"], ["who"], ["whoami", "--cluster"], ["offsite", "run", "--dir"], ["fsck", "--dir"]],
+)
+def test_a_tilde_that_names_no_user_is_part_of_a_name(cv, monkeypatch, tmp_path, words, path):
+    monkeypatch.chdir(tmp_path)
+    assert cv(*words, path) != 0
+    assert path in cv.err
+
+
+def test_the_advice_for_a_cluster_without_backups_names_a_target(monkeypatch, tmp_path):
+    monkeypatch.setattr(offsite_config.Settings, "load", lambda _: object())
+    with pytest.raises(Refused, match="run cv offsite set DIR"):
+        offsite_config.needed_config(Folder(tmp_path))
