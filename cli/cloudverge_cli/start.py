@@ -1,5 +1,6 @@
 """The text of ``cv`` alone: three examples and the daily commands. It must fit a terminal of 80 by 24."""
 
+import re
 import textwrap
 from collections.abc import Mapping
 from typing import Final
@@ -16,16 +17,15 @@ DAILY: Final = ("status", "sync", "web", "search", "pin", "history", "restore", 
 
 
 def start_text(verbs: Mapping[str, Verb]) -> str:
-    """It names only these verbs, each with the first sentence of its own help."""
+    """It names only these verbs, each with the first clause of its own help."""
     examples = {line: text for line, text in EXAMPLES.items() if _is_installed(line, verbs)}
-    daily = {name: verbs[name].summary().partition(". ")[0].rstrip(".") for name in DAILY if name in verbs}
+    daily = {name: re.split(r"[.,](?: |$)", verbs[name].summary())[0] for name in DAILY if name in verbs}
     installer = " (cv install-helper adds it)" if "install-helper" in verbs else ""
     parts = (
         "Usage: cv [OPTIONS] COMMAND [ARGS]...",
         _section("To begin", examples),
         _section("Daily commands", daily),
-        "cv --help lists all commands, and cv COMMAND --help explains one.\n"
-        f"The manual: man cv{installer}",
+        f"cv --help lists all commands, and cv COMMAND --help explains one.\nThe manual: man cv{installer}",
     )
     return "\n\n".join(filter(None, parts))
 

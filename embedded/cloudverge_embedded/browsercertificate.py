@@ -12,8 +12,8 @@ import msgspec
 from cryptography import x509
 from cryptography.hazmat.primitives import serialization
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.settings import Wish
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import pem_of
 from cloudverge_wire.publicurl import networks_in, public_url

@@ -15,13 +15,12 @@ import msgspec
 import typer
 from msgspec.structs import replace
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.clusterfile import reasons_for_root
 from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_embedded.ports import settle_ports
 from cloudverge_embedded.settings import Settings, Wish, chunkserver_names
-from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
+from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, expanded
 from cloudverge_host.datadisks import forget_disk, lacks_disk, missing_in_words, place_of
 from cloudverge_host.drives import drives_of, virtual_warning
 from cloudverge_host.files import read_optional, sync_path, write_atomically, write_json

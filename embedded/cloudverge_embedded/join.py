@@ -6,8 +6,8 @@ started through its unit if it has one, and otherwise not watched. With ``--meta
 metaserver (``metaservernode``).
 """
 
-import shlex
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -20,13 +20,12 @@ import httpx
 import msgspec
 import typer
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded import metaservernode
 from cloudverge_embedded.logs import tail
 from cloudverge_embedded.nodesetup import Wanted, settle
 from cloudverge_embedded.nodeuser import Start, start_for
 from cloudverge_embedded.systemd import own_service, start_service
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.locks import holder_of
 from cloudverge_host.nodefolder import Node, NodeFolder, default_folder

@@ -4,11 +4,11 @@ Both hold the up lock. So several of them may run at the same time, in any state
 finds the work done. All waiting has a deadline.
 """
 
-import shlex
 import asyncio
 import os
 import random
 import secrets
+import shlex
 import signal
 import subprocess
 import sys

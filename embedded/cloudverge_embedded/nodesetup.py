@@ -1,9 +1,9 @@
 """Fills the folder of a node for ``cv join``: its key, its address and ports, and the result of its enrolment."""
 
-import shlex
 import errno
 import hashlib
 import random
+import shlex
 import socket
 from functools import partial
 from typing import Final
@@ -45,7 +45,9 @@ def settle(place: NodeFolder, wanted: Wanted) -> Node:
         take_back(place.root, OF_NODE)
         check_unused(place.data)
     except Unavailable as error:
-        raise Unavailable(error.code, f"{error.message}: run cv down --dir {shlex.quote(str(place.root))} first") from None
+        raise Unavailable(
+            error.code, f"{error.message}: run cv down --dir {shlex.quote(str(place.root))} first"
+        ) from None
     known = place.load()
     if known is None:
         return _enrol(place, wanted, None)

@@ -3,8 +3,8 @@
 A metaserver runs as ``cloudverge``, so that a storage node on the same machine cannot read its secrets.
 """
 
-import shlex
 import os
+import shlex
 from typing import NamedTuple
 
 from cloudverge_host.nodefolder import NodeFolder

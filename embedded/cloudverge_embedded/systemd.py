@@ -16,7 +16,8 @@ def own_service(kind: str, root: Path) -> Service | None:
     service = service_of(kind, root)
     if service is not None and not service.is_own:
         _warn(
-            f"{service.file} starts another installation of CloudVerge: take it over with cv adopt --dir {shlex.quote(str(root))}"
+            f"{service.file} starts another installation of CloudVerge: take it over with "
+            f"cv adopt --dir {shlex.quote(str(root))}"
         )
         return None
     return service
@@ -31,7 +32,9 @@ def start_service(service: Service, root: Path, *, is_new: bool) -> bool:
         service.file.parent == PACKAGED_UNITS
         and systemctl("enable" if is_new else "is-enabled", service.name) is None
     ):
-        _warn(f"the servers in {root} do not start with this machine: cv autostart {shlex.quote(str(root))} changes that")
+        _warn(
+            f"the servers in {root} do not start with this machine: cv autostart {shlex.quote(str(root))} changes that"
+        )
     if service.is_active:  # systemd has not noticed their end yet, and would do nothing
         service.stop()
     if not (has_started := service.start()):

@@ -8,7 +8,6 @@ import asyncpg  # noqa: F401  report a missing extra here, not in a child's log
 import msgspec
 import typer
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.inmount import warn_if_in_mount
 from cloudverge_embedded.browsercertificate import with_addresses
 from cloudverge_embedded.certificates import fingerprint
@@ -20,7 +19,7 @@ from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.retentionchange import with_all_rules
 from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
-from cloudverge_host.clusterfolder import Folder, advice_for, default_root
+from cloudverge_host.clusterfolder import Folder, advice_for, default_root, expanded
 from cloudverge_host.systemd import is_packaged, is_shutting_down
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.retention import POLICY

@@ -11,7 +11,6 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
@@ -21,7 +20,7 @@ from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.operatorclient import ClusterFolder
-from cloudverge_host.clusterfolder import Folder, chosen_folder
+from cloudverge_host.clusterfolder import Folder, chosen_folder, expanded
 from cloudverge_host.drives import virtual_warning
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite import checking, keeping, wrongbackups

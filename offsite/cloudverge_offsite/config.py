@@ -4,11 +4,10 @@ from pathlib import Path
 
 import msgspec
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.settings import Settings
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import read_optional, write_atomically
@@ -48,8 +47,9 @@ def needed_config(folder: Folder) -> Config:
         )
     if config is None:
         raise Refused(
-            Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set DIR, "
-            "or cv offsite set s3://BUCKET/FOLDER"
+            Code.NOT_FOUND,
+            f"the cluster in {folder.root} has no target for backups: run cv offsite set DIR, "
+            "or cv offsite set s3://BUCKET/FOLDER",
         )
     return config
 

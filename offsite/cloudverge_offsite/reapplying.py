@@ -3,9 +3,9 @@
 Where that cannot be known for sure, it lists who has access.
 """
 
-import shlex
 import asyncio
 import secrets
+import shlex
 from pathlib import Path
 from typing import Final
 

@@ -11,7 +11,6 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_cli.commands.tables import say
 from cloudverge_client.words.pendingwork import count_in_words, size_in_words
 from cloudverge_client.words.units import show_when
@@ -19,7 +18,7 @@ from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
 from cloudverge_embedded.backup.restore import restore_metadata
-from cloudverge_host.clusterfolder import Folder, chosen_folder, default_root
+from cloudverge_host.clusterfolder import Folder, chosen_folder, default_root, expanded
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
 from cloudverge_offsite.chunkfiles import DiskContents

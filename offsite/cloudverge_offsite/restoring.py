@@ -12,13 +12,12 @@ from contextlib import closing
 from functools import partial
 from pathlib import Path
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.folders import DUMP, restore_files
 from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.settings import Wish
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.bucketcontents import BucketContents, bucket_files
 from cloudverge_offsite.contents import Source

@@ -82,7 +82,9 @@ def test_the_extension_for_nautilus_needs_no_root_and_nothing_of_our_environment
     assert icons == {f"emblem-cloudverge-{state}.svg" for state in states}
 
 
-@pytest.mark.parametrize(("typed", "offered"), [("ro,allow_o", "ro,allow_other\n"), ("upl", "-o nospace\nupload=\n")])
+@pytest.mark.parametrize(
+    ("typed", "offered"), [("ro,allow_o", "ro,allow_other\n"), ("upl", "-o nospace\nupload=\n")]
+)
 def test_bash_completes_mount_options_and_waits_for_a_value(installed, typed, offered):
     script = f"""
         source {installed[0]}/bash-completion/completions/cvmount

@@ -8,9 +8,9 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands import adminmail, adminsignin, prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
+from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands.proving import proved
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.terminal import clean
@@ -276,7 +276,12 @@ def delete_user(
     user: User = "",
     transfer_to: Annotated[
         str | None,
-        typer.Option("--transfer-to", metavar="USER", help="Hand the files, shares and links to this user.", autocompletion=complete_user),
+        typer.Option(
+            "--transfer-to",
+            metavar="USER",
+            help="Hand the files, shares and links to this user.",
+            autocompletion=complete_user,
+        ),
     ] = None,
     password_stdin: OwnPassword = False,
 ) -> None:

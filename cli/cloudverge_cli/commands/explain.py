@@ -8,8 +8,8 @@ from typing import Annotated
 import typer
 from msgspec.structs import replace
 
-from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.sharing import PathText
 from cloudverge_cli.commands.tables import say, show, show_json
@@ -69,7 +69,9 @@ def who(
 
 def why(
     path: PathText,
-    whom: Annotated[str, typer.Argument(metavar="USER", help="The user's name.", autocompletion=complete_user)],
+    whom: Annotated[
+        str, typer.Argument(metavar="USER", help="The user's name.", autocompletion=complete_user)
+    ],
     server: Server = "",
     cluster: Cluster = None,
     user: User = "",

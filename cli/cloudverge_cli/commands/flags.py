@@ -5,8 +5,8 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_client.account.choice import Wish
+from cloudverge_host.clusterfolder import expanded
 
 Server = Annotated[
     str,

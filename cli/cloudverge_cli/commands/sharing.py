@@ -9,16 +9,16 @@ from typing import Annotated, Any, NoReturn
 
 import typer
 
-from cloudverge_client.account.choice import Wish
-from cloudverge_cli.exits import WRONG_USAGE
-from cloudverge_cli.commands.knownusers import complete_user, give_to_typed
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, Until, User, Yes, wish_of
 from cloudverge_cli.commands.grantedpaths import placed
+from cloudverge_cli.commands.knownusers import complete_user, give_to_typed
 from cloudverge_cli.commands.paths import Found, Located, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.terminal import clean
+from cloudverge_cli.exits import WRONG_USAGE
 from cloudverge_client.account.answers import Grant, NewGrant, NewLink
+from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
 from cloudverge_client.account.receivers import teams_called, text_for_team
 from cloudverge_client.account.serverapi import Body, People
@@ -368,7 +368,8 @@ def revoke(
     named: Annotated[
         str,
         typer.Argument(
-            metavar="ID", help="Number of the grant, token or link. A path only lists its numbers, and ends nothing."
+            metavar="ID",
+            help="Number of the grant, token or link. A path only lists its numbers, and ends nothing.",
         ),
     ],
     server: Server = "",

@@ -7,9 +7,9 @@ from typing import Annotated
 
 import typer
 
-from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_client.account.answers import DeletedSpace, Space
 from cloudverge_client.account.client import run

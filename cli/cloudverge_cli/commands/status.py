@@ -188,7 +188,10 @@ def _in_words(mount: MountStatus, verbose: bool) -> str:
         *([f"pinned     {pinned}"] if (pinned := pinned_in_words(mount)) else ()),
         *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
         *_shares(mount, verbose),
-        *(f"in use     also on the device {device}" for device in dict.fromkeys(mount.get("shared_with", []))),
+        *(
+            f"in use     also on the device {device}"
+            for device in dict.fromkeys(mount.get("shared_with", []))
+        ),
         *(f"waits      for {device}" for device in dict.fromkeys(mount.get("waits_for", []))),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
         *(

@@ -12,7 +12,6 @@ from typing import Annotated, Final
 
 import typer
 
-from cloudverge_host.clusterfolder import expanded
 from cloudverge_embedded.backup.folders import MANUAL_KEEP_DAYS, backups_in, load_info, place_of
 from cloudverge_embedded.backup.holds import (
     LOST_CHANGES,
@@ -37,7 +36,7 @@ from cloudverge_embedded.owndatabase import check_data_folder
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import EXTERNAL_DSN_VARIABLE, external_dsn, read_dsn
 from cloudverge_embedded.settings import Settings, Wish
-from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
+from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, expanded
 from cloudverge_host.systemd import check_adopted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 

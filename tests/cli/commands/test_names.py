@@ -150,7 +150,13 @@ def test_a_team_with_a_space_in_its_name_needs_no_list_of_users(cv, known, monke
 
 @pytest.mark.parametrize(
     "typed",
-    ["cv grant photos --to ", "cv link --to ", "cv member add ann ", "cv why x ", "cv admin user delete x --transfer-to "],
+    [
+        "cv grant photos --to ",
+        "cv link --to ",
+        "cv member add ann ",
+        "cv why x ",
+        "cv admin user delete x --transfer-to ",
+    ],
 )
 def test_tab_offers_the_known_users_and_no_text_that_a_shell_would_run(offers, known, typed):
     known["$(reboot)"] = ""

@@ -1,6 +1,7 @@
 """What ``cv status`` and the first mount say about backups and disks."""
 
 import shlex
+
 import pytest
 
 from cloudverge_cli.commands import cvmount, status
@@ -146,11 +147,12 @@ def test_a_notice_is_shown_once_also_for_a_share_and_is_no_problem(said):
 def test_the_command_to_unmount_can_be_pasted_into_a_shell(monkeypatch, tmp_path):
     monkeypatch.setattr(cvmount, "mount_at", lambda _: None)
     (place := tmp_path / "Ann's $files").mkdir()
-    hint = cvmount.summary(MountConfig(mountpoint=place, server_url="https://x")).rpartition("To unmount: ")[2]
+    config = MountConfig(mountpoint=place, cluster_folder=None, server_url="https://x")
+    hint = cvmount.summary(config).rpartition("To unmount: ")[2]
     assert shlex.split(hint)[-1] == str(place)
 
 
 def test_a_device_with_several_mounts_is_named_once(said):
     lines = said(shared_with=["desk", "phone", "desk"], waits_for=["desk", "desk"])
     assert [line.split()[-1] for line in lines if "also on" in line] == ["desk", "phone"]
-    assert len([line for line in lines if "for desk" in line and "waits  " in line]) == 1
+    assert len([line for line in lines if line.split() == ["waits", "for", "desk"]]) == 1

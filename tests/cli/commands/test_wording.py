@@ -5,9 +5,6 @@ import re
 
 import pytest
 
-from cloudverge_protocol.errors import Refused
-from cloudverge_host.clusterfolder import Folder
-from cloudverge_offsite import config as offsite_config
 from cloudverge_cli import commandtree
 from cloudverge_cli.catalog import installed_verbs
 from cloudverge_cli.commands import past
@@ -18,7 +15,9 @@ from cloudverge_client.filedata.upload.spillroom import LEFT_FREE_BYTES
 from cloudverge_client.words.limits import limit_in_words
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.placenames import names_of
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_host.clusterfolder import Folder
+from cloudverge_offsite import config as offsite_config
+from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 
 def test_no_help_shows_a_type_of_python_or_doubled_marks(cv):
