@@ -26,7 +26,7 @@ from cloudverge_client.account.receivers import (
 from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused
-from cloudverge_protocol.typed import is_user, user_of
+from cloudverge_protocol.typed import is_user, one_user_of, user_of
 
 TAB_WITHIN_S: Final = 1.5
 
@@ -50,7 +50,14 @@ async def give_to_typed(
                 refuse_ambiguous(text, (), await _called(people, text))
             raise
     called = await _called(people, text)
-    if called and teams_called(text, spaces) and not prompts.at_terminal():
+    teams = teams_called(text, spaces)
+    if one_user_of(text) and not (called or teams):
+        raise Refused(
+            Code.INVALID,
+            f"{text.strip()!r} is neither a user name nor one of your teams, nor the name of somebody you share with: "
+            "check the spelling, or type their user name",
+        )
+    if called and teams and not prompts.at_terminal():
         # Released scripts name a team in this way, and another user's display name must not stop them.
         users = " or ".join(each.user for each in called)
         say(f"{text.strip()!r} means the team; for the user with that name, write --to {users}")

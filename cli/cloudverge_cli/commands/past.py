@@ -318,7 +318,6 @@ def undo(
     if not plan["count"]:
         _fail_if_left(plan)
         typer.echo("there is nothing to undo")
-        _say_if_missing(place)
         return
     if not yes:
         if plan.get("failed"):
@@ -483,8 +482,6 @@ def _show_purge(path: Path) -> None:
     typer.echo(
         "These paths lose their earlier versions:" if own or others else "No file has earlier versions."
     )
-    if not (own or others):
-        _say_if_missing(path)
     for each in own[:SHOWN]:
         typer.echo(f"  {clean(each)}")
     if more := len(own[SHOWN:]) + preview["more"]:

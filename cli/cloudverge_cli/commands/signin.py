@@ -238,10 +238,7 @@ def _enter(
     as_json: bool,
     ask_name: Callable[[Credentials], str] | None,
 ) -> None:
-    """Sign in by ``how``, make this the current profile, and print a message that begins with ``done``.
-
-    Without ``how``, the user signs in on the page, which also decides the name.
-    """
+    """Sign in by ``how``, or without it on the page. Make this the current profile, and print ``done``."""
     profiles = Profiles()
 
     async def enter() -> None:

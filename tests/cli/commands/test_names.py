@@ -104,6 +104,11 @@ def test_a_grant_takes_a_display_name_and_tells_the_user_name(cv, known, typed):
     assert cv.out == "grant 1: bob may read photos\n"
 
 
+def test_the_display_name_of_a_stranger_leads_to_the_user_name(cv, known):
+    assert cv(*GRANT, "Dan Stranger") == 1
+    assert "type their user name" in cv.err
+
+
 def test_a_display_name_of_several_users_shares_nothing(cv, people, known):
     known["robert"] = "Bob Miller"
     assert cv(*GRANT, "Bob Miller") == 1
