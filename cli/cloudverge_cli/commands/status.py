@@ -62,11 +62,8 @@ def status(
             clusters = [each._asdict() for each in named_but_missing(by_environment=check and not mounts)]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
-        vaults = [
-            each
-            for each in all_vaults()
-            if not path or Path(each.vault).is_relative_to(records[0].mountpoint)
-        ]
+        top = records[0].mountpoint if path else None
+        vaults = [each for each in all_vaults() if not top or Path(each.vault).is_relative_to(top)]
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
