@@ -20,7 +20,7 @@ from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_embedded.ports import settle_ports
 from cloudverge_embedded.settings import Settings, Wish, chunkserver_names
-from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
+from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, expanded
 from cloudverge_host.datadisks import forget_disk, lacks_disk, missing_in_words, place_of
 from cloudverge_host.drives import drives_of, virtual_warning
 from cloudverge_host.files import read_optional, sync_path, write_atomically, write_json
@@ -147,7 +147,7 @@ def _settings(folder: Folder) -> Settings:
 
 def _checked(folder: Folder, given: Path) -> Path:
     """The real path of a folder that can take a chunkserver."""
-    disk = Path(os.path.realpath(given.expanduser()))
+    disk = Path(os.path.realpath(expanded(given)))
     if not os.path.isdir(disk):
         raise Refused(Code.NOT_FOUND, f"{given} is not a folder: mount the disk, and name its mountpoint")
     if is_our_mount(disk):

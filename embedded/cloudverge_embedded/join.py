@@ -7,6 +7,7 @@ metaserver (``metaservernode``).
 """
 
 import os
+import shlex
 import signal
 import subprocess
 import sys
@@ -24,7 +25,7 @@ from cloudverge_embedded.logs import tail
 from cloudverge_embedded.nodesetup import Wanted, settle
 from cloudverge_embedded.nodeuser import Start, start_for
 from cloudverge_embedded.systemd import own_service, start_service
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.locks import holder_of
 from cloudverge_host.nodefolder import Node, NodeFolder, default_folder
@@ -91,7 +92,7 @@ def join(
     Later, cv join without URL and CODE starts the storage node again. For systemd, use ExecStart=cv join.
     """
     usual = default_folder().with_name("cloudverge-metaserver") if metaserver else default_folder()
-    place = NodeFolder(folder.expanduser().absolute() if folder else usual)
+    place = NodeFolder(expanded(folder).absolute() if folder else usual)
     if Folder(place.root).settings_file.exists():
         raise Refused(
             Code.INVALID, f"{place.root} contains a cluster: choose another --dir for the storage node"
@@ -127,7 +128,7 @@ def _bucket_for(place: NodeFolder, path: Path, *, is_metaserver: bool) -> Bucket
         raise Refused(
             Code.INVALID, f"{place.root} stores chunks on its disk: choose another --dir for the gateway"
         )
-    return read_bucket_file(path.expanduser(), is_private=False)
+    return read_bucket_file(expanded(path), is_private=False)
 
 
 def _prepare(place: NodeFolder, node: Node) -> Start:
@@ -150,7 +151,7 @@ def _run_in_background(place: NodeFolder, node: Node, *, is_new: bool) -> None:
         typer.echo(
             f"joined cluster {node.cluster}: process {_start(place, node)} at {node.host}, {place.log}"
         )
-        typer.echo(f"to start it with this machine: cv autostart {place.root}")
+        typer.echo(f"to start it with this machine: cv autostart {shlex.quote(str(place.root))}")
     if node.is_metaserver:
         if trouble := metaservernode.trouble_of(node, authority, token):
             typer.echo(trouble, err=True)

@@ -17,7 +17,7 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.settings import Wish
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.bucketcontents import BucketContents, bucket_files
 from cloudverge_offsite.contents import Source
@@ -53,7 +53,7 @@ class Restore:
             note_unfinished()
         restore_files(folder, backup)
         for disk in self._disks:
-            attach_disk(folder, disk.expanduser().absolute())
+            attach_disk(folder, expanded(disk).absolute())
         settings = settled(folder, wish)  # a wrong address fails before the long part
         if self._source is None:
             return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))

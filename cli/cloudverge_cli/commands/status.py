@@ -62,11 +62,8 @@ def status(
             clusters = [each._asdict() for each in named_but_missing(by_environment=check and not mounts)]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
-        vaults = [
-            each
-            for each in all_vaults()
-            if not path or Path(each.vault).is_relative_to(records[0].mountpoint)
-        ]
+        top = records[0].mountpoint if path else None
+        vaults = [each for each in all_vaults() if not top or Path(each.vault).is_relative_to(top)]
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
@@ -188,8 +185,11 @@ def _in_words(mount: MountStatus, verbose: bool) -> str:
         *([f"pinned     {pinned}"] if (pinned := pinned_in_words(mount)) else ()),
         *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
         *_shares(mount, verbose),
-        *(f"in use     also on the device {device}" for device in mount.get("shared_with", [])),
-        *(f"waits      for {device}" for device in mount.get("waits_for", [])),
+        *(
+            f"in use     also on the device {device}"
+            for device in dict.fromkeys(mount.get("shared_with", []))
+        ),
+        *(f"waits      for {device}" for device in dict.fromkeys(mount.get("waits_for", []))),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
         *(
             ["conflict   and more: cv conflicts lists all"]
