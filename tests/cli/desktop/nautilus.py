@@ -12,7 +12,7 @@ from cloudverge_cli.desktopfiles import write_desktop_files
 from tests.fixtures.cluster import PROGRAMS, program, wait_until
 from tests.fixtures.sessionbus import running, session_bus
 
-WITHIN_S = float(os.environ.get("W", 90))
+WITHIN_S = 90.0
 HANDS = Path(__file__).with_name("hands.py")
 WITH_HANDS = (
     "import runpy, sys; runpy.run_path(sys.argv.pop(1)); runpy.run_path(sys.argv.pop(1), run_name='__main__')"
