@@ -45,7 +45,7 @@ from pathlib import Path
 from chart import chart, network_chart
 from crowd import crowd
 from idle import IDLE_GROUPS, Plan
-from measure import save_json
+from measure import TREE, download_source, save_json
 from network import Network, open_network
 from peer import HERE, Conditions, warm_memory
 from regressions import regressions
@@ -113,6 +113,7 @@ def fsbench_command(peer, a, result):
 
 
 def run_round(names, a, number, network):
+    download_source(*TREE.split("-"))  # fsbench.py cannot: on a network, its namespace does not reach PyPI
     warm_memory()
     conditions = Conditions(a.disk)
     if network:
