@@ -30,6 +30,7 @@ WITH_ERRORS: Final = {
     "web": "pages/* app visits views devices tus locks uploadlinks filelinks folderlinks textfiles",
     "auth": "accounts passwords commonpasswords loginrate invites members spaces grants links userlookup "
     "expiry factors policy mail/addresses mail/resets",
+    "metaserver": "access/subtree access/roles",
     "client": "api/files api/paths api/upload account/receivers operations/names operations/runner",
 }
 

@@ -71,7 +71,7 @@ AREAS = {
     "web/front/": "oneaddress/",
     "web/nextcloud/": "web/test_app web/test_share_names",
     "web/static/": "web/test_page_script web/test_rows web/test_every_control",
-    "web/templates/": "web/test_accessibility web/test_every_control",
+    "web/templates/": "web/test_accessibility web/test_every_control web/test_first_steps",
     "wire/": "wire/ faults/test_tls faults/test_access faults/test_hostile auth/test_process",
     "dev": "setup/",
     "docs/TUTORIAL.md": "setup/test_tutorial",

@@ -88,7 +88,6 @@ def use_files(tour, ann):
 
 def use_pictures(tour, ann):
     page = tour.page
-    tour.follow("Grid")
     tour.check("grid")
     tour.follow("IMG_0001.jpg")
     expect(page.locator(".pswp__caption")).to_have_text("IMG_0001.jpg")

@@ -135,7 +135,6 @@ def test_the_details_of_a_tile_lead_to_its_earlier_version(tour, ann, bob):
     ann.share("Trip", bob.name)
     tour.enter(ann)
     tour.follow("Trip")
-    tour.follow("Grid")
     tour.check("tiles")
     tour.act("a.jpg", "Select")
     assert selected(tour) == "a.jpg"

@@ -67,7 +67,7 @@ def test_the_longer_german_texts_fit_on_the_pages(cluster, ann, bob, web_url, br
     places = [
         f"{ann.home}/Garten.jpg", f"{ann.home}/Urlaub?share=1", f"/trash/{ann.space}", "/activity", "/photos",
         "/search?name=See", "/shared/by-me", "/account", "/devices", f"/teams/{ann.space}", "/admin", "/admin/accounts",
-        "/admin/search", "/s/" + ann.link("Urlaub").rpartition("/")[2], "/sign-up",
+        "/admin/search", "/help", "/s/" + ann.link("Urlaub").rpartition("/")[2], "/sign-up",
     ]  # fmt: skip
     tour = Tour(browser, web_url, size, "light", locale="de-DE")
     with tour.context:

@@ -48,6 +48,7 @@ from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.entry import make_entry_routes
 from cloudverge_web.pages.filelinkpage import FileLinkPages, make_received_routes
 from cloudverge_web.pages.forgotten import make_forgotten_routes
+from cloudverge_web.pages.help import make_help_routes
 from cloudverge_web.pages.linkdoor import LinkDoor
 from cloudverge_web.pages.linkpage import LinkPages
 from cloudverge_web.pages.linkpreviews import LinkPreviews
@@ -195,6 +196,7 @@ def _page_routes(
         make_shortlist_routes(pages),
         make_device_routes(pages, devices),
         make_account_routes(pages),
+        make_help_routes(pages),
         make_admin_index_routes(pages, thumbnails.extraction),
         make_admin_routes(pages),
     ]

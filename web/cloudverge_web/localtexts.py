@@ -23,12 +23,18 @@ _MORE_ERRORS: Final = (
     N_("the quota of %(count)s bytes is used up"),
     N_("the quota of %(count)s files is used up"),
 )
+_BROWSER: Final = re.compile(r"\b([A-Za-z]{1,12}) on ([A-Za-z]{1,12})(?= \(web [0-9a-f]{4}\))")
 _ESCAPED_TAG: Final = re.compile(r"&lt;(/?)(([a-z]+)[0-9]?)&gt;")
 
 
 def local_size(size_bytes: float) -> str:
     """Such as "1.5 MiB", or "1,5 Mio" in French."""
     return size_in_words(size_bytes)
+
+
+def local_devices(text: str) -> str:
+    """The text with translated names of browsers, such as "Chrome on Android (web 7f3a)". auth stores them in English."""
+    return _BROWSER.sub(lambda found: _("%(browser)s on %(system)s", browser=found[1], system=found[2]), text)
 
 
 @lru_cache(4096)  # a long list has the same texts in each row
@@ -77,5 +83,6 @@ TEMPLATE_GLOBALS: Final[dict[str, Any]] = {
     "translated": translated,
     "language": current_language,
     "language_names": NAMES,
+    "local_devices": local_devices,
     **{each.__name__: each for each in (local_size, local_number, local_month, local_date, local_time)},
 }

@@ -8,12 +8,15 @@ from datetime import UTC, datetime
 from typing import Final, NamedTuple
 from urllib.parse import quote, unquote_to_bytes
 
+from msgspec import structs
+
 from cloudverge_client.account.answers import Grant, ListedFile, Space
 from cloudverge_client.api.files import Path
 from cloudverge_client.pacing import sorted_in_turns
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
+from cloudverge_protocol.translation import _
 from cloudverge_protocol.typed import folded
 from cloudverge_web.devices import Place
 from cloudverge_web.download import type_of
@@ -177,6 +180,16 @@ async def in_order(
         return inode.is_dir == is_backwards, number if is_reversed else -number, natural(name)
 
     return await sorted_in_turns(found, key, reverse=is_backwards)
+
+
+def is_home(found: Space | Grant | None, user: str) -> bool:
+    """Whether this is the user's own personal space."""
+    return isinstance(found, Space) and found.kind != "team" and found.owner in ("", user) and found.name == user
+
+
+def titled(space: Space, user: str) -> Space:
+    """The space with the name that the page gives it for this user."""
+    return structs.replace(space, name=_("My files")) if is_home(space, user) else space
 
 
 def name_of(found: Space | Grant) -> str:

@@ -35,7 +35,7 @@ from cloudverge_web.locks import AllLocks, Locked, is_in_the_way
 from cloudverge_web.remembered import Remembered
 from cloudverge_web.sharenames import ShareNames
 from cloudverge_web.spaces import Spaces
-from cloudverge_web.views import may_write
+from cloudverge_web.views import is_home, may_write, titled
 from cloudverge_wire.limits import Turns
 from cloudverge_wire.rights import ANYONE, WEB, Role, Rule
 from cloudverge_wire.routerights import RouteRules
@@ -61,7 +61,7 @@ FRESH_S: Final = 5.0  # lists of spaces
 HEADERS: Final = {
     "content-security-policy": "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self' data:; "
     "media-src 'self'; frame-src 'self'; connect-src 'self'; form-action 'self'; base-uri 'none'; "
-    "frame-ancestors 'self'",
+    "frame-ancestors 'self'; manifest-src 'self'",
     "x-content-type-options": "nosniff",
     "referrer-policy": "same-origin",
     "cache-control": "private, no-cache",
@@ -201,12 +201,21 @@ class Visit:
     async def named_places(self) -> dict[Place, str]:
         """The names of all places on the page. Only those that are shown need different ones."""
         shown, user = await self.shown_places(), self.who.user
-        names = dict(zip(shown, names_of(list(shown.values()), user), strict=True))
+        found = [titled(each, user) if isinstance(each, Space) else each for each in shown.values()]
+        names = dict(zip(shown, names_of(found, user), strict=True))
         return {place: names.get(place) or names_of([each], user)[0] for place, each in await self.places()}
 
     async def name_of(self, place: Place) -> str:
         """The name of a space or of a shared folder."""
         return (await self.named_places()).get(place, str(place))
+
+    async def is_home(self, place: Place) -> bool:
+        """Whether this is the user's own personal space."""
+        return is_home(dict(await self.places()).get(place), self.who.user)
+
+    async def name_for_others(self, place: Place) -> str:
+        """The name on a link or a zip file, where "My files" would not say whose they are."""
+        return self.who.user if await self.is_home(place) else await self.name_of(place)
 
 
 def visit_of(request: Request) -> Visit:

@@ -7,5 +7,5 @@ search, photos, changes (what the forms of these pages do) with
 selections, transfers, moving, leftbehind, undoing, past (trash and versions), sharing with sharerows and sharelists,
 personalmembers, linkdoor, linkpreviews, linkpage, filelinkpage and uploadlinkpage (visitors without
 an account), devices, account, security, admin with overview and adminindex,
-shortlists (Recent and Favourites), activity with logpaging.
+shortlists (Recent and Favourites), activity with logpaging, help.
 """

@@ -19,7 +19,7 @@ from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.personalmembers import is_own_personal, own_members
 from cloudverge_web.pages.rendering import Pages, note_for, notice_in, notice_url
 from cloudverge_web.pages.sharerows import suggestions
-from cloudverge_web.views import time_of
+from cloudverge_web.views import time_of, titled
 from cloudverge_web.visits import visit_of
 
 ROLES: Final = (N_("owner"), N_("editor"), N_("reader"))
@@ -72,7 +72,7 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
         visit = visit_of(request)
         people, common = visit.device.people, notice_in(request)
         common.update(message=message, section="teams")
-        spaces = await people.spaces()
+        spaces = [titled(each, visit.who.user) for each in await people.spaces()]
         if space:
             found = next((each for each in spaces if each.id == space), None)
             if found is None:

@@ -23,7 +23,7 @@ from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
 from cloudverge_web.pages.sharing import path_for_auth, sharing_of, way_back
 from cloudverge_web.pages.vaultmarks import is_in_vault, vaults_among
-from cloudverge_web.sharemarks import marks_in
+from cloudverge_web.sharemarks import mark_inside, marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import (
     crumbs,
@@ -111,13 +111,15 @@ class Browser:
         async def part(offset: int, limit: int) -> Listed:
             return await visit.device.people.page(await visit.ticket(place), inode.ino, offset, limit)
 
-        listing = await listing_of(request, files, inode, common["here"], part)
+        is_top = not (path or place.grant)
+        listing = await listing_of(request, files, inode, common["here"], part, is_top=is_top)
         page = await self._pages.page(
             visit, "folder.html", status, place=place, **common, **listing,
             vaults=await vaults_among(files, listing["rows"]), is_in_vault=await is_in_vault(files, path),
             upload=url_of("upload", place, path), thumbs=url_of("thumb", place, path), raw=url_of("raw", place, path),
             usage="" if place.grant else _usage(files), edit=url_of("edit", place, path),
-            marks=await marks_in(visit, place),
+            marks=await marks_in(visit, place), mark=await mark_inside(visit, place, files, path),
+            is_home=not path and await visit.is_home(place),
         )  # fmt: skip
         return remember_view(request, page)
 
@@ -294,6 +296,6 @@ def _add_contents(router: APIRouter) -> None:
         """A folder with all that is in it, as one zip file."""
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
-        name = path[-1] if path else (await visit_of(request).name_of(place)).encode()
+        name = path[-1] if path else (await visit_of(request).name_for_others(place)).encode()
         folder = await files.find_folder(path)
         return Zip(files, await numbers_by_name(files, folder), folder, name)

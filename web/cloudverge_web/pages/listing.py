@@ -30,9 +30,10 @@ Part = Callable[
 
 
 async def listing_of(
-    request: Request, files: Files, folder: Inode, here: str, part: Part, *, is_public: bool = False
-) -> dict[str, Any]:
-    """The values for ``listing.html``. ``is_public``: only files and folders, and pictures as a gallery."""
+    request: Request, files: Files, folder: Inode, here: str, part: Part, *, is_public: bool = False,
+    is_top: bool = False,
+) -> dict[str, Any]:  # fmt: skip
+    """The values for ``listing.html``. ``is_public``: only files and folders. ``is_top``: of a space."""
     asked = request.query_params
     sort = asked["sort"] if asked.get("sort") in SORTS else "name" if folder.entries <= SORTED_MAX else ""
     is_reversed = "reverse" in asked
@@ -51,7 +52,8 @@ async def listing_of(
         shown = [(each.names[-1], inode_of(each)) for each in (await part(start, PAGE_ROWS)).files]
         shown, system_files = await _visible(shown, is_public=is_public, shows_system=shows_system)
     rows = [row_of(*each) for each in shown]
-    is_gallery = is_public and 2 * sum(row.kind in ("image", "video") for row in rows) > len(rows)
+    # The top of a space gets all kinds of files, so a first photo must not turn it into a gallery.
+    is_gallery = not is_top and 2 * sum(row.kind in ("image", "video") for row in rows) > len(rows)
     views = (
         asked.get("view"),
         _chosen_views(request).get(_folder_key(unquote(here))),

@@ -65,9 +65,8 @@ async def versions_of(files: Files, path: Path) -> list[dict[str, Any]]:
             "time": time_of(each["at"]),
             "item": each["item"],
             "size": local_size(each["size"]),
-            "by": _("%(user)s on %(device)s", user=each["user"], device=each["device"])
-            if each["user"] and each["device"]
-            else each["user"] or each["device"],
+            "by": each["user"],
+            "device": each["device"],
             "earlier_path": shown(os.fsencode(str(each.get("earlier_path", "")))),
             "is_current": each["is_current"],
             "is_incomplete": each["is_incomplete"],

@@ -150,7 +150,7 @@ async def share(request: Request, upload_links: UploadLinks, place: Place, path:
         return (await make_link(request, inode, body, form.text("password")))[1]
     instructions, mark = _instructions_in(form), _("name not verified") if form.has("ask_name") else ""
     made = await people.grant(body | {"root": inode.ino, "rw": True, "label": UPLOADS})
-    name = shown(path[-1]) if path else await visit.name_of(place)
+    name = shown(path[-1]) if path else await visit.name_for_others(place)
     code = await upload_links.add(
         UploadLink(made.id, made.token or "", name, visit.who.user, visit.who.key, instructions, mark)
     )
