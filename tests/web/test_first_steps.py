@@ -33,7 +33,9 @@ def part(answer, start, end):
 
 
 def first_steps(visitor, path=""):
-    return re.findall('href="(/(?!static)[^"]*)"', part(visitor.get(visitor.home + path), "First steps", "</nav>"))
+    return re.findall(
+        'href="(/(?!static)[^"]*)"', part(visitor.get(visitor.home + path), "First steps", "</nav>")
+    )
 
 
 def title_mark(visitor, path):

@@ -33,7 +33,7 @@ def local_size(size_bytes: float) -> str:
 
 
 def local_devices(text: str) -> str:
-    """The text with translated names of browsers, such as "Chrome on Android (web 7f3a)". auth stores them in English."""
+    """The text with translated names of browsers. auth stores them in English: "Chrome on Android (web 7f3a)"."""
     return _BROWSER.sub(lambda found: _("%(browser)s on %(system)s", browser=found[1], system=found[2]), text)
 
 

@@ -33,7 +33,7 @@ async def marks_in(visit: Visit, place: Place) -> dict[int, Mark]:
 
 
 async def mark_inside(visit: Visit, place: Place, files: Files, folder: Path) -> Mark | None:
-    """For a folder that is shared, or lies in one. A link for uploads shows no subfolder, so it does not count there."""
+    """For a folder that is shared, or lies in one. A link for uploads does not reach into subfolders."""
     if isinstance(found := dict(await visit.places()).get(place), Grant):
         return Mark("team", _("Shared by %(name)s", name=person(found.by, found.by_name)))
     *above, own = (each.ino for each in await files.chain(folder))

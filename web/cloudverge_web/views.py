@@ -184,7 +184,9 @@ async def in_order(
 
 def is_home(found: Space | Grant | None, user: str) -> bool:
     """Whether this is the user's own personal space."""
-    return isinstance(found, Space) and found.kind != "team" and found.owner in ("", user) and found.name == user
+    return (
+        isinstance(found, Space) and found.kind != "team" and found.owner in ("", user) and found.name == user
+    )
 
 
 def titled(space: Space, user: str) -> Space:
