@@ -127,6 +127,7 @@ def test_the_name_of_a_browser_is_translated(ann, web_url):
             assert ("Chrome unter Android (web " in page, "on Android" in page) == (True, False), url
 
 
+@pytest.mark.slow
 def test_a_guest_learns_in_german_that_the_shared_folder_is_gone(ann, bob):
     ann.do("new-folder", name="Trip")
     ann.share("Trip", bob.name)
@@ -135,6 +136,7 @@ def test_a_guest_learns_in_german_that_the_shared_folder_is_gone(ann, bob):
     assert "geteilt wurde, existiert nicht mehr" in html.unescape(bob.get(bob.home, headers=GERMAN).text)
 
 
+@pytest.mark.slow
 def test_the_title_says_that_a_folder_is_shared_or_lies_in_a_shared_one(ann, bob):
     for path in ("Trip/Day/a", "Inbox/Old/a", "Private/a"):
         ann.upload(path, b"1")
@@ -148,6 +150,7 @@ def test_the_title_says_that_a_folder_is_shared_or_lies_in_a_shared_one(ann, bob
     assert title_mark(bob.enter(f"Trip ({ann.name})"), "/Day") == f"Shared by {ann.name}"
 
 
+@pytest.mark.slow
 def test_a_folder_of_photos_opens_as_a_grid_until_the_user_chooses_the_list(ann, bob):
     for path in ("a.jpg", "b.jpg", "c.jpg", "Trip/a.jpg", "Work/a.jpg", "Work/a.txt"):
         ann.upload(path, picture())
