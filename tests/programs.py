@@ -16,6 +16,9 @@ DEBIAN = {
     "csi/test_podman": "podman runc busybox-static",
     "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",
+    "mount/process/test_indexer": "baloo-kf5",
+    "mount/process/test_thumbnails": "bubblewrap libgdk-pixbuf2.0-bin nautilus dolphin kio-extras thunar tumbler "
+    "xvfb xdotool",
     "oneaddress/": "nginx caddy nftables",
     "operating/test_database_failover": "patroni python3-etcd etcd-server",
     "operating/test_first_metaserver_down": "nginx nftables",

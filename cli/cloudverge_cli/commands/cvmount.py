@@ -17,6 +17,7 @@ from typing import Final
 import trio
 
 from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_cli.commands.prompts import at_terminal
 from cloudverge_cli.commands.status import status_of
 from cloudverge_cli.commands.trust import trusted_ca
@@ -197,6 +198,9 @@ def mount(config: MountConfig) -> None:
         config = sign_in_elsewhere(config)
     if config.grant_name:
         config = trio.run(with_grant_number, config)
+    if config.shows_shares:  # first, because some versions of Baloo take cloud for a folder above cloud.shared
+        keep_indexer_out(siblingfolder.sibling_of(config.mountpoint))
+    keep_indexer_out(config.mountpoint)
     if config.foreground:
         serve(config, Announcer(-1))
     else:

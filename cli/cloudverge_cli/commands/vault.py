@@ -9,6 +9,7 @@ import typer
 
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import Yes
+from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.past import state_arguments
 from cloudverge_cli.commands.syncing import synced
@@ -157,6 +158,7 @@ def open_vault(
                 "-o fuse=direct, or use --read-only",
             )
         offline = offline or (progress["is_away"] and prompts.confirm(OFFLINE_QUESTION))
+    keep_indexer_out(folder)
     secret = gocryptfs.SecretPipe()
     opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
     lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])

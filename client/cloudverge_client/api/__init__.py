@@ -5,5 +5,6 @@ Reading order:
 - for both: hosting, files, past, upload, overwrite, transfer, contenttags, treeversions, largefolders, treecopy,
   nameforms, resuming;
 - for async programs: opening, asyncspace, streams, paths, calls, programfolder, librarylog;
-- for blocking ones: blocking, blockingfiles, moves, processspaces, loopthread.
+- for blocking ones: blocking, blockingfiles, moves, processspaces, loopthread;
+- for desktops: thumbnails.
 """

@@ -162,6 +162,11 @@ class OpenSpace:
         self._is_serving, self._may_resume = False, True
         self._dead_work = ""
 
+    @property
+    def ticket(self) -> Ticket:
+        """The last one. It names the space and the grant, but may have expired."""
+        return self._ticket
+
     async def run(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
         """Open the space, do ``work``, send what is pending, and close the space. ``work`` may start background tasks.
 

@@ -31,7 +31,10 @@ _NO_EFFECT: Final = {
 }
 _NOT_POSSIBLE: Final = {"remount": "run mount -o remount,bind,... DIR as root instead"}
 OWN_WORDS: Final = frozenset(
-    ("preserve_owner", "nonempty", "acl", "innermounts", "noinotify", "noreuse", "nosnapshots", "noshared")
+    (
+        *("preserve_owner", "nonempty", "acl", "innermounts"),
+        *("noinotify", "noreuse", "nosnapshots", "noshared", "nothumbnails"),
+    )
 )
 LIMITS: Final = ("cache", "unsent", "upload", "download")
 OWN_VALUES: Final = frozenset(
@@ -64,6 +67,8 @@ MEANINGS: Final = {
     "noreuse": "Upload every written byte, also the parts of a file that have not changed. That saves CPU time.",
     "noshared": "Mount only your own space, without the folder Shared for team spaces and shared folders.",
     "noinotify": "Send no inotify events for the changes of other devices.",
+    "nothumbnails": "Let file managers download pictures to make their thumbnails. Without it, the mount gets these from "
+    "the web page.",
     "nonempty": "Mount on a folder that has files in it. They are hidden meanwhile.",
     AUTO_UNMOUNT: "Unmount if the process of the mount dies.",
     "fuse=direct|pyfuse3": "The FUSE binding. Default: direct; before Linux 5.4, pyfuse3 if it is installed.",
@@ -99,6 +104,7 @@ class MountOptions(NamedTuple):
     nosnapshots: bool = False  # folders do not have .snapshots
     noreuse: bool = False  # unchanged parts of files are uploaded again
     noshared: bool = False  # team spaces and shared folders are not shown
+    nothumbnails: bool = False  # thumbnailers read pictures like any other program
     values: dict[str, str] = {}  # noqa: RUF012  never changed
     warnings: tuple[str, ...] = ()  # for the user, about options without effect
 

@@ -40,6 +40,7 @@ from cloudverge_mount.process.servedspace import ServedSpace
 from cloudverge_mount.process.shares.allshares import AllShares
 from cloudverge_mount.process.shares.sharefolders import evict_lost, folders_of
 from cloudverge_mount.process.statefolders import remember, used_folders
+from cloudverge_mount.process.thumbnails.opens import ThumbnailerOpens
 from cloudverge_protocol.errors import CloudVergeError, Denied
 
 DRAIN_ON_SIGNAL_S: Final = 60.0  # systemd kills the processes of a session after 90 s
@@ -74,6 +75,7 @@ class MountProcess:
         self._outliving: trio.Nursery  # for tasks that may take longer to end than the space
         self._lasting: trio.Nursery  # for tasks that run until those have ended
         self._own: ServedSpace
+        self._thumbnailers: ThumbnailerOpens
         self._record: MountRecord
         self._kernel: KernelMount
 
@@ -91,6 +93,7 @@ class MountProcess:
                     await evict_lost(config, self._auth, folders_of(self._entry.home))
                 raise
             async with trio.open_nursery() as self._lasting:
+                self._thumbnailers = ThumbnailerOpens(self._lasting)
                 async with trio.open_nursery() as self._outliving:
                     await self._own.space.run(self._work)
                 self._lasting.cancel_scope.cancel()
@@ -110,7 +113,7 @@ class MountProcess:
         await nursery.start(self._control_at(self._record.socket).run)
         config, own = self._config, self._own
         options = fuse_options(config.options, own.entry.space_name, os.getuid() or os.geteuid())
-        files = own.space.vfs.for_kernel()
+        files = self._thumbnailers.watch(own.space.vfs.for_kernel(), own.space, config)
         self._kernel, reason = bindings.attach(files, config.mountpoint, config.options, options)
         _log.info("mounted", binding=self._kernel.binding, reason=reason)
         try:
@@ -134,8 +137,9 @@ class MountProcess:
         kernel = self._kernel
         if self._config.shows_shares and isinstance(kernel, DirectMount) and not kernel.opens_folders:
             self._shares = AllShares(
-                self._config, self._auth, self._own, self._record, kernel, cache_of_kernel, self._list_shares
-            )
+                self._config, self._auth, self._own, self._record, kernel, cache_of_kernel, self._list_shares,
+                self._thumbnailers,
+            )  # fmt: skip
             self._outliving.start_soon(self._shares.run)
 
     async def _announce(self) -> None:

@@ -7,7 +7,9 @@ from fastapi import APIRouter, Query, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Grant, Listed
+from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Files, Path, names_in, unless_gone
+from cloudverge_client.api.thumbnails import VERSION_HEADER, version_of
 from cloudverge_client.words.placenames import strongest
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -266,7 +268,12 @@ def make_browse_routes(browser: Browser, thumbnails: Thumbnails) -> APIRouter:
         """A small picture of a picture; ``png``: the longest side of one in PNG; ``size``: of a larger one."""
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
-        return picture(await thumbnails.get(files, path, await _find(files, path, item), png, size, page))
+        inode = await _find(files, path, item)
+        answer = picture(await thumbnails.get(files, path, inode, png, size, page))
+        # A mount may show another version of the file, and must not take this thumbnail for it.
+        if png and etag_of(await files.fs.getattr(inode.ino)) == etag_of(inode):
+            answer.headers[VERSION_HEADER] = version_of(inode.size, inode.mtime_ns, inode.ctime_ns)
+        return answer
 
     @router.get("/watch/{place}")
     async def watch(request: Request, place: str, seq: int) -> Response:

@@ -40,6 +40,7 @@ from cloudverge_mount.process.shares.share import Household, Share
 from cloudverge_mount.process.shares.sharefolders import evict_lost, folders_of
 from cloudverge_mount.process.shares.sharelist import Named, Place, place_of
 from cloudverge_mount.process.shares.sharememory import divided_memory
+from cloudverge_mount.process.thumbnails.opens import ThumbnailerOpens
 from cloudverge_protocol.errors import CloudVergeError, Denied
 
 LIST_EVERY_S: Final = 60.0
@@ -68,13 +69,14 @@ class AllShares:
         kernel: DirectMount,
         cache_of_kernel: KernelCache,
         listed: Callable[[tuple[MountRecord, ...]], None],
+        thumbnailers: ThumbnailerOpens,
     ) -> None:
         self._config, self._auth, self._own, self._record = config, auth, own, record
-        self._kernel, self._listed = kernel, listed
+        self._kernel, self._listed, self._thumbnailers = kernel, listed, thumbnailers
         self._sibling = siblingfolder.sibling_of(config.mountpoint)
         self._moves = Moves()
         self._links = LinkFolder(
-            self._moves.join(own.space),
+            thumbnailers.watch(self._moves.join(own.space), own.space, config),
             (config.uid, config.gid),
             lambda folders: cache_of_kernel.drop(folders, []),
             self._wish_list,
@@ -276,7 +278,7 @@ class AllShares:
             watchdog = Watchdog(self._sibling, "", unmounts=AUTO_UNMOUNT in self._config.options.kernel)
             commands = trio.CapacityLimiter(COMMANDS_MAX)
             self._household = Household(
-                self._auth, self._own, self._record, self._moves, watchdog, commands, self._changed
+                self._auth, self._own, self._record, self._moves, self._thumbnailers, watchdog, commands, self._changed
             )
         return self._household
 

@@ -46,6 +46,7 @@ from cloudverge_mount.process.shares.sharefolders import has_work
 from cloudverge_mount.process.shares.sharelist import Named
 from cloudverge_mount.process.shares.siblingfolder import remove_if_empty
 from cloudverge_mount.process.statefolders import remember
+from cloudverge_mount.process.thumbnails.opens import ThumbnailerOpens
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable, make_error
 from cloudverge_protocol.ids import ROOT_INODE
 
@@ -69,6 +70,7 @@ class Household:
     own: ServedSpace
     record: MountRecord
     moves: Moves
+    thumbnailers: ThumbnailerOpens
     watchdog: Watchdog
     commands: trio.CapacityLimiter  # for mounting and unmounting, which start processes
     changed: Callable[[], None]
@@ -217,7 +219,9 @@ class Share:
         kernel.lasting.cache_s = LONG_S
         try:
             with served.shown(kernel, "default", nursery) as cache_of_kernel:
-                self._files = moves.join(served.space)
+                self._files = self._household.thumbnailers.watch(
+                    moves.join(served.space), served.space, self.config
+                )
                 self.served, self.error, self._handlers = served, None, served.handlers()
                 kernel.use(self._files)
                 cache_of_kernel.drop([ROOT_INODE], [])  # it believes that the root has no access control list

@@ -1,0 +1,49 @@
+"""Keeps Baloo, the indexer of KDE, out of mounts and open vaults.
+
+It would download every file of a mount, and store the words of a vault outside it. Each folder is excluded only once,
+so that a user can undo that.
+"""
+
+import os
+import shutil
+import subprocess
+from contextlib import suppress
+from pathlib import Path
+from typing import Final
+
+from cloudverge_host.files import write_atomically
+from cloudverge_mount.process.shares.siblingfolder import remove_if_empty
+from cloudverge_mount.process.statefolders import state_root
+
+EXCLUDED: Final = "not-indexed"  # a file with the paths, each followed by a zero byte
+REMEMBERED_MAX: Final = 1000
+ANSWER_WITHIN_S: Final = 5.0
+
+
+def keep_indexer_out(folder: Path) -> None:
+    """Call this before the folder is mounted. A failure does not prevent that, and is retried the next time."""
+    program = shutil.which("balooctl6") or shutil.which("balooctl")
+    with suppress(OSError, RuntimeError, subprocess.TimeoutExpired):
+        if program is None or not folder.is_relative_to(Path.home().resolve()):  # Baloo looks only there
+            return
+        memory = state_root() / EXCLUDED
+        done = memory.read_bytes().split(b"\0")[:-1] if memory.exists() else []
+        if bytes(folder) not in done and _exclude(program, folder):
+            memory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
+            paths = [*done, bytes(folder)][-REMEMBERED_MAX:]
+            write_atomically(memory, b"".join(path + b"\0" for path in paths), is_durable=False)
+
+
+def _exclude(program: str, folder: Path) -> bool:
+    is_made = not os.path.lexists(folder)
+    if is_made:  # Baloo takes only existing folders, and that of the shares appears with the first one
+        folder.mkdir(mode=0o700)
+    try:
+        ended = subprocess.run(
+            [program, "config", "add", "excludeFolders", folder],
+            stdin=subprocess.DEVNULL, capture_output=True, timeout=ANSWER_WITHIN_S, check=False,
+        )  # fmt: skip
+    finally:
+        if is_made:
+            remove_if_empty(folder)
+    return ended.returncode in (0, 1)  # 1: the user's settings name it already

@@ -1,0 +1,47 @@
+"""The real Baloo is told to leave mounts and vaults alone."""
+
+import os
+import subprocess
+from pathlib import Path
+
+import pytest
+
+from cloudverge_mount.process.runningmounts import mount_at
+from tests.fixtures.cluster import Mount, program
+from tests.fixtures.needs import needs
+
+PASSPHRASE = "five quite random words here\n"
+
+
+@pytest.mark.slow
+@needs("balooctl")
+@needs("gocryptfs")
+def test_baloo_is_kept_out_of_a_mount_its_shares_and_a_vault_until_the_user_undoes_it(cluster):
+    (first := cluster.mount()).umount()
+    (home := cluster.new_path("home")).mkdir()
+    own = {f"XDG_{kind}_HOME": str(home / f".{kind}") for kind in ("CONFIG", "STATE", "CACHE", "DATA")}
+    environment, cloud, plain = os.environ | own | {"HOME": str(home)}, home / "cloud", home / "plain, 1"
+
+    def baloo(verb, *folder):
+        command = ["balooctl", "config", verb, "excludeFolders", *folder]
+        listed = subprocess.check_output(command, env=environment, text=True)
+        return {Path(line) for line in listed.splitlines()}
+
+    def mount():
+        program("cvmount", "--cluster", cluster.home, "--user", first.user, cloud, env=environment)
+        return cluster.adopt(Mount(cloud, Path(mount_at(cloud).cache_dir), first.user))
+
+    def vault(*arguments):
+        program("cv", "vault", *arguments, "--password-stdin", input=PASSPHRASE, env=environment)
+
+    mounted = mount()
+    assert not (home / "cloud.shared").exists()
+    vault("create", cloud / "a.vault", "--key-file", home / "key", "--yes")
+    vault("open", cloud / "a.vault", plain)
+    program("cv", "vault", "close", plain, env=environment)
+    assert baloo("list") == {cloud, home / "cloud.shared", plain}
+
+    baloo("rm", cloud)
+    mounted.umount()
+    mount()
+    assert baloo("list") == {home / "cloud.shared", plain}
