@@ -57,7 +57,7 @@ def state(path):
     return os.getxattr(path, "user.cloudverge.state").decode()
 
 
-def gets_file(path, home, size=256):
+def gets_file(path, home, size=256, user=None):
     """Whether GNOME's thumbnailer can read the picture. It runs in a sandbox, as Nautilus starts it."""
     (home / "tmp").mkdir(exist_ok=True)
     inside = "/tmp/gnome-desktop-file-to-thumbnail.jpg"
@@ -66,7 +66,7 @@ def gets_file(path, home, size=256):
         *("gdk-pixbuf-thumbnailer", "-s", str(size), f"file://{inside}", "/tmp/gnome-desktop-thumbnailer.png"),
     ]
     environment = {"PATH": os.defpath, "HOME": str(home)}
-    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False)
+    done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, user=user)
     assert not done.returncode or "Permission denied" in done.stderr, done.stderr
     return not done.returncode
 
@@ -141,6 +141,25 @@ def test_in_doubt_a_thumbnailer_gets_the_file(ann, tmp_path):
         assert gets_file(mount / "changed.jpg", tmp_path)
     assert not helpers(ann)
     assert is_replaced(mount / "control.jpg", tmp_path)
+
+
+@pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
+def test_a_thumbnailer_of_another_user_gets_the_file(web_cluster, ann):
+    mount, home = stored(ann, {"a.jpg": photo(SMALL)}, "-o", "allow_other"), web_cluster.new_path("home")
+    (home / "tmp").mkdir(parents=True)
+    (home / "tmp").chmod(0o777)
+    mount.path.chmod(0o755)
+    assert gets_file(mount / "a.jpg", home, user="nobody")
+    assert not helpers(ann)
+
+
+def test_a_picture_that_this_mount_has_uploaded_and_freed_stays_online(ann, tmp_path):
+    mount = ann.mount()
+    (mount / "new.jpg").write_bytes(photo(SMALL))
+    (mount / "new.jpg").rename(mount / "a.jpg")
+    mount.sync()
+    program("cv", "evict", mount / "a.jpg")
+    assert is_replaced(mount / "a.jpg", tmp_path)
 
 
 def test_a_picture_that_the_server_cannot_read_is_left_to_the_thumbnailer(ann, tmp_path):
