@@ -198,7 +198,9 @@ def mount(config: MountConfig) -> None:
         config = sign_in_elsewhere(config)
     if config.grant_name:
         config = trio.run(with_grant_number, config)
-    if config.shows_shares:  # first, because some versions of Baloo take cloud for a folder above cloud.shared
+    if (
+        config.shows_shares
+    ):  # first, because some versions of Baloo take cloud for a folder above cloud.shared
         keep_indexer_out(siblingfolder.sibling_of(config.mountpoint))
     keep_indexer_out(config.mountpoint)
     if config.foreground:

@@ -48,7 +48,9 @@ def thumbnails(
     root = os.fsencode(located.mount.mountpoint)
     found = pictures_below(path.resolve())
     wanted = [(each, version, size) for each, version in found for size in SIZES if not each.has(size)]
-    made = run(wish_for(located, Wish()), lambda people: _fetch(people, located, root, wanted)) if wanted else 0
+    made = (
+        run(wish_for(located, Wish()), lambda people: _fetch(people, located, root, wanted)) if wanted else 0
+    )
     typer.echo(f"{count_in_words(made, 'new thumbnail')} for pictures in {clean(str(path.resolve()))}")
     if failed := len(wanted) - made:
         typer.echo(f"{failed} could not be made: damaged pictures have none; for others, try again later")

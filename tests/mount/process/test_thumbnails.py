@@ -63,7 +63,13 @@ def gets_file(path, home, size=256, user=None):
     inside = "/tmp/gnome-desktop-file-to-thumbnail.jpg"
     command = [
         *("bwrap", "--bind", "/", "/", "--bind", home / "tmp", "/tmp", "--ro-bind", path, inside),
-        *("gdk-pixbuf-thumbnailer", "-s", str(size), f"file://{inside}", "/tmp/gnome-desktop-thumbnailer.png"),
+        *(
+            "gdk-pixbuf-thumbnailer",
+            "-s",
+            str(size),
+            f"file://{inside}",
+            "/tmp/gnome-desktop-thumbnailer.png",
+        ),
     ]
     environment = {"PATH": os.defpath, "HOME": str(home)}
     done = subprocess.run(command, env=environment, capture_output=True, text=True, check=False, user=user)
@@ -94,10 +100,10 @@ def test_a_file_manager_shows_30_photos_and_downloads_at_most_a_tenth(ann, tmp_p
     mount = stored(ann, pictures)
     *others, last = pictures
     with file_manager(name, tmp_path, mount / "photos") as display:
-        wait_until(lambda: photos_on(display), 120, "the first photo is shown", every_s=0.5)
+        wait_until(lambda: photos_on(display), 30, "the first photo is shown", every_s=0.5)
         subprocess.run(["cp", mount / last, tmp_path / "copy"], check=True)
         assert subprocess.check_output(["cat", mount / last]) == pictures[last]
-        wait_until(lambda: photos_on(display) == 30, 120, "all photos are shown", every_s=0.5)
+        wait_until(lambda: photos_on(display) == 30, 30, "all photos are shown", every_s=0.5)
     assert (tmp_path / "copy").read_bytes() == pictures[last]
     assert [state(mount / each) for each in others].count("cached") <= (3 if name == "dolphin" else 0)
     assert mount.status()["cache_bytes"] - len(pictures[last]) <= sum(map(len, pictures.values())) / 10
@@ -112,7 +118,9 @@ def test_a_refusal_leaves_a_thumbnail_and_no_mark_of_failure(ann, tmp_path):
     mark.parent.mkdir(parents=True)
     mark.touch()
     wait_until(lambda: not mark.exists(), 10, "the mark is removed")
-    wait_until(lambda: gets_file(mount / ODD, tmp_path), 3 * AGAIN_S, "one that returns gets the file", every_s=1)
+    wait_until(
+        lambda: gets_file(mount / ODD, tmp_path), 3 * AGAIN_S, "one that returns gets the file", every_s=1
+    )
 
 
 def test_other_programs_get_the_file(ann, tmp_path):
@@ -126,7 +134,8 @@ def test_other_programs_get_the_file(ann, tmp_path):
 
 
 def test_in_doubt_a_thumbnailer_gets_the_file(ann, tmp_path):
-    names = ("cached.jpg", "pinned.jpg", "changed.jpg", "earlier.jpg", "large.jpg", "control.jpg")
+    names = ("cached.jpg", "pinned.jpg", "changed.jpg", "earlier.jpg", "large.jpg")
+    stored(ann, {"apart/control.jpg": photo(SMALL)}).umount()  # or it is read ahead with the others
     mount = stored(ann, {name: photo(SMALL) for name in names} | {"tiny.jpg": photo((200, 200))})
     program("cv", "snapshot", mount.path, "then")
     assert gets_file(mount / ".snapshots/then/earlier.jpg", tmp_path)
@@ -140,7 +149,7 @@ def test_in_doubt_a_thumbnailer_gets_the_file(ann, tmp_path):
         file.write(b"more")
         assert gets_file(mount / "changed.jpg", tmp_path)
     assert not helpers(ann)
-    assert is_replaced(mount / "control.jpg", tmp_path)
+    assert is_replaced(mount / "apart/control.jpg", tmp_path)
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -214,7 +223,9 @@ def test_a_thumbnail_of_another_version_is_not_taken(web_cluster, ann):
 
     def original():
         found = (mount / "a.jpg").stat()
-        return Original(ann.space, None, b"/a.jpg", version_of(found.st_size, found.st_mtime_ns, found.st_ctime_ns))
+        return Original(
+            ann.space, None, b"/a.jpg", version_of(found.st_size, found.st_mtime_ns, found.st_ctime_ns)
+        )
 
     before = original()
     (mount / "a.jpg").write_bytes(photo(SMALL, colour=(0, 200, 0)))
@@ -252,8 +263,8 @@ def test_one_sign_in_serves_all_spaces_and_ends_with_the_mount(web_cluster, ann,
 
 
 def test_a_revoked_sign_in_is_replaced(ann, tmp_path):
-    names = [f"{number}.jpg" for number in range(12)]
-    mount, left = stored(ann, {name: photo(SMALL) for name in names}), iter(names)
+    names = [f"{number}/a.jpg" for number in range(12)]
+    mount, left = stored(ann, {name: photo() for name in names}), reversed(names)  # against the read-ahead
     assert is_replaced(mount / next(left), tmp_path)
     (revoked,) = helpers(ann)
     ann.ask("DELETE", f"/v1/devices/{revoked}")

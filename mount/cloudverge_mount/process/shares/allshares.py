@@ -278,7 +278,14 @@ class AllShares:
             watchdog = Watchdog(self._sibling, "", unmounts=AUTO_UNMOUNT in self._config.options.kernel)
             commands = trio.CapacityLimiter(COMMANDS_MAX)
             self._household = Household(
-                self._auth, self._own, self._record, self._moves, self._thumbnailers, watchdog, commands, self._changed
+                self._auth,
+                self._own,
+                self._record,
+                self._moves,
+                self._thumbnailers,
+                watchdog,
+                commands,
+                self._changed,
             )
         return self._household
 

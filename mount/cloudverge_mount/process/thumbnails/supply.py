@@ -105,7 +105,9 @@ class Supply:
     async def _thumbnail(self, found: Found, size: int) -> bytes:
         identity = found.space.identity
         assert isinstance(identity, Identity)
-        return await self._visit.thumbnail(partial(identity.people, found.space.endpoints), found.original, size)
+        return await self._visit.thumbnail(
+            partial(identity.people, found.space.endpoints), found.original, size
+        )
 
     async def _awaited_thumbnail(self, found: Found, size: int) -> bytes:
         """The same for the picture that is being opened. If that one is late, the server is too slow."""
