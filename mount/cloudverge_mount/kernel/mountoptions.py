@@ -67,8 +67,8 @@ MEANINGS: Final = {
     "noreuse": "Upload every written byte, also the parts of a file that have not changed. That saves CPU time.",
     "noshared": "Mount only your own space, without the folder Shared for team spaces and shared folders.",
     "noinotify": "Send no inotify events for the changes of other devices.",
-    "nothumbnails": "Let file managers download pictures to make their thumbnails. Without it, the mount gets these from "
-    "the web page.",
+    "nothumbnails": "Let file managers download pictures to make their thumbnails. Without it, the mount gets "
+    "these from the web page.",
     "nonempty": "Mount on a folder that has files in it. They are hidden meanwhile.",
     AUTO_UNMOUNT: "Unmount if the process of the mount dies.",
     "fuse=direct|pyfuse3": "The FUSE binding. Default: direct; before Linux 5.4, pyfuse3 if it is installed.",

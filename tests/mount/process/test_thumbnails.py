@@ -142,6 +142,7 @@ def test_in_doubt_a_thumbnailer_gets_the_file(ann, tmp_path):
     assert gets_file(mount / "large.jpg", tmp_path, size=512)
     assert gets_file(mount / "tiny.jpg", tmp_path)
     (mount / "cached.jpg").read_bytes()
+    wait_until(lambda: state(mount / "cached.jpg") == "cached", 30, "the picture is in the cache")
     assert gets_file(mount / "cached.jpg", tmp_path)
     program("cv", "pin", mount / "pinned.jpg")
     assert gets_file(mount / "pinned.jpg", tmp_path)
