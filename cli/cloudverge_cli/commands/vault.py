@@ -19,6 +19,7 @@ from cloudverge_cli.commands.vaultclosing import close_vault
 from cloudverge_cli.vaults import gocryptfs, keys
 from cloudverge_cli.vaults.keeper import Keeper, Opening
 from cloudverge_cli.vaults.lock import VaultLock
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import filesystem_of
 from cloudverge_mount.kernel.mounttable import prepare, resolve, unmount, unmount_if_dead
@@ -224,7 +225,7 @@ def _new_passphrase(what: str, *, from_stdin: bool) -> str:
 
 
 def _in_mount(path: Path) -> tuple[Path, MountRecord]:
-    real = Path(os.path.realpath(path.expanduser()))
+    real = Path(os.path.realpath(expanded(path)))
     return real, located(real)[0]
 
 
