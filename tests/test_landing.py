@@ -123,7 +123,7 @@ def test_each_program_that_a_test_needs_is_installed_for_its_file():
         "bwrap": "bubblewrap", "etcd": "etcd-server", "gdbus": "libglib2.0-bin", "gio": "libglib2.0-bin",
         "linux.uml": "user-mode-linux", "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
         "soffice": "libreoffice-writer-nogui", "Xvfb": "xvfb", "emacs": "emacs-nox", "trash-put": "trash-cli",
-        "busybox": "busybox-static",
+        "busybox": "busybox-static", "balooctl": "baloo-kf5", "gdk-pixbuf-thumbnailer": "libgdk-pixbuf2.0-bin",
     }  # fmt: skip
     of_dev = re.findall(
         r"[\w.-]+", " ".join(re.findall(r'^for_\w+="([^"]*)"', (ROOT / "dev").read_text(), re.M))

@@ -60,6 +60,7 @@ class WebVisit:
         try:
             png = await fetch(page, original, size, needs_proof=True)
         except (httpx.HTTPError, CloudVergeError) as error:
+            _log.info("a thumbnail has not come", reason=str(error))
             is_out = isinstance(error, httpx.HTTPStatusError) and error.response.status_code == 401
             if is_out and page is self._page:  # the sign-in has expired, or was revoked
                 self._page = None
