@@ -93,7 +93,7 @@ class MountProcess:
                     await evict_lost(config, self._auth, folders_of(self._entry.home))
                 raise
             async with trio.open_nursery() as self._lasting:
-                self._thumbnailers = ThumbnailerOpens(self._lasting)
+                self._thumbnailers = ThumbnailerOpens(self._lasting, self._own.space.eviction.life_ended)
                 async with trio.open_nursery() as self._outliving:
                     await self._own.space.run(self._work)
                 self._lasting.cancel_scope.cancel()

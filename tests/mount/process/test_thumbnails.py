@@ -5,16 +5,21 @@ import io
 import os
 import signal
 import subprocess
+import sys
 from pathlib import Path
+from unittest.mock import AsyncMock, Mock
 
 import pytest
+import trio
 from PIL import Image
 
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
+from cloudverge_client.account.identity import Identity
 from cloudverge_client.account.webpage import signed_in
 from cloudverge_client.api.thumbnails import Original, Picture, cache_in, fetch, version_of
 from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_mount.process.thumbnails import opens
 from cloudverge_mount.process.thumbnails.supply import AGAIN_S, MARKS
 from cloudverge_mount.process.thumbnails.webvisit import FAILURES_MAX
 from tests.fixtures.cluster import Cluster, Mount, program, wait_until
@@ -276,3 +281,23 @@ def test_a_revoked_sign_in_is_replaced(ann, tmp_path):
     wait_until(
         lambda: is_replaced(mount / next(left), tmp_path) and helpers(ann), 60, "it signs in again", every_s=5
     )
+
+
+def test_the_sign_in_ends_with_that_of_the_mount(ann, tmp_path):
+    mount = stored(ann, {"a.jpg": photo(SMALL)})
+    assert is_replaced(mount / "a.jpg", tmp_path)
+    ann.ask("DELETE", f"/v1/devices/{ann.device}")
+    wait_until(lambda: not helpers(ann), 90, "the device has ended")
+
+
+def test_a_program_gets_the_file_after_an_upgrade_has_removed_our_modules(monkeypatch):
+    monkeypatch.setitem(sys.modules, "cloudverge_mount.process.thumbnails.supply", None)
+    monkeypatch.setattr(opens, "THREADS", (b"",))
+    files, space, config = Mock(open=AsyncMock()), Mock(identity=Mock(Identity)), Mock(mountpoint="/m")
+    space.vfs.ledger.rows.node().row.size, config.options.nothumbnails = 2 * opens.SMALL_BYTES, False
+    watched = opens.ThumbnailerOpens(Mock(), trio.Event()).watch(files, space, config)
+
+    async def open_file():
+        return await watched.open(2, os.O_RDONLY, Mock(uid=os.getuid(), pid=os.getpid()))
+
+    assert trio.run(open_file) is files.open.return_value

@@ -4,6 +4,7 @@ import os
 from collections.abc import Coroutine
 from typing import TYPE_CHECKING, Any, Final
 
+import structlog
 import trio
 
 from cloudverge_client.account.identity import Identity
@@ -20,12 +21,17 @@ SMALL_BYTES: Final = 256 * 1024  # a smaller picture costs little more than its 
 # The beginnings of the names of their threads. Tumbler reads in a pool of GLib, as many other programs do.
 THREADS: Final = (b"gdk-pixbuf-thum", b"pool-", b"kioslave", b"kioworker", b"thumbnail.so")
 
+_log = structlog.get_logger()
+
 
 class ThumbnailerOpens:
-    """One for all spaces of a process, so that they share a sign-in. Its tasks run in ``nursery``."""
+    """One for all spaces of a process, so that they share a sign-in. Its tasks run in ``nursery``.
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
+    ``ended``: it is set when the mount's own sign-in has ended.
+    """
+
+    def __init__(self, nursery: trio.Nursery, ended: trio.Event) -> None:
+        self._nursery, self._ended = nursery, ended
         self._supply: Supply | None = None
 
     def watch(self, files: FileSystem, space: OpenSpace, config: MountConfig) -> FileSystem:
@@ -35,7 +41,7 @@ class ThumbnailerOpens:
         ledger, uid, root = space.vfs.ledger, os.getuid(), os.fsencode(config.mountpoint)
 
         async def open_later(ino: int, flags: int, ctx: Caller) -> Opened:
-            if await self._loaded().replaces(space, root, ino, ctx.pid):
+            if await self._replaces(space, root, ino, ctx.pid):
                 raise Denied(Code.FORBIDDEN, "the thumbnail has come from the server")
             return await files.open(ino, flags, ctx)
 
@@ -50,12 +56,17 @@ class ThumbnailerOpens:
         layer.open = open_file
         return layer
 
-    def _loaded(self) -> "Supply":
-        if self._supply is None:
-            from cloudverge_mount.process.thumbnails.supply import Supply  # most mounts never need it
+    async def _replaces(self, space: OpenSpace, root: bytes, ino: int, thread: int) -> bool:
+        """No fault here may keep a file from a program. The import can fail after an upgrade."""
+        try:
+            if self._supply is None:
+                from cloudverge_mount.process.thumbnails.supply import Supply  # most mounts never need it
 
-            self._supply = Supply(self._nursery)
-        return self._supply
+                self._supply = Supply(self._nursery, self._ended)
+            return await self._supply.replaces(space, root, ino, thread)
+        except Exception as error:
+            _log.error("a thumbnail has failed", exc_info=error)
+            return False
 
 
 def _may_make_thumbnails(thread: int) -> bool:

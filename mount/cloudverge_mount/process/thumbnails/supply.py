@@ -14,7 +14,6 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import structlog
 import trio
 from cachetools import LRUCache, TTLCache
 
@@ -39,7 +38,6 @@ MARKS: Final = "fail/gnome-thumbnail-factory"
 MARK_WITHIN_S: Final = 10.0
 MARKS_EVERY_S: Final = 0.2
 
-_log = structlog.get_logger()
 in_thread = partial(trio.to_thread.run_sync, abandon_on_cancel=True)  # the cache can be in this mount
 
 
@@ -63,10 +61,10 @@ class Found(NamedTuple):
 
 
 class Supply:
-    """For all spaces of a process. Its tasks run in ``nursery``."""
+    """For all spaces of a process. Its tasks run in ``nursery``. ``ended``: see ``ThumbnailerOpens``."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._visit = WebVisit(nursery)
+    def __init__(self, nursery: trio.Nursery, ended: trio.Event) -> None:
+        self._visit = WebVisit(nursery, ended)
         self._refused_at: LRUCache[tuple[Original, bytes], float] = LRUCache(REMEMBERED_MAX)
         self._marks: TTLCache[Path, None] = TTLCache(REMEMBERED_MAX, MARK_WITHIN_S, trio.current_time)
         self._has_marks = Signal()
@@ -77,15 +75,12 @@ class Supply:
         """Whether to refuse the open of this thread, because it is a thumbnailer that has got our thumbnail."""
         if self._visit.is_paused or space.session.contact.is_away or space.needs_sign_in:
             return False
-        try:
-            with trio.move_on_after(HOLD_S), suppress(CloudVergeError, OSError):
-                thumbnailer = await in_thread(thumbnailer_of, thread)
-                if thumbnailer is not None and (found := await self._find(space, ino)):
-                    if thumbnailer.kind is not Kind.KDE:
-                        return await self._replace(found, thumbnailer)
-                    await self._fetch_around(found, root, thumbnailer)
-        except Exception as error:  # no fault here may keep a file from a program
-            _log.error("a thumbnail has failed", exc_info=error)
+        with trio.move_on_after(HOLD_S), suppress(CloudVergeError, OSError):
+            thumbnailer = await in_thread(thumbnailer_of, thread)
+            if thumbnailer is not None and (found := await self._find(space, ino)):
+                if thumbnailer.kind is not Kind.KDE:
+                    return await self._replace(found, thumbnailer)
+                await self._fetch_around(found, root, thumbnailer)
         return False
 
     async def _find(self, space: OpenSpace, ino: int) -> Found | None:

@@ -1,4 +1,4 @@
-"""The mount's sign-in to the web page. It begins with the first thumbnail, and lasts until the mount ends."""
+"""The mount's sign-in to the web page. It begins with the first thumbnail, and ends with the mount or its sign-in."""
 
 from collections.abc import Callable
 from typing import Final
@@ -24,21 +24,22 @@ _log = structlog.get_logger()
 
 
 class WebVisit:
-    """It sends nothing unless ``thumbnail`` is called."""
+    """It sends nothing unless ``thumbnail`` is called. ``ended``: see ``ThumbnailerOpens``."""
 
-    def __init__(self, nursery: trio.Nursery) -> None:
-        self._nursery = nursery
+    def __init__(self, nursery: trio.Nursery, ended: trio.Event) -> None:
+        self._nursery, self._ended = nursery, ended
         self._page: httpx.AsyncClient | None = None
         self._has_task, self._changed = False, Signal()
         self._failures, self._pause_s, self._paused_until = 0, PAUSE_S, float("-inf")
         self._recent: TTLCache[tuple[Original, int], bytes] = TTLCache(
             RECENT_MAX, RECENT_S, trio.current_time
         )
+        nursery.start_soon(self._heed_end)
 
     @property
     def is_paused(self) -> bool:
         """Whether the page has failed lately. Otherwise each picture of a folder would wait for it in vain."""
-        return trio.current_time() < self._paused_until
+        return self._ended.is_set() or trio.current_time() < self._paused_until
 
     def failed(self, count: int = 1) -> None:
         """A thumbnail has not come, or not in time."""
@@ -71,12 +72,16 @@ class WebVisit:
             self._recent[original, size], self._failures, self._pause_s = png, 0, PAUSE_S
         return png
 
+    async def _heed_end(self) -> None:
+        await self._ended.wait()
+        self._changed.notify()
+
     async def _stay(self, people: People) -> None:
         """A task of its own, because a sign-in that ended halfway with an open would leave a device behind."""
         try:
             async with people, signed_in(people, "thumbnails") as self._page:
                 self._changed.notify()
-                await self._changed.until(lambda: self._page is None)
+                await self._changed.until(lambda: self._page is None or self._ended.is_set())
         except Exception as error:  # no answer of a server may end the mount
             _log.info("the web page gives no thumbnails", reason=str(error))
             self.failed(FAILURES_MAX)
