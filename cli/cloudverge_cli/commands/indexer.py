@@ -24,7 +24,7 @@ def keep_indexer_out(folder: Path) -> None:
     """Call this before the folder is mounted. A failure does not prevent that, and is retried the next time."""
     program = shutil.which("balooctl6") or shutil.which("balooctl")
     with suppress(OSError, RuntimeError, subprocess.TimeoutExpired):
-        if program is None or not folder.is_relative_to(Path.home().resolve()):  # Baloo looks only there
+        if program is None or not _may_be_indexed(folder):
             return
         memory = state_root() / EXCLUDED
         done = memory.read_bytes().split(b"\0")[:-1] if memory.exists() else []
@@ -32,6 +32,12 @@ def keep_indexer_out(folder: Path) -> None:
             memory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             paths = [*done, bytes(folder)][-REMEMBERED_MAX:]
             write_atomically(memory, b"".join(path + b"\0" for path in paths), is_durable=False)
+
+
+def _may_be_indexed(folder: Path) -> bool:
+    """Baloo looks only in the home folder, unless its settings name others. Raises OSError if it has none."""
+    settings = Path(os.environ.get("XDG_CONFIG_HOME") or Path.home() / ".config", "baloofilerc")
+    return folder.is_relative_to(Path.home().resolve()) or b"\nfolders" in settings.read_bytes()
 
 
 def _exclude(program: str, folder: Path) -> bool:

@@ -6,6 +6,7 @@ from pathlib import Path
 
 import pytest
 
+from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_mount.process.runningmounts import mount_at
 from tests.fixtures.cluster import Mount, program
 from tests.fixtures.needs import needs
@@ -45,3 +46,23 @@ def test_baloo_is_kept_out_of_a_mount_its_shares_and_a_vault_until_the_user_undo
     mounted.umount()
     mount()
     assert baloo("list") == {home / "cloud.shared", plain}
+
+
+@needs("balooctl")
+def test_a_folder_outside_the_home_is_excluded_if_the_user_has_given_baloo_more_folders(
+    tmp_path, monkeypatch
+):
+    for folder in (home := tmp_path / "home", plain := tmp_path / "data" / "plain"):
+        folder.mkdir(parents=True)
+    monkeypatch.setenv("HOME", str(home))
+    for kind in ("CONFIG", "STATE", "CACHE", "DATA"):
+        monkeypatch.setenv(f"XDG_{kind}_HOME", str(home / f".{kind}"))
+
+    def excluded():
+        keep_indexer_out(plain)
+        listed = subprocess.check_output(["balooctl", "config", "list", "excludeFolders"], text=True)
+        return [Path(line) for line in listed.splitlines()]
+
+    assert not excluded()
+    subprocess.run(["balooctl", "config", "add", "includeFolders", plain.parent], check=True)
+    assert excluded() == [plain]
