@@ -110,6 +110,22 @@ def test_a_mount_does_not_answer_for_an_unlisted_one_inside_it(mounts, verb, pat
     assert (process.returncode, b"is not in one of your" in err) == (code, bool(code))
 
 
+@pytest.mark.parametrize(
+    ("target", "code"), [("dead", 1), ("dead/a", 1), ("cloud/dead/a", 1), ("plain", 0), ("bound/a", 0)]
+)
+def test_sync_of_a_symlink_into_an_unlisted_mount_fails(mounts, target, code):
+    mounts.add("cloud", DONE)
+    rows = [("cloud", 1), ("dead", 2), ("cloud/dead", 3), ("bound", 1)]
+    lines = (f"9 8 0:{device} / {mounts.folder}/{at} rw - fuse.cloudverge x rw\n" for at, device in rows)
+    (mounts.folder / "table").write_text("".join(lines))
+    (mounts.folder / "cloud").mkdir()
+    (mounts.folder / "cloud/link").symlink_to(mounts.folder / target)
+    with_table = "import cloudverge_host.mounts as m; m.MOUNTINFO = m.Path('table');"
+    process = mounts.start(with_table + AS_INSTALLED, "sync", "cloud/link/")
+    _, err = process.communicate()
+    assert (process.returncode, b"is not in one of your" in err) == (code, bool(code))
+
+
 @pytest.mark.parametrize("verb", ["sync", "status"])
 def test_ctrl_c_ends_the_wait_silently(mounts, verb):
     def interrupt(process):

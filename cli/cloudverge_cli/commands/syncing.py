@@ -10,6 +10,7 @@ from typing import Any
 
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
@@ -33,14 +34,22 @@ def _mounts_behind(path: Path) -> list[MountRecord]:
     """A symlink counts for its own mount and for its target's, so ``cp file link/; cv sync link/`` waits."""
     mounts = all_mounts()
     named = through_link(path, mounts)
-    is_mountpoint = any(
-        each.mountpoint == str(named) for each in mounts
-    )  # a frozen mount would block the lookup
-    places = {named, named if is_mountpoint else Path(os.path.realpath(named))}
-    found = [record for place in sorted(places) if (record := mount_with(place, mounts))]
-    if not found:
-        raise not_mounted(named)
-    return list({each.mountpoint: each for each in with_shares(found)}.values())
+    # A frozen mount would block the lookup of its mountpoint.
+    is_mountpoint = any(each.mountpoint == str(named) for each in with_shares(mounts))
+    target = named if is_mountpoint else Path(os.path.realpath(named))
+    own = mount_with(named, mounts)
+    behind = own if target == named else mount_with(target, mounts)
+    if behind is None and (own is None or _is_in_another_mount(target, own)):
+        raise not_mounted(target if own else named)
+    return list({each.mountpoint: each for each in with_shares(filter(None, (own, behind)))}.values())
+
+
+def _is_in_another_mount(path: Path, record: MountRecord) -> bool:
+    """By the kernel's table, which also has dead mounts and those of other users."""
+    there = next(filter(None, map(mounted_at, (path, *path.parents))), None)
+    if there is None or there.kind != "fuse.cloudverge":
+        return False
+    return not is_mounted(Path(record.mountpoint), there.device)
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:
