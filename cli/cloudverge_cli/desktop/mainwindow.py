@@ -100,7 +100,8 @@ class MainWindow:
                 address.get_text().strip(),
                 folder.get_text().strip() or DEFAULT_FOLDER,
             )
-            return os.path.normpath(os.path.join(Path.home(), os.path.expanduser(self._folder)))
+            # The kernel mounts at the target of a symlink, and cv finds the mount only by that path.
+            return os.path.realpath(os.path.join(Path.home(), os.path.expanduser(self._folder)))
 
         def sign_in() -> None:
             place = typed_folder()
