@@ -68,7 +68,7 @@ def status(
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
             told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
-            told |= {"problems": all_problems(mounts, lines, clusters)}
+            told |= {"problems": all_problems(mounts, lines, clusters), "left_unsent": _left_unsent()}
             told |= {"unmounted": [each._asdict() for each in left], "clusters": clusters}
             typer.echo(json.dumps(told | {"vaults": [asdict(each) for each in vaults]}))
         else:
@@ -83,6 +83,11 @@ def status(
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
+
+
+def _left_unsent() -> list[str]:
+    """Also with a PATH: another account may be mounted there now, and the desktop program must not hide these."""
+    return [each.in_words() for each in unmounted() if each.has_unsent]
 
 
 def _cluster_folders(records: list[MountRecord], *, has_default: bool) -> list[Path]:

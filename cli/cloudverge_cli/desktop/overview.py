@@ -38,7 +38,8 @@ def size_in_words(size: float) -> str:
 def overview_of(status: dict[str, Any], conflicts: list[Any]) -> Overview:
     """From ``cv status --json`` and ``cv conflicts --json``. The first mount is the user's, the others its shares."""
     mounts, own = status["mounts"], status["mounts"][0]
-    uploads, problems = _uploads(mounts), tuple(status["problems"])
+    uploads, left = _uploads(mounts), status.get("left_unsent", ())
+    problems = (*status["problems"], *left)
     if own.get("is_away"):
         icon, headline = "network-offline-symbolic", _("The server cannot be reached")
     elif problems:
@@ -49,11 +50,16 @@ def overview_of(status: dict[str, Any], conflicts: list[Any]) -> Overview:
         icon, headline = "emblem-ok-symbolic", _("Everything is uploaded")
     if needs_sign_in := "sign-in" in own.get("degraded_kinds", ()):
         headline = _("You are signed out")
-    if problems and not uploads and not any(each.get("is_silent") for each in mounts):
+    if problems and not uploads and not left and all(map(_has_counted, mounts)):
         uploads = _("No change waits for its upload.")
     notices = dict.fromkeys(notice for each in mounts for notice in each.get("notices", ()))
     shown = tuple(_conflict(*each) for each in conflicts)
     return Overview(icon, headline, uploads, (*problems, *notices), *_usage(own), shown, needs_sign_in)
+
+
+def _has_counted(mount: dict[str, Any]) -> bool:
+    """A silent mount, and a share that cannot be opened, report no pending changes although they may have some."""
+    return not (mount.get("is_silent") or ("share_of" in mount and mount.get("degraded")))
 
 
 def _uploads(mounts: list[dict[str, Any]]) -> str:
@@ -90,9 +96,9 @@ def _conflict(mountpoint: str, conflict: dict[str, Any]) -> tuple[str, str]:
     return text, os.path.dirname(mountpoint + (yours or path))
 
 
-def is_attached(status: dict[str, Any]) -> Steps[bool]:
-    """After an eject, the process of a mount still answers while it uploads, but its folder is no longer mounted."""
-    result = yield ["findmnt", "--nocanonicalize", "--mountpoint", status["mounts"][0]["mountpoint"]]
+def is_attached(folder: str) -> Steps[bool]:
+    """``cv status`` also succeeds after an eject: while the process uploads, or if another mount lies around it."""
+    result = yield ["findmnt", "--nocanonicalize", "--mountpoint", folder]
     return result.is_ok
 
 
@@ -119,7 +125,7 @@ class Watcher:
                 (yield from checked([self._cv, "conflicts", "--json", "--", self._folder]))
             )
         state = overview_of(status, conflicts)
-        return state if (yield from is_attached(status)) else _ejected(state)
+        return state if (yield from is_attached(self._folder)) else _ejected(state)
 
     def recent(self) -> Steps[list[str]]:
         """The newest changes, as sentences."""

@@ -82,7 +82,7 @@ class Starter:
     def mount_if_necessary(self, setup: Setup) -> Steps[None]:
         """For each later start. It undoes an eject."""
         status = yield [self._cv, "status", "--json", "--", setup.folder]
-        if not (status.is_ok and (yield from is_attached(json.loads(status.output)))):
+        if not (status.is_ok and (yield from is_attached(setup.folder))):
             yield from self.mount(setup)
 
     def first_mount(self, setup: Setup) -> Steps[str]:

@@ -34,6 +34,15 @@ def test_a_later_start_mounts_only_if_necessary_and_always_names_the_server():
         commands(STARTER.mount(Setup("/home/ann/cloud")))
 
 
+def test_a_mount_around_the_folder_does_not_count_as_its_mount():
+    def answer(words):
+        is_missing = (words[0], words[-1]) == ("findmnt", "/cloud/work")
+        return Result(not is_missing, b'{"mounts": [{"mountpoint": "/cloud"}]}')
+
+    steps = STARTER.mount_if_necessary(Setup("/cloud/work", "https://files.example.org"))
+    assert "cvmount" in commands(steps, answer)[-1]
+
+
 @pytest.mark.parametrize(
     ("mounts", "problems", "headline", "uploads"),
     [
@@ -51,6 +60,12 @@ def test_a_later_start_mounts_only_if_necessary_and_always_names_the_server():
             "Changes to upload: 1",
         ),
         ([IDLE | {"is_silent": True}], ["no answer"], "Something needs your attention", ""),
+        (
+            [IDLE, IDLE | {"share_of": "/cloud", "degraded": ["unsent changes"]}],
+            ["unsent changes"],
+            "Something needs your attention",
+            "",
+        ),
         (
             [IDLE | {"is_away": True, "degraded_kinds": ["sign-in"]}],
             ["cv login"],

@@ -70,6 +70,25 @@ def test_a_first_start_signs_in_through_the_browser_and_a_later_one_undoes_an_ej
         assert (folder / "offline.txt").read_text() == "later"
 
 
+def test_changes_that_an_earlier_account_has_not_sent_stay_in_view(laptop, tmp_path):
+    """The folder is a symlink to another disk, as it often is."""
+    (folder := tmp_path / "disk").mkdir()
+    (tmp_path / "cloud").symlink_to(folder)
+    (journal := tmp_path / "STATE/cloudverge/earlier/journal").mkdir(parents=True)
+    (journal / "1.log").mkdir()  # a journal that cannot be read counts as unsent
+    with contextlib.closing(Cluster()) as cluster, contextlib.ExitStack() as stack:
+        stack.callback(detach, folder)
+        stack.callback(try_program, "cvumount", "--force", folder, env=laptop)
+        with desktop_program(laptop | {"CLOUDVERGE_DATA_DIR": str(cluster.home)}) as window:
+            window.press("I have no server…")
+            window.press("Keep the files on this computer")
+            window.expect_text("Open the folder")
+            window.expect_text("with changes that are not uploaded")
+            assert "No change waits" not in window.ask("texts")
+            (journal / "1.log").rmdir()
+            window.expect_text("Everything is uploaded")
+
+
 def test_a_self_signed_server_needs_its_fingerprint_and_an_invitation_creates_the_account(laptop, tmp_path):
     with contextlib.closing(Cluster(1, 1, {"CLOUDVERGE_WEB": "yes"}, tls=True)) as cluster:
         report = cluster.up()
