@@ -84,6 +84,13 @@ def test_sync_fails_for_a_mount_that_does_not_listen_or_has_died(mounts, fields,
     assert agreed(mounts, "sync", "cloud")[0] == code
 
 
+@pytest.mark.parametrize("answers", [(DONE, FULL), (FULL, DONE)])
+def test_sync_waits_for_an_ejected_mount_and_for_a_new_one_at_the_same_place(mounts, answers):
+    for answer in answers:
+        mounts.add("cloud", answer)
+    assert agreed(mounts, "sync", "cloud")[0] == 4
+
+
 @pytest.mark.parametrize(("link", "asked"), [("cloud/link", ["cloud", "other"]), ("outside", ["other"])])
 def test_sync_of_a_symlink_waits_for_the_mount_of_its_target(mounts, link, asked):
     mounts.add("cloud", DONE)

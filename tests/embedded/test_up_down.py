@@ -105,7 +105,7 @@ def test_up_starts_all_and_is_idempotent_and_down_stops_all(cv):
     assert all(Identity.of(pid) for pid in pids(first).values())
     assert {"auth_url", "metaserver_url", "dsn", "metaserver_frames", "cluster"} <= first.keys()
     assert all(Path(server["data_dir"]).is_dir() for server in first["servers"])
-    assert cv.up() == first == cv.file
+    assert cv.up() == first == cv.file | {"folder": first["folder"]}
     assert cv.run("down").returncode == 0
     assert not any(Identity.of(pid) for pid in pids(first).values())
     assert set(pids(cv.file).values()) == {None}

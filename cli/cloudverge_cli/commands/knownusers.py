@@ -62,7 +62,19 @@ async def give_to_typed(
         users = " or ".join(each.user for each in called)
         say(f"{text.strip()!r} means the team; for the user with that name, write --to {users}")
         called = []
+    if len(called) == 1 and not teams:
+        _confirm_user(text.strip(), called[0].user)
     return await give_to_named(text, spaces, give, called)
+
+
+def _confirm_user(display_name: str, user: str) -> None:
+    """A stranger becomes known by sharing a folder, and can take any display name. So show the user name first."""
+    if not prompts.confirm(
+        f"{display_name!r} is the name that the user {user} has chosen. Share with {user}?"
+    ):
+        raise Refused(
+            Code.INVALID, f"nothing was shared: if {display_name!r} means the user {user}, write --to {user}"
+        )
 
 
 async def _called(people: People, text: str) -> list[Person]:

@@ -41,7 +41,9 @@ def _mounts_behind(path: Path) -> list[MountRecord]:
     behind = own if target == named else mount_with(target, mounts)
     if behind is None and (own is None or _is_in_another_mount(target, own)):
         raise not_mounted(target if own else named)
-    return list({each.mountpoint: each for each in with_shares(filter(None, (own, behind)))}.values())
+    # An ejected mount that is still uploading can have the same mountpoint as a new one.
+    places = {each.mountpoint for each in with_shares(filter(None, (own, behind)))}
+    return [each for each in with_shares(mounts) if each.mountpoint in places]
 
 
 def _is_in_another_mount(path: Path, record: MountRecord) -> bool:

@@ -99,7 +99,13 @@ def test_the_owner_of_a_local_cluster_signs_in_without_a_question(cv, people, lo
 
 
 @pytest.mark.parametrize("typed", ["Bob Miller", " bob miller"])
-def test_a_grant_takes_a_display_name_and_tells_the_user_name(cv, known, typed):
+def test_a_grant_takes_a_display_name_only_after_its_user_name_is_confirmed(
+    cv, people, known, typed, monkeypatch
+):
+    assert cv(*GRANT, typed) == 1
+    assert "--to bob" in cv.err
+    assert not people.grants
+    monkeypatch.setattr(prompts, "confirm", lambda question: "Share with bob?" in question)
     assert cv(*GRANT, typed) == 0
     assert cv.out == "grant 1: bob may read photos\n"
 
