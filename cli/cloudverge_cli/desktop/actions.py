@@ -73,7 +73,7 @@ def message_in(errors: bytes) -> str:
     """Why a command has failed, as one line."""
     text = os.fsdecode(errors).strip()
     found = re.search(
-        "^cv(?:mount)?: (.*)", text, re.MULTILINE | re.DOTALL
+        "^cv(?:u?mount)?: (.*)", text, re.MULTILINE | re.DOTALL
     )  # lines of progress can come first
     told = found[1][:ERROR_CHARS] if found else text[-ERROR_CHARS:]
     return readable(told.replace("\n", " ")) or _("the command ended without a message: try again")

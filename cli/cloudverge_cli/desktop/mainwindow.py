@@ -105,7 +105,11 @@ class MainWindow:
 
         def sign_in() -> None:
             place = typed_folder()
-            if self._address:
+            if not self._address:
+                self._welcome(_("Enter the address of your server."))
+            elif _has_files(place):
+                self._welcome(_("%(folder)s is not empty. Choose a new or empty folder.", folder=place))
+            else:
                 done = lambda server, user: self._set_up(Setup(place, server, user))  # noqa: E731
                 self._sign_in = SignIn(self._pages, self._starter, done, self._welcome)
                 self._sign_in.begin(Attempt(self._address))
@@ -159,10 +163,12 @@ class MainWindow:
         self._runner.run(self._starter.first_mount(setup), mounted, self._welcome)
 
     def _sign_in_again(self, setup: Setup) -> None:
+        def signed_in(*_account: str) -> None:
+            steps = self._starter.end_stopped_mount(setup)
+            self._runner.run(steps, lambda _nothing: self.start(), partial(self._not_mounted, setup))
+
         self.stop()
-        self._sign_in = SignIn(
-            self._pages, self._starter, lambda *_account: self.start(), lambda _why: self.start()
-        )
+        self._sign_in = SignIn(self._pages, self._starter, signed_in, lambda _why: self.start())
         self._sign_in.begin(Attempt(setup.server, user=setup.user))
 
     def _show_state(self, setup: Setup, note: str = "") -> None:
@@ -170,3 +176,11 @@ class MainWindow:
         watcher = Watcher(self._cv, setup.folder)
         self._state = StatePage(self._pages, self._runner, watcher, setup.folder, self.start, sign_in)
         self._state.open(note)
+
+
+def _has_files(folder: str) -> bool:
+    """``cvmount`` refuses such a folder, too, but only after the whole sign-in."""
+    try:
+        return bool(os.listdir(folder))
+    except OSError:
+        return False

@@ -5,7 +5,7 @@ import os
 import re
 from typing import Any, Final, NamedTuple
 
-from .actions import Steps, checked, message_in, web_address
+from .actions import Steps, checked, web_address
 from .texts import _
 
 CONFLICTS_MAX: Final = 10
@@ -50,6 +50,7 @@ def overview_of(status: dict[str, Any], conflicts: list[Any]) -> Overview:
         icon, headline = "emblem-ok-symbolic", _("Everything is uploaded")
     if needs_sign_in := "sign-in" in own.get("degraded_kinds", ()):
         headline = _("You are signed out")
+    needs_sign_in = needs_sign_in or bool(own.get("right_ended"))  # as after a reset of the password
     if problems and not uploads and not left and all(map(_has_counted, mounts)):
         uploads = _("No change waits for its upload.")
     notices = dict.fromkeys(notice for each in mounts for notice in each.get("notices", ()))
@@ -118,7 +119,10 @@ class Watcher:
         """The present state."""
         result = yield [self._cv, "status", "--json", "--", self._folder]
         if not result.is_ok:
-            return _ejected(Overview("", "", problems=(message_in(result.errors),)))
+            # An eject gives no warning, so only this page tells that the device has the only copy of some changes.
+            left = json.loads((yield from checked([self._cv, "status", "--json"])))["left_unsent"]
+            only_here = _("Some changes are only on this computer. Connect to upload them.") if left else ""
+            return _ejected(Overview("", "", only_here, tuple(left)))
         status, conflicts = json.loads(result.output), []
         if any(each.get("conflicts") for each in status["mounts"]):
             conflicts = json.loads(

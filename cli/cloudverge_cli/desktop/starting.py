@@ -44,10 +44,13 @@ class Attempt(NamedTuple):
 
 
 class Starter:
-    """``cv`` is the path of that program. ``cvmount`` is beside it."""
+    """``cv`` is the path of that program. ``cvmount`` and ``cvumount`` are beside it."""
 
     def __init__(self, cv: str) -> None:
-        self._cv, self._cvmount = cv, os.path.join(os.path.dirname(cv), "cvmount")
+        self._cv = cv
+        self._cvmount, self._cvumount = (
+            os.path.join(os.path.dirname(cv), name) for name in ("cvmount", "cvumount")
+        )
 
     def sign_in(self, attempt: Attempt) -> list[str]:
         """The command for a ``Conversation``. It has no secret."""
@@ -84,6 +87,12 @@ class Starter:
         status = yield [self._cv, "status", "--json", "--", setup.folder]
         if not (status.is_ok and (yield from is_attached(setup.folder))):
             yield from self.mount(setup)
+
+    def end_stopped_mount(self, setup: Setup) -> Steps[None]:
+        """A mount whose sign-in was revoked does not resume. Its unsent changes stay, and the next mount sends them."""
+        status = yield [self._cv, "status", "--json", "--", setup.folder]
+        if status.is_ok and json.loads(status.output)["mounts"][0].get("right_ended"):
+            yield from checked([self._cvumount, "--force", "--", setup.folder])
 
     def first_mount(self, setup: Setup) -> Steps[str]:
         """Mount, also at each login. Returns why the autostart cannot be set up, or ""."""

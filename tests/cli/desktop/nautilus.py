@@ -21,8 +21,8 @@ WITH_HANDS = (
 KEPT_APART = """#!/bin/sh
 case "$*" in
 autostart*) echo "$@" >"$HOME/autostart" ;;
-"status --json") echo '{{"mounts": []}}' ;;
-*) exec {} "$@" ;;
+"status --json") {0} "$@" | python3 -c 'import json; print(json.dumps(json.loads(input()) | dict(mounts=[])))' ;;
+*) exec {0} "$@" ;;
 esac
 """
 OPENED_TYPES = ("x-scheme-handler/http", "x-scheme-handler/https", "inode/directory")
@@ -149,7 +149,7 @@ def install(environment) -> Path:
     """Write the files of the Debian package below the home folder. Returns their prefix."""
     prefix = Path(environment["HOME"], "usr")
     write_desktop_files(str(prefix), str(prefix / "bin/cv"), str(prefix))
-    for name in ("cv", "cvmount"):
+    for name in ("cv", "cvmount", "cvumount"):
         (prefix / "bin" / name).write_text(KEPT_APART.format(shlex.quote(str(PROGRAMS / name))))
         (prefix / "bin" / name).chmod(0o755)
     return prefix

@@ -41,7 +41,10 @@ def test_a_first_start_signs_in_through_the_browser_and_a_later_one_undoes_an_ej
     folder = tmp_path / "cloud"
     with Visitor(cluster.report["web_url"]) as ann, desktop_program(laptop) as window:
         ann.sign_up()
-        window.fill(cluster.report["web_url"])
+        window.fill(cluster.report["web_url"], str(tmp_path))
+        window.press("Continue")
+        window.expect_text("is not empty")
+        window.fill(cluster.report["web_url"], "~/cloud")
         window.press("Continue")
         page = window.opened()
         code = re.search(r"code there\.\n(.+)", window.ask("texts"))[1]
@@ -64,7 +67,7 @@ def test_a_first_start_signs_in_through_the_browser_and_a_later_one_undoes_an_ej
         window.expect_text("to upload: ")
 
         detach(folder)  # as the eject button does
-        window.expect_text("Your folder is not connected")
+        window.expect_text("Some changes are only on this computer")
         window.press("Connect")
         window.expect_text("The server cannot be reached")
         assert (folder / "offline.txt").read_text() == "later"
@@ -87,6 +90,28 @@ def test_changes_that_an_earlier_account_has_not_sent_stay_in_view(laptop, tmp_p
             assert "No change waits" not in window.ask("texts")
             (journal / "1.log").rmdir()
             window.expect_text("Everything is uploaded")
+
+
+def test_a_revoked_device_signs_in_again_and_sends_its_unsent_changes(cluster, laptop, tmp_path):
+    signup = ("signup", cluster.report["auth_url"], "--user", "ann", "--password-stdin")
+    program("cv", *signup, env=laptop, input=PASSWORD)
+    with desktop_program(laptop) as window:
+        window.press(f"Continue as ann at {cluster.report['auth_url']}")
+        window.expect_text("Everything is uploaded")
+        program("cv", "limit", "--path", tmp_path / "cloud", "upload=16K", env=laptop)
+        (tmp_path / "cloud/unsent").write_bytes(data := os.urandom(4 << 20))
+        other = laptop | {"XDG_CONFIG_HOME": str(tmp_path / "other")}
+        program("cv", "login", *signup[1:], "--device", "other", env=other, input=PASSWORD)
+        program("cv", "passwd", "--password-stdin", env=other, input=f"{PASSWORD}\n{PASSWORD}2\n")
+
+        window.press("Sign in again")
+        window.fill("ann", f"{PASSWORD}2")
+        window.press("Continue")
+        window.expect_text("Uploading…")
+        program("cv", "limit", "--path", tmp_path / "cloud", "upload=1G", env=laptop)
+        window.expect_text("Everything is uploaded")
+        program("cv", "evict", tmp_path / "cloud/unsent", env=laptop)
+        assert (tmp_path / "cloud/unsent").read_bytes() == data
 
 
 def test_a_self_signed_server_needs_its_fingerprint_and_an_invitation_creates_the_account(laptop, tmp_path):
