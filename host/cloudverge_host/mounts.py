@@ -48,6 +48,11 @@ def mounted_at(path: Path) -> MountedThere | None:
     return parse_mountinfo(_table(), path)
 
 
+def topmost_mounts() -> dict[str, MountedThere]:
+    """The topmost mount at each mountpoint."""
+    return dict(_lines_of(_table()))
+
+
 def is_mounted(path: Path, device: str) -> bool:
     """Whether the topmost mount at ``path`` is this one, and not another that has taken its place."""
     there = mounted_at(path)

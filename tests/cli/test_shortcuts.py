@@ -64,7 +64,8 @@ def test_sync_asks_once_and_succeeds_only_if_all_is_stored(mounts, answers, code
         (["~/cloud/../cloud/missing/"], 0, ["cloud", "cloud.shared/team"]),
         (["link/file"], 0, ["cloud", "cloud.shared/team"]),
         (["cloud.shared/team/a"], 0, ["cloud.shared/team"]),
-        ([f"cloud/{ODD}/a"], 4, [f"cloud/{ODD}"]),
+        # The kernel does not have the inner mount, so the outer one may have got the writes.
+        ([f"cloud/{ODD}/a"], 4, ["cloud", "cloud.shared/team", f"cloud/{ODD}"]),
         (["cloudy"], 1, []),
         ([], 4, ["cloud", "cloud.shared/team", f"cloud/{ODD}"]),
     ],

@@ -10,7 +10,7 @@ from typing import Any
 
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
-from cloudverge_host.mounts import is_mounted, mounted_at
+from cloudverge_host.mounts import topmost_mounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
@@ -34,24 +34,31 @@ def _mounts_behind(path: Path) -> list[MountRecord]:
     """A symlink counts for its own mount and for its target's, so ``cp file link/; cv sync link/`` waits."""
     mounts = all_mounts()
     named = through_link(path, mounts)
+    table = {at: there.device for at, there in topmost_mounts().items() if there.kind == "fuse.cloudverge"}
     # A frozen mount would block the lookup of its mountpoint.
-    is_mountpoint = any(each.mountpoint == str(named) for each in with_shares(mounts))
-    target = named if is_mountpoint else Path(os.path.realpath(named))
-    own = mount_with(named, mounts)
-    behind = own if target == named else mount_with(target, mounts)
-    if behind is None and (own is None or _is_in_another_mount(target, own)):
-        raise not_mounted(target if own else named)
-    # An ejected mount that is still uploading can have the same mountpoint as a new one.
-    places = {each.mountpoint for each in with_shares(filter(None, (own, behind)))}
-    return [each for each in with_shares(mounts) if each.mountpoint in places]
+    target = named if str(named) in table else Path(os.path.realpath(named))
+    found = [each for place in (target, named) for each in _holders(place, with_shares(mounts), table)]
+    if not found:
+        raise not_mounted(named)
+    sockets = {each.socket for each in with_shares(found)}
+    return [each for each in with_shares(mounts) if each.socket in sockets]
 
 
-def _is_in_another_mount(path: Path, record: MountRecord) -> bool:
-    """By the kernel's table, which also has dead mounts and those of other users."""
-    there = next(filter(None, map(mounted_at, (path, *path.parents))), None)
-    if there is None or there.kind != "fuse.cloudverge":
-        return False
-    return not is_mounted(Path(record.mountpoint), there.device)
+def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> list[MountRecord]:
+    """The mount that serves this path now, and the ejected ones that may have served it and are still uploading.
+
+    ``table``: the kernel's device at each mountpoint. Raises Refused if the serving mount is dead or another user's.
+    """
+    above = [str(each) for each in (path, *path.parents)]
+    device = next((table[at] for at in above if at in table), "")
+    serving = [each for each in listed if device and device == (each.device or table.get(each.mountpoint))]
+    if device and not serving:
+        raise not_mounted(path)
+    return serving + [each for each in listed if each.mountpoint in above and _is_ejected(each, table)]
+
+
+def _is_ejected(record: MountRecord, table: dict[str, str]) -> bool:
+    return record.mountpoint not in table or record.device not in ("", table[record.mountpoint])
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:

@@ -116,6 +116,7 @@ class MountProcess:
         files = self._thumbnailers.watch(own.space.vfs.for_kernel(), own.space, config)
         self._kernel, reason = bindings.attach(files, config.mountpoint, config.options, options)
         _log.info("mounted", binding=self._kernel.binding, reason=reason)
+        self._record = self._record._replace(device=self._kernel.device)
         try:
             with own.shown(self._kernel, reason, nursery) as cache_of_kernel, ExitStack() as listed:
                 listed.enter_context(registered(self._record))
