@@ -52,7 +52,7 @@ def status(
     if check and watch:
         raise typer.BadParameter("--check ends after one look, so it cannot be used with --watch")
     while True:
-        records = [located(path)[0]] if path else all_mounts()
+        records = _mounts_at(path) if path else all_mounts()
         mounts = [each for record in records for each in _with_its_shares(status_of(record))]
         left = [] if path else unmounted()
         lines = [each.in_words() for each in left]
@@ -83,6 +83,15 @@ def status(
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
+
+
+def _mounts_at(path: Path) -> list[MountRecord]:
+    """The mount with this path, and any ejected one at its mountpoint, which may still be uploading."""
+    record = located(path)[0]
+    others = (
+        each for each in all_mounts() if each.mountpoint == record.mountpoint and each.pid != record.pid
+    )
+    return [record, *others]
 
 
 def _left_unsent() -> list[str]:

@@ -184,9 +184,12 @@ def record_files(pattern: str) -> list[Path]:
 
 
 def all_mounts() -> list[MountRecord]:
-    """The running mounts of this user, sorted by mountpoint, without their shares."""
+    """The running mounts of this user, sorted by mountpoint, without their shares.
+
+    An ejected mount runs until its files are closed, so two can have one mountpoint. The newer one comes first.
+    """
     found = {record.pid: record for file in record_files("*.json") if (record := _read(file)) is not None}
-    return sorted(found.values(), key=lambda record: record.mountpoint)
+    return sorted(found.values(), key=lambda record: (record.mountpoint, -record.started))
 
 
 def _read(file: Path) -> MountRecord | None:

@@ -1,5 +1,6 @@
-"""``cv sync`` with a mount that was ejected while a program uses it, so that its process goes on."""
+"""``cv sync`` and ``cv status`` with a mount that was ejected while a program uses it, so that its process goes on."""
 
+import json
 import os
 
 from cloudverge_mount.process.runningmounts import all_mounts
@@ -16,6 +17,8 @@ def test_an_ejected_mount_does_not_answer_for_a_dead_one_at_its_place(cluster):
         try:
             (old / "file").write_text("new")
             program("cv", "sync", old.path)
+            told = json.loads(program("cv", "status", "--json", old.path))["mounts"]
+            assert [each["pid"] for each in told] == [new.pid, old.pid]
         finally:
             kill_process(new.pid)
         done = try_program("cv", "sync", old.path)
