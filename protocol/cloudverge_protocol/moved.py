@@ -42,7 +42,7 @@ MOVED: Final = {
         "cachefolder memory openspace pastrequests revoked salvage",
     ),
     **_modules("cloudverge_mount.process", "cloudverge_client.words", "pendingwork"),
-    "cloudverge_cli.nautilus": "cloudverge_cli.desktop",
+    **_modules("cloudverge_cli.nautilus", "cloudverge_cli.desktop", "actions marks"),
     "cloudverge_client.filedata.background": "cloudverge_client.tasks",
     "cloudverge_mount.filedata.background": "cloudverge_client.tasks",
     "cloudverge_client.filedata.download.subtreecache": "cloudverge_client.filedata.download.memorycache",
