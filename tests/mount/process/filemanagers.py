@@ -6,6 +6,7 @@ import os
 import signal
 import subprocess
 import sysconfig
+import tempfile
 
 from PIL import Image, ImageChops, ImageDraw, ImageGrab
 
@@ -51,13 +52,18 @@ def file_manager(name, home, folder):
     views = home / ".local/share/dolphin/view_properties/global"
     views.mkdir(parents=True, exist_ok=True)
     (views / ".directory").write_text("[Dolphin]\nPreviewsShown=true\nVersion=4\n")
-    (home / "run").mkdir(mode=0o700, exist_ok=True)
     screen = ["Xvfb", "-displayfd", "1", "-nolisten", "tcp", "-screen", "0", "{}x{}x24".format(*SCREEN)]
-    with session_bus() as bus, running(screen, stdout=subprocess.PIPE, text=True) as x:
+    with (
+        tempfile.TemporaryDirectory(
+            prefix="run-", dir="/tmp"
+        ) as runtime,  # short enough for Dolphin's sockets
+        session_bus() as bus,
+        running(screen, stdout=subprocess.PIPE, text=True) as x,
+    ):
         environment = {
             "PATH": os.defpath,
             "HOME": str(home),
-            "XDG_RUNTIME_DIR": str(home / "run"),
+            "XDG_RUNTIME_DIR": runtime,
             "DISPLAY": f":{int(x.stdout.readline())}",
             "DBUS_SESSION_BUS_ADDRESS": bus,
             "DBUS_SYSTEM_BUS_ADDRESS": bus,
