@@ -11,11 +11,14 @@ from pathlib import Path
 # The keys are beginnings of paths after ``tests/``. The empty key holds for every run.
 DEBIAN = {
     "": "chromium-headless-shell dbus-daemon e2fsprogs gocryptfs",
-    "cli/nautilus/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
+    "cli/desktop/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
     "csi/test_kubernetes": "containerd runc busybox-static",
     "csi/test_podman": "podman runc busybox-static",
     "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",
+    "mount/process/test_indexer": "baloo-kf5",
+    "mount/process/test_thumbnails": "bubblewrap libgdk-pixbuf2.0-bin nautilus dolphin kio-extras thunar tumbler "
+    "xvfb xdotool",
     "oneaddress/": "nginx caddy nftables",
     "operating/test_database_failover": "patroni python3-etcd etcd-server",
     "operating/test_first_metaserver_down": "nginx nftables",

@@ -3,6 +3,7 @@
 import errno
 import hashlib
 import random
+import shlex
 import socket
 from functools import partial
 from typing import Final
@@ -44,7 +45,9 @@ def settle(place: NodeFolder, wanted: Wanted) -> Node:
         take_back(place.root, OF_NODE)
         check_unused(place.data)
     except Unavailable as error:
-        raise Unavailable(error.code, f"{error.message}: run cv down --dir {place.root} first") from None
+        raise Unavailable(
+            error.code, f"{error.message}: run cv down --dir {shlex.quote(str(place.root))} first"
+        ) from None
     known = place.load()
     if known is None:
         return _enrol(place, wanted, None)

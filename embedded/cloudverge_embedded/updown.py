@@ -19,8 +19,9 @@ from cloudverge_embedded.operatorclient import ask
 from cloudverge_embedded.retentionchange import with_all_rules
 from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
-from cloudverge_host.clusterfolder import Folder, advice_for, default_root
+from cloudverge_host.clusterfolder import Folder, advice_for, default_root, expanded
 from cloudverge_host.systemd import is_packaged, is_shutting_down
+from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.retention import POLICY
 
@@ -156,7 +157,7 @@ def up(
     Addresses, certificates and --web can change only while it is stopped.
     """
     root = _absolute(folder)
-    saved = str(backups.expanduser().absolute()) if backups else None
+    saved = str(expanded(backups).absolute()) if backups else None
     wish = Wish(
         chunkservers, replicas, restart, tls, listen, port, backups=saved, retention=retention, web=web
     )
@@ -170,7 +171,7 @@ def up(
     for reason in reasons_for_root(report):
         typer.echo(reason, err=True)
     if as_json:
-        typer.echo(msgspec.json.encode(report).decode())
+        typer.echo(jsontext.encode(report | {"folder": str(root)}).decode())
     else:
         typer.echo(_summary(root, report))
 
@@ -216,7 +217,7 @@ def _warn(folder: Folder, old: Settings | None, replicas: int | None, backups: s
 
 
 def _absolute(folder: Path | None) -> Path:
-    return folder.expanduser().absolute() if folder else default_root()
+    return expanded(folder).absolute() if folder else default_root()
 
 
 def _summary(root: Path, report: Report) -> str:

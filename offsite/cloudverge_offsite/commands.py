@@ -20,7 +20,7 @@ from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.operatorclient import ClusterFolder
-from cloudverge_host.clusterfolder import Folder, chosen_folder
+from cloudverge_host.clusterfolder import Folder, chosen_folder, expanded
 from cloudverge_host.drives import virtual_warning
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite import checking, keeping, wrongbackups
@@ -145,7 +145,7 @@ def _new_key(cluster: Folder, key_file: Path | None, location: str) -> RecoveryK
     known = stored_key(cluster)
     key = known or RecoveryKey()
     if key_file is not None:
-        key_file = key_file.expanduser().absolute()
+        key_file = expanded(key_file).absolute()
         check_outside(cluster, key_file, "the recovery key")
         if key_file.is_relative_to(location):
             raise Refused(

@@ -7,7 +7,7 @@ import msgspec
 from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.settings import Settings
-from cloudverge_host.clusterfolder import Folder
+from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import read_optional, write_atomically
@@ -47,7 +47,9 @@ def needed_config(folder: Folder) -> Config:
         )
     if config is None:
         raise Refused(
-            Code.NOT_FOUND, f"the cluster in {folder.root} has no target for backups: run cv offsite set"
+            Code.NOT_FOUND,
+            f"the cluster in {folder.root} has no target for backups: run cv offsite set DIR, "
+            "or cv offsite set s3://BUCKET/FOLDER",
         )
     return config
 
@@ -97,7 +99,7 @@ def address_of(
             raise Refused(
                 Code.INVALID, "--endpoint, --region and --credentials-file need a target s3://BUCKET"
             )
-        return Address(str(Path(target).expanduser().absolute()))
+        return Address(str(expanded(target).absolute()))
     location = target.rstrip("/")
     if known is None or known.location != location or endpoint not in ("", known.endpoint):
         known = Address(location)

@@ -64,7 +64,8 @@ def test_sync_asks_once_and_succeeds_only_if_all_is_stored(mounts, answers, code
         (["~/cloud/../cloud/missing/"], 0, ["cloud", "cloud.shared/team"]),
         (["link/file"], 0, ["cloud", "cloud.shared/team"]),
         (["cloud.shared/team/a"], 0, ["cloud.shared/team"]),
-        ([f"cloud/{ODD}/a"], 4, [f"cloud/{ODD}"]),
+        # The kernel does not have the inner mount, so the outer one may have got the writes.
+        ([f"cloud/{ODD}/a"], 4, ["cloud", "cloud.shared/team", f"cloud/{ODD}"]),
         (["cloudy"], 1, []),
         ([], 4, ["cloud", "cloud.shared/team", f"cloud/{ODD}"]),
     ],
@@ -82,6 +83,13 @@ def test_sync_chooses_among_mounts_and_shares(mounts, words, code, asked):
 def test_sync_fails_for_a_mount_that_does_not_listen_or_has_died(mounts, fields, code):
     mounts.add("cloud", is_listening=False, **fields)
     assert agreed(mounts, "sync", "cloud")[0] == code
+
+
+@pytest.mark.parametrize("answers", [(DONE, FULL), (FULL, DONE)])
+def test_sync_waits_for_an_ejected_mount_and_for_a_new_one_at_the_same_place(mounts, answers):
+    for answer in answers:
+        mounts.add("cloud", answer)
+    assert agreed(mounts, "sync", "cloud")[0] == 4
 
 
 @pytest.mark.parametrize(("link", "asked"), [("cloud/link", ["cloud", "other"]), ("outside", ["other"])])
@@ -106,6 +114,22 @@ def test_a_mount_does_not_answer_for_an_unlisted_one_inside_it(mounts, verb, pat
     (mounts.folder / "table").write_text("".join(lines))
     with_table = "import cloudverge_host.mounts as m; m.MOUNTINFO = m.Path('table');"
     process = mounts.start(with_table + AS_INSTALLED, verb, f"cloud/{path}")
+    _, err = process.communicate()
+    assert (process.returncode, b"is not in one of your" in err) == (code, bool(code))
+
+
+@pytest.mark.parametrize(
+    ("target", "code"), [("dead", 1), ("dead/a", 1), ("cloud/dead/a", 1), ("plain", 0), ("bound/a", 0)]
+)
+def test_sync_of_a_symlink_into_an_unlisted_mount_fails(mounts, target, code):
+    mounts.add("cloud", DONE)
+    rows = [("cloud", 1), ("dead", 2), ("cloud/dead", 3), ("bound", 1)]
+    lines = (f"9 8 0:{device} / {mounts.folder}/{at} rw - fuse.cloudverge x rw\n" for at, device in rows)
+    (mounts.folder / "table").write_text("".join(lines))
+    (mounts.folder / "cloud").mkdir()
+    (mounts.folder / "cloud/link").symlink_to(mounts.folder / target)
+    with_table = "import cloudverge_host.mounts as m; m.MOUNTINFO = m.Path('table');"
+    process = mounts.start(with_table + AS_INSTALLED, "sync", "cloud/link/")
     _, err = process.communicate()
     assert (process.returncode, b"is not in one of your" in err) == (code, bool(code))
 

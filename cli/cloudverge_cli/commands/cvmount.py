@@ -17,8 +17,10 @@ from typing import Final
 import trio
 
 from cloudverge_cli.commands.commandline import MountRequest
+from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_cli.commands.prompts import at_terminal
 from cloudverge_cli.commands.status import status_of
+from cloudverge_cli.commands.terminal import quoted
 from cloudverge_cli.commands.trust import trusted_ca
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.choice import Wish, same_form
@@ -197,6 +199,11 @@ def mount(config: MountConfig) -> None:
         config = sign_in_elsewhere(config)
     if config.grant_name:
         config = trio.run(with_grant_number, config)
+    if (
+        config.shows_shares
+    ):  # first, because some versions of Baloo take cloud for a folder above cloud.shared
+        keep_indexer_out(siblingfolder.sibling_of(config.mountpoint))
+    keep_indexer_out(config.mountpoint)
     if config.foreground:
         serve(config, Announcer(-1))
     else:
@@ -222,7 +229,7 @@ def summary(config: MountConfig) -> str:
     place = config.server_url or f"this machine, in {config.cluster_folder}"
     return (
         f"{config.mountpoint} is mounted, with {free} free. Your files are stored on {place}.\n{_offline(config)}"
-        f"{_shares(config)}{_first_warning(config)}To unmount: {_unmount_command()} {config.mountpoint}"
+        f"{_shares(config)}{_first_warning(config)}To unmount: {_unmount_command()} {quoted(str(config.mountpoint))}"
     )
 
 

@@ -3,6 +3,7 @@
 import contextlib
 import getpass
 import io
+import json
 import sys
 from collections.abc import Awaitable, Callable
 from pathlib import Path
@@ -13,9 +14,14 @@ from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
-from cloudverge_protocol.typed import encoding_of, invitation_in
+from cloudverge_protocol.typed import encoding_of, invitation_in, user_of
 
 MARK: Final = "\ufeff"
+
+
+def announce(step: str, **values: object) -> None:
+    """Tell the program that runs ``cv login --json`` about a step of the sign-in, in one line."""
+    print(json.dumps({"step": step, **values}), flush=True)
 
 
 def at_terminal() -> bool:
@@ -38,6 +44,21 @@ def approve(consequence: str, *, yes: bool) -> None:
     raise Refused(
         Code.INVALID, "nothing was changed" if at_terminal() else f"{consequence} Use --yes to confirm."
     )
+
+
+def user(default: str) -> str:
+    """The name that the user types. Enter, or the lack of a terminal, gives the default. Raises Refused."""
+    if not at_terminal():
+        return default
+    print(f"user name [{default}]: ", end="", file=sys.stderr, flush=True)
+    try:
+        line = sys.stdin.readline(SECRET_BYTES_MAX)
+    except UnicodeError:
+        raise Refused(Code.INVALID, "the user name is not text in the encoding of this terminal") from None
+    if not line:
+        print(file=sys.stderr)
+        raise Refused(Code.INVALID, "no user name was given")
+    return user_of(line) or default
 
 
 def password(what: str, *, from_stdin: bool, twice: bool = False) -> str:
@@ -94,14 +115,18 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
 
 
 def invitation(file: Path | None, *, needed: bool = False) -> str:
-    """An invitation from a file, or typed when one is ``needed``; empty: none. Raises Refused."""
+    """An invitation from a file, or typed when one is ``needed``; empty: none. Raises Refused.
+
+    The file "-" is the next line of standard input, unless a file has that name.
+    """
     if file is None and not (needed and at_terminal()):
         return ""
-    text = (
-        secret_in(file, "invitation")
-        if file
-        else _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
-    )
+    if file is None:
+        text = _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
+    elif file == Path("-") and not file.exists():
+        text = line_of_stdin("invitation").strip()
+    else:
+        text = secret_in(file, "invitation")
     return invitation_in(text) or text
 
 

@@ -10,12 +10,13 @@ from typing import Annotated
 
 import trio
 import typer
+from msgspec import structs
 
 from cloudverge_cli.commands import prompts, proving
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
 from cloudverge_cli.commands.prompts import approve
 from cloudverge_cli.commands.tables import say, show, show_json
-from cloudverge_cli.commands.trust import auth_behind, trusted_ca
+from cloudverge_cli.commands.trust import OtherCa, UnconfirmedCa, auth_behind, trusted_ca
 from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.choice import Wish, same_form
 from cloudverge_client.account.client import chosen, run
@@ -60,7 +61,16 @@ Device = Annotated[
     typer.Option("--device", metavar="NAME", help="Name of this device.", show_default="its host name"),
 ]
 InviteFile = Annotated[
-    Path | None, typer.Option("--invite-file", metavar="FILE", help="File with an invitation.")
+    Path | None,
+    typer.Option(
+        "--invite-file", metavar="FILE", help="File with an invitation; - is the first line of input."
+    ),
+]
+AsSteps = Annotated[
+    bool,
+    typer.Option(
+        "--json", help="For programs: print each step as a line of JSON, and read secrets from input."
+    ),
 ]
 
 
@@ -83,8 +93,10 @@ def signup(
     invite_file: InviteFile = None,
     device: Device = "",
     password_stdin: PasswordStdin = False,
+    as_json: AsSteps = False,
 ) -> None:
     """Create an account and sign in. Later commands use this account."""
+    password_stdin = password_stdin or as_json
     invite = prompts.invitation(invite_file) or invitation_in(address or server)
     server = _server_in(address, server, cluster)
 
@@ -97,9 +109,19 @@ def signup(
             if step_after(error) is not SignInStep.ENROLMENT:
                 raise
             say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
-            await _with_password(sign_in, password, from_stdin=password_stdin)
+            await _with_password(sign_in, password, from_stdin=password_stdin, as_json=as_json)
 
-    typer.echo(f"signed up at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, sign_up)}")
+    wish, ask = wish_of(server, cluster, user), None if user or password_stdin else _typed_name
+    _enter(wish, ca, fingerprint, device, sign_up, "signed up", as_json=as_json, ask_name=ask)
+
+
+def _typed_name(default: Credentials) -> str:
+    return prompts.user(default.user)
+
+
+def _name_unless_owner(default: Credentials) -> str:
+    """The owner of a cluster on this machine signs in without any question, which scripts rely on."""
+    return default.user if _made_up_password(default) else _typed_name(default)
 
 
 async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
@@ -112,9 +134,9 @@ async def _sign_up(sign_in: SignIn, password: str, invite: str) -> None:
         await sign_in.by_sign_up(password, typed)
 
 
-async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool) -> None:
+async def _with_password(sign_in: SignIn, password: str, *, from_stdin: bool, as_json: bool = False) -> None:
     tokens = await proving.by_password(
-        sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin
+        sign_in.entrance, sign_in.user, password, sign_in.device, from_stdin=from_stdin, as_json=as_json
     )
     if "@" in sign_in.user and is_user(tokens.user):
         sign_in.rename(tokens.user, Profiles().file(sign_in.cluster, tokens.user))
@@ -133,15 +155,17 @@ def login(
     browser: Annotated[
         bool, typer.Option("--browser", help="Sign in on the page, as for single sign-on or a passkey.")
     ] = False,
+    as_json: AsSteps = False,
 ) -> None:
     """Sign in. Later commands use this account.
 
-    With --password-stdin, the code of a second factor is the second line. With --browser, the browser may be on
-    another machine.
+    At a terminal, it asks for your name unless you give --user. With --password-stdin, the code of a second factor
+    is the second line. With --browser, the browser may be on another machine.
     """
     server = _server_in(address, server, cluster)
     if browser and password_stdin:
         raise Refused(Code.INVALID, "--browser needs no password: leave out --password-stdin")
+    password_stdin = password_stdin or as_json
 
     async def sign_in_(sign_in: SignIn) -> None:
         if not password_stdin and await _with_made_up_password(sign_in):
@@ -149,10 +173,13 @@ def login(
         if not password_stdin:
             await _mention_provider(sign_in)
         password = prompts.password(f"password of {sign_in.user}", from_stdin=password_stdin)
-        await prompts.with_either(password, partial(_with_password, sign_in, from_stdin=password_stdin))
+        use = partial(_with_password, sign_in, from_stdin=password_stdin, as_json=as_json)
+        await prompts.with_either(password, use)
 
     how = None if browser else sign_in_
-    typer.echo(f"signed in at {_enter(wish_of(server, cluster, user), ca, fingerprint, device, how)}")
+    ask = None if user or password_stdin or browser else _name_unless_owner
+    wish = wish_of(server, cluster, user)
+    _enter(wish, ca, fingerprint, device, how, "signed in", as_json=as_json, ask_name=ask)
 
 
 async def _mention_provider(sign_in: SignIn) -> None:
@@ -168,14 +195,18 @@ def _server_in(address: str, server: str, cluster: Path | None) -> str:
     return same_form(address or server)
 
 
+def _made_up_password(new: Credentials) -> str:
+    """The password in the folder of a cluster on this machine; "" if this user has none."""
+    kept = file_in_cluster_folder(Path(new.folder), new.cluster, new.user).load() if new.folder else None
+    return kept.password if kept else ""
+
+
 async def _with_made_up_password(sign_in: SignIn) -> bool:
     """Sign in the owner of a cluster on this machine with the password in its folder. Returns False if that fails."""
-    new = sign_in.profile
-    kept = file_in_cluster_folder(Path(new.folder), new.cluster, new.user).load() if new.folder else None
-    if kept is None or not kept.password:
+    if not (password := _made_up_password(sign_in.profile)):
         return False
     try:
-        await _with_password(sign_in, kept.password, from_stdin=False)
+        await _with_password(sign_in, password, from_stdin=False)
     except Denied as error:
         if error.code != Code.UNAUTHORIZED or step_after(error) is SignInStep.ANOTHER_CODE:
             raise
@@ -202,14 +233,15 @@ def _enter(
     fingerprint: str,
     device: str,
     how: Callable[[SignIn], Awaitable[None]] | None,
-) -> str:
-    """Sign in by ``how`` and make this the current profile. Returns the server and the user, for a message.
-
-    Without ``how``, the user signs in on the page, which also decides the name.
-    """
+    done: str,
+    *,
+    as_json: bool,
+    ask_name: Callable[[Credentials], str] | None,
+) -> None:
+    """Sign in by ``how``, or without it on the page. Make this the current profile, and print ``done``."""
     profiles = Profiles()
 
-    async def enter() -> str:
+    async def enter() -> None:
         try:
             return await enter_at(wish)
         except Unavailable:  # people know the address of the page
@@ -217,28 +249,39 @@ def _enter(
                 raise
         return await enter_at(replace(wish, server=auth))
 
-    async def enter_at(wish: Wish) -> str:
+    async def enter_at(wish: Wish) -> None:
         user, place = await _place(wish, ca, fingerprint, profiles)
         endpoints = place.endpoints
         async with AuthClient(endpoints.auth_url, endpoints.tls()) as auth:
             cluster = (await auth.keys()).cluster
             name, way = device or socket.gethostname(), how
             if way is None:
-                tokens = await proving.by_browser(
-                    Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem)), name
-                )
-                if not is_user(tokens.user) or wish.user not in ("", tokens.user):
-                    raise Refused(
-                        Code.INVALID,
-                        f"the browser is signed in as {tokens.user}, not {user}: sign out there first",
-                    )
+                entrance = Entrance(auth, _as_known(profiles, cluster, wish.user, endpoints.ca_pem))
+                tokens = await proving.by_browser(entrance, name, as_json=as_json)
+                _refuse_other_user(tokens.user, wish, user)
                 user, way = tokens.user, partial(SignIn.by_tokens, tokens=tokens)
             new = Credentials(cluster, user, server=place.server, folder=place.folder, ca=endpoints.ca_pem)
-            await way(sign_in := SignIn(auth, profiles.file(cluster, user), new, device=name))
+            new = structs.replace(new, user=ask_name(new)) if ask_name else new
+            await way(sign_in := SignIn(auth, profiles.file(cluster, new.user), new, device=name))
         profiles.make_current(cluster, sign_in.user)
-        return f"{endpoints.auth_url} as {sign_in.user}"
+        if as_json:
+            prompts.announce("done", server=place.server or place.folder, user=sign_in.user)
+        else:
+            typer.echo(f"{done} at {endpoints.auth_url} as {sign_in.user}")
 
-    return trio.run(enter)
+    try:
+        trio.run(enter)
+    except (UnconfirmedCa, OtherCa):
+        if as_json:
+            prompts.announce("fingerprint")
+        raise
+
+
+def _refuse_other_user(in_browser: str, wish: Wish, expected: str) -> None:
+    if not is_user(in_browser) or wish.user not in ("", in_browser):
+        raise Refused(
+            Code.INVALID, f"the browser is signed in as {in_browser}, not {expected}: sign out there first"
+        )
 
 
 async def _place(wish: Wish, ca: Path | None, fingerprint: str, profiles: Profiles) -> tuple[str, Place]:

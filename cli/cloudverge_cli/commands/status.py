@@ -16,7 +16,7 @@ from cloudverge_cli.commands import syncing
 from cloudverge_cli.commands.inmount import located
 from cloudverge_cli.commands.localcluster import look_at, named_but_missing
 from cloudverge_cli.commands.terminal import clean
-from cloudverge_cli.commands.verdict import name_of, problems_of, verdict
+from cloudverge_cli.commands.verdict import all_problems, name_of, problems_of, verdict
 from cloudverge_cli.exits import PROBLEM_FOUND
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
 from cloudverge_client.status import MountStatus
@@ -52,7 +52,7 @@ def status(
     if check and watch:
         raise typer.BadParameter("--check ends after one look, so it cannot be used with --watch")
     while True:
-        records = [located(path)[0]] if path else all_mounts()
+        records = _mounts_at(path) if path else all_mounts()
         mounts = [each for record in records for each in _with_its_shares(status_of(record))]
         left = [] if path else unmounted()
         lines = [each.in_words() for each in left]
@@ -62,15 +62,13 @@ def status(
             clusters = [each._asdict() for each in named_but_missing(by_environment=check and not mounts)]
         found = verdict(mounts, lines, clusters)
         as_root = _reasons_for_root(folders)
-        vaults = [
-            each
-            for each in all_vaults()
-            if not path or Path(each.vault).is_relative_to(records[0].mountpoint)
-        ]
+        top = records[0].mountpoint if path else None
+        vaults = [each for each in all_vaults() if not top or Path(each.vault).is_relative_to(top)]
         if watch and not as_json:
             typer.echo(CLEAR_SCREEN, nl=False)
         if as_json:
             told = {"well": found.well, "verdict": found.text, "mounts": mounts, "as_root": as_root}
+            told |= {"problems": all_problems(mounts, lines, clusters), "left_unsent": _left_unsent()}
             told |= {"unmounted": [each._asdict() for each in left], "clusters": clusters}
             typer.echo(json.dumps(told | {"vaults": [asdict(each) for each in vaults]}))
         else:
@@ -85,6 +83,20 @@ def status(
         if not watch:
             return
         time.sleep(WATCH_EVERY_S)
+
+
+def _mounts_at(path: Path) -> list[MountRecord]:
+    """The mount with this path, and any ejected one at its mountpoint, which may still be uploading."""
+    record = located(path)[0]
+    others = (
+        each for each in all_mounts() if each.mountpoint == record.mountpoint and each.pid != record.pid
+    )
+    return [record, *others]
+
+
+def _left_unsent() -> list[str]:
+    """Also with a PATH: another account may be mounted there now, and the desktop program must not hide these."""
+    return [each.in_words() for each in unmounted() if each.has_unsent]
 
 
 def _cluster_folders(records: list[MountRecord], *, has_default: bool) -> list[Path]:
@@ -187,8 +199,11 @@ def _in_words(mount: MountStatus, verbose: bool) -> str:
         *([f"pinned     {pinned}"] if (pinned := pinned_in_words(mount)) else ()),
         *([f"backup     {backup.text}"] if backup.text and not backup.is_problem else ()),
         *_shares(mount, verbose),
-        *(f"in use     also on the device {device}" for device in mount.get("shared_with", [])),
-        *(f"waits      for {device}" for device in mount.get("waits_for", [])),
+        *(
+            f"in use     also on the device {device}"
+            for device in dict.fromkeys(mount.get("shared_with", []))
+        ),
+        *(f"waits      for {device}" for device in dict.fromkeys(mount.get("waits_for", []))),
         *(f"conflict   {conflict}" for conflict in mount.get("conflicts", [])[-CONFLICTS_MAX:]),
         *(
             ["conflict   and more: cv conflicts lists all"]

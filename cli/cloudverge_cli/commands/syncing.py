@@ -10,6 +10,7 @@ from typing import Any
 
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_host.mounts import topmost_mounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
@@ -33,14 +34,31 @@ def _mounts_behind(path: Path) -> list[MountRecord]:
     """A symlink counts for its own mount and for its target's, so ``cp file link/; cv sync link/`` waits."""
     mounts = all_mounts()
     named = through_link(path, mounts)
-    is_mountpoint = any(
-        each.mountpoint == str(named) for each in mounts
-    )  # a frozen mount would block the lookup
-    places = {named, named if is_mountpoint else Path(os.path.realpath(named))}
-    found = [record for place in sorted(places) if (record := mount_with(place, mounts))]
+    table = {at: there.device for at, there in topmost_mounts().items() if there.kind == "fuse.cloudverge"}
+    # A frozen mount would block the lookup of its mountpoint.
+    target = named if str(named) in table else Path(os.path.realpath(named))
+    found = [each for place in (target, named) for each in _holders(place, with_shares(mounts), table)]
     if not found:
         raise not_mounted(named)
-    return list({each.mountpoint: each for each in with_shares(found)}.values())
+    sockets = {each.socket for each in with_shares(found)}
+    return [each for each in with_shares(mounts) if each.socket in sockets]
+
+
+def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> list[MountRecord]:
+    """The mount that serves this path now, and the ejected ones that may have served it and are still uploading.
+
+    ``table``: the kernel's device at each mountpoint. Raises Refused if the serving mount is dead or another user's.
+    """
+    above = [str(each) for each in (path, *path.parents)]
+    device = next((table[at] for at in above if at in table), "")
+    serving = [each for each in listed if device and device == (each.device or table.get(each.mountpoint))]
+    if device and not serving:
+        raise not_mounted(path)
+    return serving + [each for each in listed if each.mountpoint in above and _is_ejected(each, table)]
+
+
+def _is_ejected(record: MountRecord, table: dict[str, str]) -> bool:
+    return record.mountpoint not in table or record.device not in ("", table[record.mountpoint])
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:

@@ -9,6 +9,7 @@ import typer
 
 from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import Yes
+from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.past import state_arguments
 from cloudverge_cli.commands.syncing import synced
@@ -18,6 +19,7 @@ from cloudverge_cli.commands.vaultclosing import close_vault
 from cloudverge_cli.vaults import gocryptfs, keys
 from cloudverge_cli.vaults.keeper import Keeper, Opening
 from cloudverge_cli.vaults.lock import VaultLock
+from cloudverge_host.clusterfolder import expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import filesystem_of
 from cloudverge_mount.kernel.mounttable import prepare, resolve, unmount, unmount_if_dead
@@ -157,6 +159,7 @@ def open_vault(
                 "-o fuse=direct, or use --read-only",
             )
         offline = offline or (progress["is_away"] and prompts.confirm(OFFLINE_QUESTION))
+    keep_indexer_out(folder)
     secret = gocryptfs.SecretPipe()
     opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
     lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])
@@ -222,7 +225,7 @@ def _new_passphrase(what: str, *, from_stdin: bool) -> str:
 
 
 def _in_mount(path: Path) -> tuple[Path, MountRecord]:
-    real = Path(os.path.realpath(path.expanduser()))
+    real = Path(os.path.realpath(expanded(path)))
     return real, located(real)[0]
 
 

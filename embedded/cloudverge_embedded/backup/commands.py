@@ -36,7 +36,7 @@ from cloudverge_embedded.owndatabase import check_data_folder
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import EXTERNAL_DSN_VARIABLE, external_dsn, read_dsn
 from cloudverge_embedded.settings import Settings, Wish
-from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
+from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, expanded
 from cloudverge_host.systemd import check_adopted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
@@ -72,13 +72,13 @@ def backup(
     whoever can read it can read all files.
     """
     cluster, settings = existing_cluster(folder)
-    place = to.expanduser().absolute() if to else place_of(cluster, settings)
+    place = expanded(to).absolute() if to else place_of(cluster, settings)
     warn_if_in_mount(place)
     made = make_backup(cluster, settings, place, keep, automatic=False)
     typer.echo(f"the backup is in {made}")
     typer.echo(
         "it has names, rights and keys, but no file contents. Those are only on the storage servers (cv nodes): if "
-        "their disks are lost, this backup brings back no file. cv offsite set makes complete backups",
+        "their disks are lost, this backup brings back no file. cv offsite set DIR makes complete backups",
         err=True,
     )
     typer.echo(
@@ -140,7 +140,7 @@ def restore_backup(
 
     The exit status is 0 only if all files can be read afterwards.
     """
-    saved = saved.expanduser().absolute()
+    saved = expanded(saved).absolute()
     cluster = chosen_folder(folder)
     report_restore(cluster, saved, replace_cluster(cluster, saved, listen, yes, restore_metadata))
 

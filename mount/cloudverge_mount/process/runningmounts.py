@@ -50,6 +50,7 @@ class MountRecord(NamedTuple):
     shares: tuple["MountRecord", ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
+    device: str = ""  # MAJOR:MINOR in the mount table; shares and earlier versions leave it empty
 
 
 def encode_record(record: MountRecord) -> bytes:
@@ -183,9 +184,12 @@ def record_files(pattern: str) -> list[Path]:
 
 
 def all_mounts() -> list[MountRecord]:
-    """The running mounts of this user, sorted by mountpoint, without their shares."""
+    """The running mounts of this user, sorted by mountpoint, without their shares.
+
+    An ejected mount runs until its files are closed, so two can have one mountpoint. The newer one comes first.
+    """
     found = {record.pid: record for file in record_files("*.json") if (record := _read(file)) is not None}
-    return sorted(found.values(), key=lambda record: record.mountpoint)
+    return sorted(found.values(), key=lambda record: (record.mountpoint, -record.started))
 
 
 def _read(file: Path) -> MountRecord | None:

@@ -7,7 +7,9 @@ from fastapi import APIRouter, Query, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Grant, Listed
+from cloudverge_client.api.contenttags import etag_of
 from cloudverge_client.api.files import Files, Path, names_in, unless_gone
+from cloudverge_client.api.thumbnails import VERSION_HEADER, version_of
 from cloudverge_client.words.placenames import strongest
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
@@ -23,7 +25,7 @@ from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.pages.rendering import Pages, notice_in
 from cloudverge_web.pages.sharing import path_for_auth, sharing_of, way_back
 from cloudverge_web.pages.vaultmarks import is_in_vault, vaults_among
-from cloudverge_web.sharemarks import marks_in
+from cloudverge_web.sharemarks import mark_inside, marks_in
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import (
     crumbs,
@@ -111,13 +113,15 @@ class Browser:
         async def part(offset: int, limit: int) -> Listed:
             return await visit.device.people.page(await visit.ticket(place), inode.ino, offset, limit)
 
-        listing = await listing_of(request, files, inode, common["here"], part)
+        is_top = not (path or place.grant)
+        listing = await listing_of(request, files, inode, common["here"], part, is_top=is_top)
         page = await self._pages.page(
             visit, "folder.html", status, place=place, **common, **listing,
             vaults=await vaults_among(files, listing["rows"]), is_in_vault=await is_in_vault(files, path),
             upload=url_of("upload", place, path), thumbs=url_of("thumb", place, path), raw=url_of("raw", place, path),
             usage="" if place.grant else _usage(files), edit=url_of("edit", place, path),
-            marks=await marks_in(visit, place),
+            marks=await marks_in(visit, place), mark=await mark_inside(visit, place, files, path),
+            is_home=not path and await visit.is_home(place),
         )  # fmt: skip
         return remember_view(request, page)
 
@@ -266,7 +270,12 @@ def make_browse_routes(browser: Browser, thumbnails: Thumbnails) -> APIRouter:
         """A small picture of a picture; ``png``: the longest side of one in PNG; ``size``: of a larger one."""
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
-        return picture(await thumbnails.get(files, path, await _find(files, path, item), png, size, page))
+        inode = await _find(files, path, item)
+        answer = picture(await thumbnails.get(files, path, inode, png, size, page))
+        # A mount may show another version of the file, and must not take this thumbnail for it.
+        if png and etag_of(await files.fs.getattr(inode.ino)) == etag_of(inode):
+            answer.headers[VERSION_HEADER] = version_of(inode.size, inode.mtime_ns, inode.ctime_ns)
+        return answer
 
     @router.get("/watch/{place}")
     async def watch(request: Request, place: str, seq: int) -> Response:
@@ -294,6 +303,6 @@ def _add_contents(router: APIRouter) -> None:
         """A folder with all that is in it, as one zip file."""
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
-        name = path[-1] if path else (await visit_of(request).name_of(place)).encode()
+        name = path[-1] if path else (await visit_of(request).name_for_others(place)).encode()
         folder = await files.find_folder(path)
         return Zip(files, await numbers_by_name(files, folder), folder, name)
