@@ -50,7 +50,7 @@ def make_paths(root: Path) -> dict[str, tuple[str, ...]]:
 def listed(root: Path, world: list[Mount], *, has_devices: bool) -> list[MountRecord]:
     def record_of(mount: Mount) -> MountRecord:
         record = MountRecord(str(root / mount.place), mount.number, 1, "ann", "", f"{mount.number}.sock")
-        return record._replace(device=f"0:{mount.number}") if has_devices and mount.place != SHARE else record
+        return record._replace(device=f"0:{mount.number}") if has_devices else record
 
     alive = [each for each in world if each.state != "dead"]
     shares = tuple(record_of(each) for each in alive if each.place == SHARE)

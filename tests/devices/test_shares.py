@@ -119,6 +119,15 @@ def test_shares_are_idle_until_used_and_new_ones_appear(family):
     assert "Traceback" not in mount.log
 
 
+def test_sync_takes_each_path_of_a_share(family):
+    family.mount()
+    family.cv("sync", family.team)  # it is idle
+    for number, path in enumerate((family.photos, family.photos / "cat", family.photos.readlink())):
+        (family.photos / f"dog{number}").write_text("woof")
+        family.cv("sync", path)
+        assert family.stored(f"dog{number}") == "woof"
+
+
 def test_recursive_deletions_spare_shares(family, tmp_path):
     (tmp_path / "empty").mkdir()
     for command in (

@@ -50,7 +50,7 @@ class MountRecord(NamedTuple):
     shares: tuple["MountRecord", ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
-    device: str = ""  # MAJOR:MINOR in the mount table; shares and earlier versions leave it empty
+    device: str = ""  # MAJOR:MINOR in the mount table; earlier versions leave it empty
 
 
 def encode_record(record: MountRecord) -> bytes:

@@ -299,6 +299,7 @@ class Share:
             arguments=(),
             share_of=own.mountpoint,
             is_idle=self.served is None,
+            device=self._kernel.device,
         )
 
     @property
