@@ -92,6 +92,19 @@ def test_sync_waits_for_an_ejected_mount_and_for_a_new_one_at_the_same_place(mou
     assert agreed(mounts, "sync", "cloud")[0] == 4
 
 
+def test_sync_waits_for_a_later_mount_that_hides_a_deeper_one(mounts):
+    inner = mounts.add("cloud/inner", DONE)
+    wait_until(lambda: float(Path("/proc/uptime").read_text().split()[0]) * 100 > inner.started + 1)
+    mounts.add("cloud", FULL)
+    rows = [("/inner", 2), ("", 1)]
+    lines = (f"9 8 0:{device} / {mounts.folder}/cloud{at} rw - fuse.cloudverge x rw\n" for at, device in rows)
+    (mounts.folder / "table").write_text("".join(lines))
+    with_table = "import cloudverge_host.mounts as m; m.MOUNTINFO = m.Path('table');"
+    process = mounts.start(with_table + AS_INSTALLED, "sync", "cloud/inner/a")
+    process.communicate()
+    assert process.returncode == 4
+
+
 @pytest.mark.parametrize(("link", "asked"), [("cloud/link", ["cloud", "other"]), ("outside", ["other"])])
 def test_sync_of_a_symlink_waits_for_the_mount_of_its_target(mounts, link, asked):
     mounts.add("cloud", DONE)

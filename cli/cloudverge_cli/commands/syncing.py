@@ -54,7 +54,10 @@ def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> li
     serving = [each for each in listed if device and device == (each.device or table.get(each.mountpoint))]
     if device and not serving:
         raise not_mounted(path)
-    return serving + [each for each in listed if each.mountpoint in above and _is_ejected(each, table)]
+    # A later mount at a folder above, as with -o nonempty, hides the deeper one and gets the writes.
+    since = min((each.started for each in serving), default=float("inf"))
+    around = (each for each in listed if each.mountpoint in above)
+    return serving + [each for each in around if each.started > since or _is_ejected(each, table)]
 
 
 def _is_ejected(record: MountRecord, table: dict[str, str]) -> bool:
