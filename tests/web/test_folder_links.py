@@ -75,10 +75,7 @@ def test_a_visitor_reaches_nothing_outside_the_folder(ann, cluster, stranger):
     assert stranger.get(f"{link}/raw/kept.txt?item={version}").content == b"new"
     assert zipped(stranger.get(f"{link}/zip")) == {"kept.txt": b"new", "sub/": b""}
     assert "file.jpg" not in stranger.get(link).text
-    # Hypercorn closes a connection whose body is unread, so the next request must not use this one.
-    assert (
-        stranger.put(f"{link}/raw/kept.txt", content=b"x", headers={"connection": "close"}).status_code == 404
-    )
+    assert stranger.put(f"{link}/raw/kept.txt", content=b"x").status_code == 404
     assert stranger.get(link.replace("/s/", "/l/")).status_code in (401, 404)
 
 

@@ -3,6 +3,7 @@
 import hashlib
 import os
 import re
+import socket
 import subprocess
 import zlib
 from concurrent.futures import ThreadPoolExecutor
@@ -226,3 +227,12 @@ def test_the_changes_of_one_app_can_be_undone_by_its_name(cluster, ann, app):
         "--yes",
     )
     assert app.names() == ["a", "c", "d"]
+
+
+@pytest.mark.parametrize("path", ["/upload/none", "/remote.php/webdav/f", "/s/none/raw/f", "/none"])
+def test_an_answer_before_the_end_of_the_body_announces_that_the_connection_closes(ann, path):
+    url = ann.base_url
+    with socket.create_connection((url.host, url.port), timeout=30) as connection:
+        connection.sendall(f"PUT {path} HTTP/1.1\r\nhost: {url.host}\r\ncontent-length: 9\r\n\r\n".encode())
+        assert b"\r\nconnection: close\r\n" in connection.recv(65536).lower()
+    assert "connection" not in ann.get("/sign-in").headers

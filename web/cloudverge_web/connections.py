@@ -2,21 +2,28 @@
 
 In Hypercorn 0.18, an error in the HTTP code of one connection ends the whole server: a damaged request for HTTP/2 is
 enough. It also waits without limit for clients that do not read, and goes on storing a WebSocket message that it
-has found too large.
+has found too large. If a request is answered before its body has arrived, Hypercorn closes the connection without
+saying so.
 """
 
+import dataclasses
 import socket
 import ssl
 from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
 
+import h11
+import hypercorn.protocol
 import hypercorn.protocol.ws_stream
 import hypercorn.trio.run
 import structlog
 import trio
 from hypercorn.config import Config, Sockets
 from hypercorn.events import Closed, Event, RawData
+from hypercorn.protocol.events import Event as StreamEvent
+from hypercorn.protocol.events import Response
+from hypercorn.protocol.h11 import H11Protocol
 from hypercorn.protocol.ws_stream import FrameTooLargeError, WebsocketBuffer
 from hypercorn.trio.tcp_server import TCPServer
 from starlette.types import Send
@@ -53,6 +60,14 @@ class _BoundedMessage(WebsocketBuffer):
             raise ConnectionAbortedError("a message is too large") from None
 
 
+class _AnnouncedClose(H11Protocol):
+    async def stream_send(self, event: StreamEvent) -> None:
+        # Without the header, a client whose upload is refused sends its next request into a closed connection.
+        if isinstance(event, Response) and self.connection.their_state is h11.SEND_BODY:
+            event = dataclasses.replace(event, headers=[*event.headers, (b"connection", b"close")])
+        await super().stream_send(event)
+
+
 class Connection(TCPServer):
     """One connection."""
 
@@ -80,6 +95,7 @@ class Connection(TCPServer):
 
 
 hypercorn.trio.run.TCPServer = Connection  # type: ignore[attr-defined]  # there is no setting for it
+hypercorn.protocol.H11Protocol = _AnnouncedClose  # type: ignore[attr-defined]
 hypercorn.protocol.ws_stream.WebsocketBuffer = _BoundedMessage  # type: ignore[misc]
 
 

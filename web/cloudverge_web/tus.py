@@ -395,9 +395,7 @@ def add_upload_routes(
         try:
             await uploads.receive(request, key, upload, length_of(request.headers, "upload-offset"))
         except WrongOffset as error:  # only then, the browser may try again after a 409
-            # Hypercorn closes a connection whose body is unread, so the retry must not use this one.
-            told = {"upload-offset": str(error), "connection": "close"}
-            return Response(status_code=409, headers=VERSION | told)
+            return Response(status_code=409, headers=VERSION | {"upload-offset": str(error)})
         return Response(status_code=204, headers=VERSION | {"upload-offset": str(upload.file.size)})
 
     for path in begin:

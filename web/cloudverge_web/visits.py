@@ -400,8 +400,7 @@ def _check_origin(request: Request) -> None:
 
 def _refused(request: Request, error: Denied) -> Response:
     if error.code != Code.UNAUTHORIZED:
-        # Hypercorn closes a connection whose body is unread, so the next request must not use this one.
-        return PlainTextResponse(error.message, 403, headers={"connection": "close"})
+        return PlainTextResponse(error.message, 403)
     target = f"/sign-in?next={quote(request.url.path)}"
     if "hx-request" in request.headers:
         return Response(status_code=200, headers={"hx-redirect": target})
