@@ -168,3 +168,21 @@ def test_only_the_first_mount_of_a_remote_cluster_needs_the_password(cluster, tm
     program("cvmount", *words, env=settings)
     assert (path / "file").read_bytes() == b"content"
     program("cvumount", path)
+
+
+def test_a_mount_on_a_symlink_is_found_by_the_link_and_by_its_target(cluster):
+    target, link, outer = cluster.new_path("disk"), cluster.new_path("link"), cluster.new_path("outer")
+    target.mkdir()
+    link.symlink_to(target.name)
+    outer.symlink_to(link)
+    cache = cluster.new_path("cache")
+    ensure_account(cluster.home, cluster.report, "linker")
+    assert cluster.try_mount("linker", cache, outer).returncode == 0
+    mount = cluster.adopt(Mount(target, cache, "linker"))
+    (outer / "file").write_bytes(b"x")
+    for path in (outer, link, target, outer / "file"):
+        program("cv", "sync", path)
+        assert str(target) in program("cv", "status", "--json", path)
+    program("cvumount", outer)
+    assert not is_mounted(target)
+    assert (cluster.mount_again(mount, cold=True) / "file").read_bytes() == b"x"

@@ -20,7 +20,7 @@ from cloudverge_host.mounts import mounted_at
 from cloudverge_host.nodefolder import NodeFolder
 from cloudverge_host.systemd import check_adopted, own_programs, service_of, systemctl
 from cloudverge_mount.kernel.emptymountpoint import set_immutable
-from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_mount.kernel.mounttable import resolve_mountpoint
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
@@ -78,7 +78,7 @@ def autostart(
 
     Those that run now are restarted once, so that systemd looks after them. A mount that is in use stays as it is.
     """
-    units, place = own_units(), resolve(path) if path else None
+    units, place = own_units(), resolve_mountpoint(path) if path else None
     if show:
         typer.echo(
             "\n".join(map(units.describe, units.names())) or "no cluster or mount starts with this machine"

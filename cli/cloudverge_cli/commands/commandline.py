@@ -163,8 +163,8 @@ def cvumount(
     load("cloudverge_cli.commands.cvumount")
     from cloudverge_cli.commands.cvumount import unmount_and_wait
     from cloudverge_cli.commands.vaultclosing import close_vaults_in
-    from cloudverge_mount.kernel.mounttable import resolve
+    from cloudverge_mount.kernel.mounttable import resolve_mountpoint
 
-    mountpoint = resolve(mountpoint)
+    mountpoint = resolve_mountpoint(mountpoint)
     close_vaults_in(mountpoint, force=force)
     unmount_and_wait(mountpoint, force=force)

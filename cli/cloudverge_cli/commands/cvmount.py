@@ -35,7 +35,7 @@ from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import disk_warning
 from cloudverge_host.systemd import is_packaged, lacks_its_data, own_programs
 from cloudverge_mount.kernel.mountoptions import MountOptions, parse_options
-from cloudverge_mount.kernel.mounttable import prepare, resolve
+from cloudverge_mount.kernel.mounttable import prepare, resolve_mountpoint
 from cloudverge_mount.process import logs
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_mount.process.controlclient import ask
@@ -75,7 +75,7 @@ def make_config(request: MountRequest, profiles: Profiles | None = None) -> Moun
         token_file=absolute(request.token_file or values.get("token-file")),
     )
     return MountConfig(
-        mountpoint=resolve(request.mountpoint),
+        mountpoint=resolve_mountpoint(request.mountpoint),
         **vars(target),
         cache_folder=absolute(request.cache_dir or values.get("cache-dir")),
         options=options,

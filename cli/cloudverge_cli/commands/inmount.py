@@ -8,8 +8,8 @@ from pathlib import Path
 from typing import Any
 
 from cloudverge_cli.commands.terminal import with_bar
-from cloudverge_host.mounts import is_mounted, mounted_at, mounted_below
-from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_host.mounts import is_mounted, mounted_at, mounted_below, topmost_mounts
+from cloudverge_mount.kernel.mounttable import resolve, resolve_mountpoint
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_mount.process.shares.siblingfolder import SHARED, is_virtual
@@ -17,13 +17,26 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 def through_link(path: Path, mounts: Sequence[MountRecord]) -> Path:
-    """The absolute path. Unlike other symlinks, one in the folder Shared of a mount stands for its share."""
+    """The absolute path. A symlink stands for itself, with two exceptions.
+
+    One in the folder Shared of a mount stands for its share. One that leads from outside all mounts to a mountpoint
+    stands for that mountpoint, as ~/cloud does after ``ln -s /data/cloud ~/cloud``.
+    """
     absolute = resolve(path)
+    if mount_above(absolute, mounts) is None and not _is_below_a_mount(absolute):
+        target = resolve_mountpoint(absolute)
+        return target if mounted_at(target) else absolute
     is_in_shared = any(absolute.parent == Path(each.mountpoint, SHARED) for each in mounts)
     if is_in_shared and is_virtual(absolute):
         with contextlib.suppress(OSError):
             return absolute.readlink()
     return absolute
+
+
+def _is_below_a_mount(path: Path) -> bool:
+    """Also counts a dead mount and another user's, which have no record."""
+    table = topmost_mounts()
+    return any(table[at].kind == "fuse.cloudverge" for at in map(str, path.parents) if at in table)
 
 
 def mount_with(path: Path, mounts: Sequence[MountRecord]) -> MountRecord | None:

@@ -22,7 +22,7 @@ from cloudverge_cli.commands.liftedoptions import lifted_options
 from cloudverge_host.mounts import mounted_at
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot
-from cloudverge_mount.kernel.mounttable import resolve
+from cloudverge_mount.kernel.mounttable import resolve_mountpoint
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.terminaltext import clean_lines
 
@@ -88,7 +88,7 @@ def main() -> NoReturn:
         if given.fake:
             pass
         elif "remount" in words:
-            remount(resolve(Path(given.mountpoint)), words)
+            remount(resolve_mountpoint(Path(given.mountpoint)), words)
         else:
             given.options[:0] = lifted_options(given.device, given.mountpoint)
             run(request_of(given))

@@ -13,6 +13,7 @@ from cloudverge_protocol.errors import Code, Refused, Unavailable, file_error
 
 CONNECTIONS = Path("/sys/fs/fuse/connections")
 COMMAND_TIMEOUT_S = 20.0
+_SYMLINKS_MAX = 40  # as in the kernel
 
 
 def connection_of(device: str) -> Path:
@@ -21,9 +22,26 @@ def connection_of(device: str) -> Path:
 
 
 def resolve(path: Path) -> Path:
-    """The absolute path of a mountpoint. Does not access the mount. As in a shell, ~NAME of no user is a plain name."""
-    absolute = Path(os.path.abspath(os.path.expanduser(path)))
-    return absolute if absolute == absolute.parent else Path(os.path.realpath(absolute.parent), absolute.name)
+    """The absolute path, without accessing its last name. As in a shell, ~NAME of no user is a plain name."""
+    return _in_real_parent(Path(os.path.abspath(os.path.expanduser(path))))
+
+
+def resolve_mountpoint(path: Path) -> Path:
+    """The path that the mount table has for a mount at ``path``: the kernel mounts at the target of a symlink.
+
+    Does not access a mount at that path, which may be frozen.
+    """
+    found = resolve(path)
+    for _ in range(_SYMLINKS_MAX):
+        if mounted_at(found) is not None or not os.path.islink(found):
+            break
+        target = found.parent / found.readlink()
+        found = Path(os.path.realpath(target)) if target.name == ".." else _in_real_parent(target)
+    return found
+
+
+def _in_real_parent(path: Path) -> Path:
+    return Path(os.path.realpath(path.parent), path.name)
 
 
 def prepare(path: Path, *, nonempty: bool = False) -> None:
