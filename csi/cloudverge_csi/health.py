@@ -7,15 +7,17 @@ from cloudverge_client.words.pendingwork import size_in_words
 
 
 class Health(NamedTuple):
-    """``problem`` is empty if there is none."""
+    """``problem`` is empty if there is none. ``is_usable``: pods can still read the volume."""
 
     problem: str
     used_bytes: int = 0
     quota_bytes: int = 0
+    is_usable: bool = True
 
 
 DEAD: Final = Health(
-    "the mount of this volume has ended: replace the pod. Unsent changes are kept on the node"
+    "the mount of this volume has ended: replace the pod. Unsent changes are kept on the node",
+    is_usable=False,
 )
 
 
@@ -31,15 +33,10 @@ def health_of(status: dict[str, Any]) -> Health:
         )
     if status.get("right_ended"):
         problems.insert(0, with_advice(status["right_ended"]))
-    return Health(next(iter(problems), ""), used, quota)
+    return Health(next(iter(problems), ""), used, quota, is_usable=not status.get("right_ended"))
 
 
 def with_advice(message: str) -> str:
     """The servers do not say why they refuse a token."""
     advice = "if it was revoked, cv volume create NAME --reuse makes a new one"
     return f"{message}; {advice}" if "valid token" in message else message
-
-
-def keeps_inner_mounts(status: dict[str, Any]) -> bool:
-    """If not, a pod can lose a volume that is mounted inside this one, and then write its private files here."""
-    return bool(status.get("fuse", {}).get("keeps_inner_mounts") == "always")

@@ -15,6 +15,7 @@ import grpc
 import structlog
 
 from cloudverge_cli.commands.manifests import DRIVER
+from cloudverge_csi.health import Health
 from cloudverge_csi.protobuf import Fields, Message, encode
 from cloudverge_csi.volumes import Access, Volume
 from cloudverge_mount.kernel.mounttable import resolve
@@ -22,7 +23,13 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 
 Call = Callable[[Message], Fields]
 
-CAPABILITIES: Final = (1, 2, 4)  # STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_CONDITION
+# STAGE_UNSTAGE_VOLUME, GET_VOLUME_STATS, VOLUME_CONDITION (until CSI 1.12), GET_VOLUME_HEALTH (since 1.13).
+# A kubelet ignores the numbers that it does not know.
+CAPABILITIES: Final = (1, 2, 4, 7)
+DEGRADED: Final = 1
+INACCESSIBLE: Final = 2
+HEALTH_MESSAGE_BYTES_MAX: Final = 1024  # Kubernetes refuses a pod's whole status if a message is longer
+ATTRIBUTES: Final = ("server", "ca")
 READER_MODES: Final = (2, 3)  # SINGLE_NODE_READER_ONLY, MULTI_NODE_READER_ONLY
 UNIT_BYTES: Final = 1
 # All other errors are UNAVAILABLE. After that one, the kubelet assumes that a mount may exist, and later unstages it.
@@ -60,6 +67,7 @@ class Node:
         """NodeStageVolume."""
         staging = _path(request.text(3))
         _check_capability(request.inner(4))
+        _warn_of_ignored(_volume_id(request), request.inner(4), request.mapping(6))
         with self._alone(request) as volume:
             volume.stage(staging, _access(request.mapping(6), request.mapping(5)))
         return {}
@@ -90,11 +98,40 @@ class Node:
 
     def stats(self, request: Message) -> Fields:
         """NodeGetVolumeStats."""
-        problem, used, quota = Volume(self._root, _volume_id(request)).health(_path(request.text(2)))
-        if problem:  # without the feature gate CSIVolumeHealth, the kubelet tells nobody
-            _log.warning(problem, volume=_volume_id(request))
+        volume_id, path = _volume_id(request), request.text(2)
+        if path and not path.startswith("/"):  # the conformance tests of CSI expect this code
+            raise Refused(Code.NOT_FOUND, f"the volume is not mounted at {path!r}")
+        problem, used, quota, _ = self._health(volume_id, _path(path))
         usage = {1: max(0, quota - used), 2: quota, 3: used, 4: UNIT_BYTES}
         return {1: [usage], 2: {1: bool(problem), 2: problem or "all is well"}}
+
+    def health(self, request: Message) -> Fields:
+        """NodeGetVolumeHealth. Both paths are optional, and the kubelet also asks after a failed mount."""
+        volume_id, text = _volume_id(request), request.text(2) or request.text(3)
+        try:
+            health = self._health(volume_id, _path(text) if text else None)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND:
+                raise
+            health = Health(
+                error.message, is_usable=False
+            )  # after an error, the kubelet keeps the last state
+        status, reason = (DEGRADED, "MountDegraded") if health.is_usable else (INACCESSIBLE, "MountUnusable")
+        entries = [{1: status, 2: reason, 3: _shortened(health.problem)}] if health.problem else []
+        return {1: {1: volume_id, 2: entries}}
+
+    def _health(self, volume_id: str, path: Path | None) -> Health:
+        health = Volume(self._root, volume_id).health(path)
+        if health.problem:  # without the feature gate CSIVolumeHealth, the kubelet tells nobody
+            _log.warning(health.problem, volume=volume_id)
+        return health
+
+
+def _shortened(message: str) -> str:
+    encoded = message.encode(errors="backslashreplace")
+    if len(encoded) <= HEALTH_MESSAGE_BYTES_MAX:
+        return message
+    return encoded[: HEALTH_MESSAGE_BYTES_MAX - 3].decode(errors="ignore") + "..."
 
 
 def _volume_id(request: Message) -> str:
@@ -116,6 +153,21 @@ def _check_capability(capability: Message) -> None:
         raise Refused(Code.INVALID, "the capability of the volume is missing")
     if capability.inner(2).has(2):
         raise Refused(Code.NOT_SUPPORTED, "a CloudVerge volume takes no mountOptions")
+
+
+def _warn_of_ignored(volume_id: str, capability: Message, attributes: dict[str, str]) -> None:
+    """A refusal would stop the pods of PersistentVolumes that work today."""
+    if fs_type := capability.inner(2).text(1):
+        _log.warning(
+            "fsType is ignored: remove it from the PersistentVolume", volume=volume_id, fs_type=fs_type
+        )
+    # Kubernetes adds attributes of its own, such as csi.storage.k8s.io/pod.name.
+    if unknown := sorted(name for name in attributes if name not in ATTRIBUTES and "/" not in name):
+        _log.warning(
+            "unknown volumeAttributes are ignored: a CloudVerge volume has only server and ca",
+            volume=volume_id,
+            attributes=unknown,
+        )
 
 
 def _access(attributes: dict[str, str], secrets: dict[str, str]) -> Access:
@@ -172,6 +224,7 @@ def handlers(root: Path, endpoint: Path) -> list[grpc.GenericRpcHandler]:
             "NodePublishVolume": node.publish,
             "NodeUnpublishVolume": node.unpublish,
             "NodeGetVolumeStats": node.stats,
+            "NodeGetVolumeHealth": node.health,
         },
     }
     return [

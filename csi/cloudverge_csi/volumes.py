@@ -22,7 +22,7 @@ from typing import Final
 
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_csi import programs
-from cloudverge_csi.health import DEAD, Health, health_of, keeps_inner_mounts, with_advice
+from cloudverge_csi.health import DEAD, Health, health_of, with_advice
 from cloudverge_csi.othertokens import check_token
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.mounts import is_mounted, mounted_at
@@ -31,6 +31,7 @@ from cloudverge_mount.process.controlclient import Status, ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_at
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
+# Without innermounts, the kernel could detach a volume that a pod mounts inside this one.
 OPTIONS = "allow_other,preserve_owner,offline=strict,innermounts"
 ANSWER_S: Final = 10.0
 
@@ -121,12 +122,8 @@ class Volume:
                     f"If the server has moved, correct the files server and ca.pem in {folder}",
                 )
             check_token(mount, access.token)
-        if not keeps_inner_mounts(_status(mount or self._mount(staging, self._store(access)))):
-            self.unstage(staging)  # the kubelet does not, after this error
-            raise Refused(
-                Code.NOT_SUPPORTED,
-                "the kernel of this node would detach what pods mount inside the volume: use Linux 6.2 or later",
-            )
+        if mount is None:
+            self._mount(staging, self._store(access))
 
     def _store(self, access: Access) -> Path:
         folder = self._folder / _hash(access.token)
@@ -216,18 +213,25 @@ class Volume:
         with contextlib.suppress(FileNotFoundError):
             target.rmdir()
 
-    def health(self, path: Path) -> Health:
-        """The state of the volume for the pod that has it at ``path``. That can be an earlier, dead mount."""
-        device = _device_at(path)
-        if not device or not self._folder.exists():
-            raise Refused(Code.NOT_FOUND, f"the volume is not mounted at {path}")
+    def health(self, path: Path | None) -> Health:
+        """The state of the volume for the pod that has it at ``path``. That can be an earlier, dead mount.
+
+        Without a path, this is the state of the running mount.
+        """
         mount = self._running()
-        if mount is None or not is_mounted(Path(mount.mountpoint), device):
+        if path is None:
+            if mount is None:
+                raise Refused(Code.NOT_FOUND, "the volume is not mounted on this node")
+        elif mount is None or not is_mounted(Path(mount.mountpoint), _device_at(path)):
+            device = _device_at(path)
+            is_another = any(is_mounted(Path(each.mountpoint), device) for each in all_mounts())
+            if not device or is_another or not self._folder.exists():
+                raise Refused(Code.NOT_FOUND, f"the volume is not mounted at {path}")
             return DEAD
         try:
             return health_of(_status(mount))
         except CloudVergeError as error:
-            return Health(error.message)
+            return Health(error.message, is_usable=False)
 
 
 def _unsent(state: Path, reason: str) -> Unavailable:

@@ -52,3 +52,12 @@ class Calls:
         """Empty unless the volume is abnormal."""
         condition = self.stats(target).inner(2)
         return condition.text(2) if condition.number(1) else ""
+
+    def health(self, target=""):
+        """The status and the message that a kubelet of CSI 1.13 gets; None if the volume is healthy."""
+        health = call(self.socket, "NodeGetVolumeHealth", {1: self.id, 2: str(target)}).inner(1)
+        assert health.text(1) == self.id
+        if not health.has(2):
+            return None
+        assert health.inner(2).text(2).isalpha()
+        return {1: "degraded", 2: "inaccessible"}[health.inner(2).number(1)], health.inner(2).text(3)

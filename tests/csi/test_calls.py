@@ -15,9 +15,9 @@ import pytest
 from grpc import StatusCode
 
 from cloudverge_csi import volumes
+from cloudverge_csi.health import DEAD
 from cloudverge_host.mounts import mounted_at, mounted_below
 from cloudverge_mount.process.runningmounts import mount_at
-from cloudverge_protocol.errors import Refused
 from tests.csi.kubelet import Calls, call
 from tests.fixtures.cluster import PROGRAMS, detach, kill_process, program, try_program, wait_until
 from tests.fixtures.signups import ensure_account
@@ -250,13 +250,49 @@ def test_unstaging_names_what_a_running_mount_has_saved_after_its_token_was_revo
     assert not list(node.state.rglob("token"))
 
 
-def test_a_mount_that_could_lose_inner_mounts_is_refused(node, monkeypatch):
-    monkeypatch.setattr(volumes, "OPTIONS", volumes.OPTIONS.replace(",innermounts", ""))
-    access = volumes.Access(**node.volume.attributes, **node.volume.secrets)
-    with pytest.raises(Refused, match="would detach"):
-        volumes.Volume(node.state, "data").stage(node.volume.staging, access)
-    assert mounted_at(node.volume.staging) is None
-    assert not list(node.state.rglob("token"))
+def test_a_volume_keeps_inner_mounts(node):
+    node.volume.stage()
+    (status,) = json.loads(program("cv", "status", "--json", node.volume.staging))["mounts"]
+    assert status["fuse"]["keeps_inner_mounts"] == "always"
+
+
+def test_a_new_kubelet_learns_whether_a_volume_is_degraded_or_inaccessible(node):
+    volume, pod = node.volume, node.pod
+    with fails(StatusCode.INVALID_ARGUMENT):
+        call(node.socket, "NodeGetVolumeHealth", {})
+    assert volume.health() == ("inaccessible", "the volume is not mounted on this node")
+    status, message = volume.health(pod.joinpath(*["ü" * 100] * 7))
+    assert (status, len(message.encode()) <= 1024, message.endswith("...")) == ("inaccessible", True, True)
+    volume.publish(pod)
+    assert volume.health() is volume.health(pod) is None
+    (pod / "large").write_bytes(os.urandom(10_200_000))
+    wait_until(lambda: volume.health(pod), what="the full quota is reported")
+    assert volume.health(pod) == ("degraded", volume.problem(pod))
+    node.kill_mount()
+    assert volume.health(pod) == ("inaccessible", DEAD.problem)
+
+
+def test_the_path_of_another_volume_is_not_found(node):
+    other = node.create("other", "--size", "10M")
+    other.staging = node.folder / "other-staged"
+    node.volume.stage()
+    other.stage()
+    try:
+        for path in (other.staging, "some/path"):
+            with fails(StatusCode.NOT_FOUND):
+                node.volume.stats(path)
+    finally:
+        other.unstage()
+
+
+def test_a_type_of_file_system_and_unknown_attributes_only_cause_warnings(node, capfd):
+    node.kill()
+    node.start()  # so that it inherits the captured output
+    node.volume.attributes |= {"readOnly": "true", "csi.storage.k8s.io/pod.name": "app"}
+    node.volume.stage({2: {1: "ext4"}, 3: {1: 5}})
+    (node.volume.staging / "file").write_text("writable")
+    log = capfd.readouterr().err
+    assert ("ext4" in log, "readOnly" in log, "pod.name" in log) == (True, True, False)
 
 
 def test_unsent_changes_of_an_earlier_token_go_to_a_new_address_only_when_the_operator_stores_it(node):
