@@ -247,3 +247,13 @@ def test_a_misspelt_path_is_named_on_stderr_and_changes_no_result(mount: Mount) 
         assert done.stdout.startswith(("nothing is in the trash", "no version of", "[]"))
         assert f"does not exist: check the spelling. cv trash {mount / 'Recipes'} lists" in done.stderr
     assert try_program("cv", "trash", mount / "Recipes").stderr == ""
+
+
+def test_a_word_that_is_a_time_and_the_name_of_a_snapshot_means_the_snapshot(cluster):
+    mount = cluster.mount()
+    (mount / "file").write_text("kept")
+    program("cv", "snapshot", mount.path, "monday")
+    (mount / "file").write_text("later")
+    done = try_program("cv", "restore", mount / "file", "--at", "monday")
+    assert "unless a snapshot has this name" in done.stderr
+    assert ("(monday, the state of" in done.stdout, (mount / "file").read_text()) == (True, "kept")

@@ -62,7 +62,8 @@ def state_arguments(text: str, key: str) -> dict[str, object]:
     except Refused as error:
         return {"name": text, "no_time": error.message}
     if not _WHOLE_TIME.match(text):
-        say(f"{text} is {show_when(at_s)}")
+        unless = ", unless a snapshot has this name" if text.isalpha() else ""
+        say(f"{text} is {show_when(at_s)}{unless}")
     return {"name": text, key: at_s}
 
 
