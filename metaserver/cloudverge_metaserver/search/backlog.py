@@ -1,6 +1,7 @@
 """Hands out the files that wait to be read, and stores what an owner's or editor's web server has found in them.
 
 Facts are stored only if the file has the same stamp as when it was handed out. So they are those of its contents.
+A migration has all files read again by setting ``due_at`` to -infinity, as 0058 does. Their facts count until then.
 """
 
 from typing import Annotated, Final, Literal
@@ -27,7 +28,7 @@ _DUE: Final = f"""
     select ino, ending, stamp from meta.file_facts f where space - 0 = $1 and due_at <= (select now())
         and exists (select from meta.inodes where space = $1 and ino = f.ino and upload = '' offset 0)
         and stamp = meta.stamp_of($1, ino)
-    order by changed_s is not null, due_at limit {AT_ONCE}
+    order by due_at = '-infinity', changed_s is not null, due_at limit {AT_ONCE}
 """  # noqa: S608  # our own texts
 _UNCHANGED: Final = f"""
     space = $1 and ino = $2 and ending = $3 and stamp = $4 and stamp = meta.stamp_of($1, $2)
@@ -36,9 +37,13 @@ _UNCHANGED: Final = f"""
 _POSTPONE: Final = f"""
     update meta.file_facts set due_at = now() + interval '{RETRY_S} s' where {_UNCHANGED} returning true
 """  # noqa: S608
+# The facts of an earlier reading stay, because they are those of the same contents.
+_FAIL: Final = f"""
+    update meta.file_facts set due_at = null, has_failed = true where {_UNCHANGED} returning true
+"""  # noqa: S608
 _STORE: Final = f"""
-    update meta.file_facts set due_at = null, has_failed = $5, taken_s = $6, words = (
-        select array_to_tsvector(array_agg(space || '/' || word)) from unnest(string_to_array($7, ' ')) word
+    update meta.file_facts set due_at = null, has_failed = false, taken_s = $5, words = (
+        select array_to_tsvector(array_agg(space || '/' || word)) from unnest(string_to_array($6, ' ')) word
     ) where {_UNCHANGED} returning true
 """  # noqa: S608
 _SIZE: Final = "select size - hole_bytes from meta.inodes where space = $1 and ino = $2"
@@ -100,7 +105,10 @@ class Backlog:
         self._database, self._index, self._disk = database, index, disk
 
     async def due(self, identity: Identity) -> BacklogOut:
-        """The files that have waited longest, documents first. If nothing has changed, this writes nothing."""
+        """The files that have waited longest, documents first, and those that are only read again last.
+
+        If nothing has changed, this writes nothing.
+        """
         async with self._database.connection() as connection:
             await check_epoch(connection, identity)
             if not (self._disk.allows_growth() and await connection.fetchval(IS_ON)):
@@ -122,10 +130,10 @@ class Backlog:
             await connection.execute(LOCK, identity.space)
             if facts.outcome == "unavailable":
                 return bool(await connection.fetchval(_POSTPONE, *key))
+            if facts.outcome == "failed":
+                return bool(await connection.fetchval(_FAIL, *key))
             words = bounded_words(facts.words, GROWTH_MAX * (await connection.fetchval(_SIZE, *key[:2]) or 0))
-            return bool(
-                await connection.fetchval(_STORE, *key, facts.outcome == "failed", facts.taken_s, words)
-            )
+            return bool(await connection.fetchval(_STORE, *key, facts.taken_s, words))
 
     async def overview(self) -> IndexingOut:
         """For administrators."""

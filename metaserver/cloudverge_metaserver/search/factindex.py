@@ -1,6 +1,7 @@
 """Keeps one row of ``meta.file_facts`` for each present document, photo and video.
 
 A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row.
+So the date in a name is not among the facts that are read: it takes the place of the mtime, in ``changed_s``.
 """
 
 from collections.abc import Iterable
@@ -12,6 +13,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX
 from cloudverge_metaserver.namespace.following import PASS_S, Follower
+from cloudverge_metaserver.search.namedates import date_by_name
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.searchwords import DOCUMENTS, ending_of
@@ -25,8 +27,8 @@ LOCK: Final = "select 1 from meta.facts_indexed where space = $1 for update"
 IS_ON: Final = "select is_on from meta.cluster_indexing"
 
 _FILES: Final = f"""
-    select i.ino, i.mtime_ns, d.name from unnest($2::bigint[]) k(ino) cross join lateral (
-        select ino, mtime_ns from meta.inodes
+    select i.ino, i.mtime_ns, i.ctime_ns, d.name from unnest($2::bigint[]) k(ino) cross join lateral (
+        select ino, mtime_ns, ctime_ns from meta.inodes
         where space = $1 and ino = k.ino and mode & 61440 = 32768 and size > 0 offset 0
     ) i cross join lateral (
         select name from meta.dentries where space + 0 = $1 and ino + 0 = i.ino limit {HARD_LINKS_MAX}
@@ -93,8 +95,11 @@ class FactIndex(Follower):
 
 async def _renew(connection: Connection, space: SpaceId, inos: list[int]) -> None:
     files = {
-        ino: (ending, None if ending in DOCUMENTS else mtime_ns // 10**9)
-        for ino, mtime_ns, name in await connection.fetch(_FILES, space, inos)
+        ino: (
+            ending,
+            None if ending in DOCUMENTS else date_by_name(name, mtime_ns // 10**9, ctime_ns // 10**9),
+        )
+        for ino, mtime_ns, ctime_ns, name in await connection.fetch(_FILES, space, inos)
         if (ending := ending_of(name))
     }
     await connection.execute(

@@ -3,7 +3,7 @@
 A request has the file's size, two lengths, the file's ending and a query. The answer is JSON: the context of the query,
 or without one the words, date, width and height. It is empty if the file cannot be read.
 
-Reading order: ``encodings``, ``zippedxml``, ``office``, ``documents``; ``photos``, ``videos``; ``__main__``.
+Reading order: ``encodings``, ``zippedxml``, ``office``, ``documents``; ``xmp``, ``photos``, ``videos``; ``__main__``.
 ``numberformats`` and ``sheets`` read the same XML for ``textviewer``.
 """
 
