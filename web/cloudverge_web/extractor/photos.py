@@ -80,7 +80,7 @@ def _facts(file: BinaryIO, size: int) -> Found:
 def _written_dates(
     image: ImageFile.ImageFile, tags: dict[int, object], file: BinaryIO, size: int
 ) -> Iterator[object]:
-    """The best date comes first. A scan has the day of the scene, if somebody has entered it, and that of the scanner."""
+    """The best date comes first. In a scan, the day that somebody has entered counts before that of the scanner."""
     yield tags.get(ExifTags.Base.DateTimeOriginal)
     xmp = xmp_properties(_xmp_packet(image, file, size))
     yield xmp.get(f"{_ADOBE}exif/1.0/DateTimeOriginal")
