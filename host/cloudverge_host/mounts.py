@@ -1,4 +1,4 @@
-"""Reads the kernel's mount table. Only ``filesystem_of`` accesses a mount, so the others work on one that hangs."""
+"""Reads the kernel's mount table. This works also if a mount hangs, unless a function says otherwise."""
 
 import os
 import re
@@ -8,6 +8,7 @@ from pathlib import Path
 from typing import NamedTuple
 
 MOUNTINFO = Path("/proc/self/mountinfo")
+_SYMLINKS_MAX = 40  # as in the kernel
 _START_BYTES = 64  # of a table. The kernel makes only as many lines as are read.
 
 
@@ -48,6 +49,21 @@ def mounted_at(path: Path) -> MountedThere | None:
     return parse_mountinfo(_table(), path)
 
 
+def mountpoint_behind(path: Path) -> Path:
+    """Follow the symlinks at the end of an absolute path. This accesses the folders above, but no mount at the end."""
+    for _ in range(_SYMLINKS_MAX):
+        if mounted_at(path) is not None or not os.path.islink(path):
+            break
+        target = path.parent / path.readlink()
+        path = Path(os.path.realpath(target)) if target.name == ".." else in_real_parent(target)
+    return path
+
+
+def in_real_parent(path: Path) -> Path:
+    """The path with the symlinks resolved in all names but the last."""
+    return Path(os.path.realpath(path.parent), path.name)
+
+
 def topmost_mounts() -> dict[str, MountedThere]:
     """The topmost mount at each mountpoint."""
     return dict(_lines_of(_table()))
@@ -66,7 +82,7 @@ def mounted_below(path: Path) -> list[str]:
 
 
 def filesystem_of(path: Path) -> str:
-    """The type of the file system that has ``path``; "" if the table lacks it. Raises OSError."""
+    """The type of the file system that has ``path``; "" if the table lacks it. Accesses it. Raises OSError."""
     number = path.stat().st_dev
     device = f"{os.major(number)}:{os.minor(number)}"
     return next((there.kind for _, there in _lines_of(_table()) if there.device == device), "")

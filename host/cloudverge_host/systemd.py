@@ -17,6 +17,7 @@ from typing import Final
 
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
+from cloudverge_host.mounts import mountpoint_behind
 from cloudverge_protocol.errors import Code, Refused
 
 RUNS: Final = Path("/run/systemd/system")
@@ -145,7 +146,10 @@ def service_of(kind: str, path: Path) -> Service | None:
     for file in (file for folder in folders for file in folder.glob(f"cloudverge-{kind}-*.service")):
         with contextlib.suppress(OSError, IndexError):  # its folder was deleted, or it is masked
             named = Path(Service(file).words("ExecStart")[-1])
-            if named == path or (kind != "mount" and named.samefile(path)):  # a dead mount has no stat
+            # A dead mount has no stat.
+            if named == path or (
+                mountpoint_behind(named) == path if kind == "mount" else named.samefile(path)
+            ):
                 return None if file.name in OWN_GROUPS.read_text() else Service(file)
     return None
 

@@ -8,6 +8,7 @@ from pathlib import Path
 import pytest
 
 from cloudverge_chunkserver.clock import ClusterClock
+from cloudverge_cli.commands.systemdunits import Unit
 from cloudverge_cli.commands.unitfolder import Units, unit_of_folder
 from cloudverge_embedded.launcher import bring_down, bring_up
 from cloudverge_embedded.settings import Wish
@@ -88,6 +89,12 @@ def test_the_unit_of_a_cluster_is_found_from_outside_the_unit_only(units, tmp_pa
     assert systemd.service_of("cluster", tmp_path) is None
     systemd.OWN_GROUPS.write_text(f"0::/system.slice/{unit.name}\n")
     assert systemd.service_of("cluster", root) is None
+
+
+def test_the_unit_of_a_mount_is_found_if_it_names_a_symlink(units, tmp_path):
+    (link := tmp_path / "link").symlink_to("cloud")
+    units.add(unit := Unit("mount", link, ("cvmount", str(link))))
+    assert systemd.service_of("mount", tmp_path / "cloud").name == unit.name
 
 
 def test_a_cluster_with_a_unit_is_stopped_and_started_by_systemd(units, make_cluster, tmp_path, monkeypatch):

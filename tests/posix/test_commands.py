@@ -11,7 +11,7 @@ from pathlib import Path
 import httpx
 import pytest
 
-from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_mount.process.runningmounts import mount_at, write_record
 from tests.faults.test_only_copy import stopped
 from tests.fixtures.cluster import (
     PROGRAMS,
@@ -186,3 +186,14 @@ def test_a_mount_on_a_symlink_is_found_by_the_link_and_by_its_target(cluster):
     program("cvumount", outer)
     assert not is_mounted(target)
     assert (cluster.mount_again(mount, cold=True) / "file").read_bytes() == b"x"
+
+
+def test_a_released_mount_on_a_symlink_is_synced_and_is_not_unmounted_while_in_use(cluster):
+    mount, link = cluster.mount(), cluster.new_path("link")
+    link.symlink_to(mount.path)
+    write_record(mount_at(mount.path)._replace(mountpoint=str(link), device=""))  # as 056b1cea writes it
+    with (link / "file").open("wb"):
+        assert "is in use" in try_program("cvumount", link).stderr
+    program("cv", "sync", link / "file")
+    program("cvumount", link)
+    assert not is_mounted(mount.path)

@@ -11,7 +11,7 @@ import typer
 
 from cloudverge_cli.commands.cvumount import unmount_and_wait
 from cloudverge_cli.commands.needrestart import update_rule
-from cloudverge_cli.commands.systemdunits import Unit, printable, unit_name
+from cloudverge_cli.commands.systemdunits import PREFIX, Unit, printable, unit_name
 from cloudverge_cli.commands.unitfolder import PROXY_VARIABLES, Units, own_units, unit_of_folder
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
 from cloudverge_host.clusterfolder import Folder
@@ -20,7 +20,7 @@ from cloudverge_host.mounts import mounted_at
 from cloudverge_host.nodefolder import NodeFolder
 from cloudverge_host.systemd import check_adopted, own_programs, service_of, systemctl
 from cloudverge_mount.kernel.emptymountpoint import set_immutable
-from cloudverge_mount.kernel.mounttable import resolve_mountpoint
+from cloudverge_mount.kernel.mounttable import resolve, resolve_mountpoint
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 
@@ -49,15 +49,16 @@ def units_of(path: Path | None) -> list[Unit]:
     """The units for the mount, cluster or storage node at ``path``, or for all that run now. Raises Refused."""
     if path is not None and (found := unit_of_folder(path)):
         return [found]
-    mounts = [record for record in all_mounts() if path is None or record.mountpoint == str(path)]
+    place = str(resolve_mountpoint(path)) if path else None
+    mounts = [record for record in all_mounts() if place in (None, record.mountpoint)]
     units = [unit for record in mounts for unit in units_of_mount(record)]
     default = default_cluster_folder()
     if path is None and supervisor_runs(default) and (found := unit_of_folder(default)):
         units.append(found)
     if not units:
-        place = f" at {path}" if path else ""
+        where = f" at {path}" if path else ""
         raise Refused(
-            Code.NOT_FOUND, f"no mount or cluster runs{place}: start it with cvmount or cv up first"
+            Code.NOT_FOUND, f"no mount or cluster runs{where}: start it with cvmount or cv up first"
         )
     return list({unit.name: unit for unit in units}.values())
 
@@ -78,7 +79,7 @@ def autostart(
 
     Those that run now are restarted once, so that systemd looks after them. A mount that is in use stays as it is.
     """
-    units, place = own_units(), resolve_mountpoint(path) if path else None
+    units, place = own_units(), resolve(path) if path else None
     if show:
         typer.echo(
             "\n".join(map(units.describe, units.names())) or "no cluster or mount starts with this machine"
@@ -96,6 +97,8 @@ def _add(units: Units, path: Path | None) -> None:
             check_adopted(Folder(Path(unit.path)))
     for unit in added:
         units.add(unit)
+        for name in _mount_units_at(units, Path(unit.path)) - {unit.name} if unit.kind == "mount" else ():
+            units.remove(name)
         typer.echo(f"starts with this machine: {unit.kind} {printable(str(unit.path))}")
         warn_of_proxy(unit)
         if unit.kind == "mount" and units.of_system and not set_immutable(Path(unit.path), True):
@@ -108,6 +111,15 @@ def _add(units: Units, path: Path | None) -> None:
         for unit in added:
             _hand_over(unit)
     advise_linger(units)
+
+
+def _mount_units_at(units: Units, path: Path) -> set[str]:
+    """Those of earlier versions can name a symlink to the mountpoint."""
+    place, mounts = (
+        resolve_mountpoint(path),
+        (each for each in units.names() if each.startswith(f"{PREFIX}mount-")),
+    )
+    return {name for name in mounts if resolve_mountpoint(units.path_of(name)) == place}
 
 
 def _has_proxy_password() -> bool:
@@ -167,9 +179,10 @@ def advise_linger(units: Units) -> None:
 def _remove(units: Units, path: Path | None) -> None:
     names = units.names()
     if path is not None:
-        names = [
-            name for name in names if name in {unit_name(kind, path) for kind in ("mount", "cluster", "node")}
-        ]
+        wanted = {unit_name(kind, path) for kind in ("mount", "cluster", "node")} | _mount_units_at(
+            units, path
+        )
+        names = [name for name in names if name in wanted]
     if not names:
         raise Refused(
             Code.NOT_FOUND,
@@ -178,7 +191,7 @@ def _remove(units: Units, path: Path | None) -> None:
     for name in names:
         kind, _, shown = units.describe(name).partition(" ")
         if kind == "mount" and units.of_system:
-            set_immutable(units.path_of(name), False)
+            set_immutable(resolve_mountpoint(units.path_of(name)), False)
         units.remove(name)
         typer.echo(f"does not start with this machine any more: {kind} {shown}")
     systemctl("daemon-reload")

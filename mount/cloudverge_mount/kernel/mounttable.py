@@ -8,12 +8,11 @@ import errno
 import os
 from pathlib import Path
 
-from cloudverge_host.mounts import mounted_at
+from cloudverge_host.mounts import in_real_parent, mounted_at, mountpoint_behind
 from cloudverge_protocol.errors import Code, Refused, Unavailable, file_error
 
 CONNECTIONS = Path("/sys/fs/fuse/connections")
 COMMAND_TIMEOUT_S = 20.0
-_SYMLINKS_MAX = 40  # as in the kernel
 
 
 def connection_of(device: str) -> Path:
@@ -23,7 +22,7 @@ def connection_of(device: str) -> Path:
 
 def resolve(path: Path) -> Path:
     """The absolute path, without accessing its last name. As in a shell, ~NAME of no user is a plain name."""
-    return _in_real_parent(Path(os.path.abspath(os.path.expanduser(path))))
+    return in_real_parent(Path(os.path.abspath(os.path.expanduser(path))))
 
 
 def resolve_mountpoint(path: Path) -> Path:
@@ -31,17 +30,7 @@ def resolve_mountpoint(path: Path) -> Path:
 
     Does not access a mount at that path, which may be frozen.
     """
-    found = resolve(path)
-    for _ in range(_SYMLINKS_MAX):
-        if mounted_at(found) is not None or not os.path.islink(found):
-            break
-        target = found.parent / found.readlink()
-        found = Path(os.path.realpath(target)) if target.name == ".." else _in_real_parent(target)
-    return found
-
-
-def _in_real_parent(path: Path) -> Path:
-    return Path(os.path.realpath(path.parent), path.name)
+    return mountpoint_behind(resolve(path))
 
 
 def prepare(path: Path, *, nonempty: bool = False) -> None:

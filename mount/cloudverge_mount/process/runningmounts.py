@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import platformdirs
 
+from cloudverge_host.mounts import mountpoint_behind
 from cloudverge_host.processes import start_time
 from cloudverge_protocol.errors import Code, Refused
 
@@ -194,8 +195,13 @@ def all_mounts() -> list[MountRecord]:
 
 def _read(file: Path) -> MountRecord | None:
     record = read_record(file)
-    if record is None or is_alive(record):
-        return record
+    if record is None:
+        return None
+    if is_alive(record):
+        if record.device:
+            return record
+        # Earlier versions noted the symlink that they were given.
+        return record._replace(mountpoint=str(mountpoint_behind(Path(record.mountpoint))))
     # A container can have the folder at another path than the record names.
     if is_listening(record._replace(socket=str(file.with_suffix(".sock")))):
         return None

@@ -11,6 +11,7 @@ from cloudverge_cli.commands import autostart, needrestart, unitfolder
 from cloudverge_cli.commands.autostart import units_of_mount
 from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import make_config
+from cloudverge_cli.commands.systemdunits import Unit
 from cloudverge_cli.commands.unitfolder import Units, kept_environment, unit_of_folder
 from cloudverge_mount.kernel.emptymountpoint import guarded, set_immutable
 from cloudverge_mount.process.runningmounts import MountRecord
@@ -211,3 +212,25 @@ def test_the_unit_of_a_cluster_keeps_the_proxy_too(cluster, tmp_path, monkeypatc
     monkeypatch.setenv("HTTPS_PROXY", "http://proxy:3128")
     Units(tmp_path, of_system=True).add(unit := unit_of_folder(cluster))
     assert 'Environment="HTTPS_PROXY=http://proxy:3128"' in (tmp_path / unit.name).read_text()
+
+
+def test_a_unit_that_names_a_symlink_is_removed_or_replaced(cv, tmp_path):
+    link, units = tmp_path / "link", autostart.own_units()
+    link.symlink_to("my cloud")
+    released = Unit("mount", link, ("cvmount", str(link)))
+    for path in (link, tmp_path / "my cloud"):
+        units.add(released)
+        cv("--remove", path)
+        assert units.names() == []
+    units.add(released)
+    cv(link)
+    assert cv("--list").splitlines()[1:] == [f"mount {tmp_path}/my cloud"]
+
+
+def test_the_unit_of_a_cluster_keeps_the_name_of_its_symlink(cv, cluster, tmp_path):
+    (link := tmp_path / "link").symlink_to(cluster)
+    autostart.own_units().add(unit_of_folder(link))
+    cv(link)
+    assert cv("--list").splitlines() == [f"cluster {link}"]
+    cv("--remove", link)
+    assert autostart.own_units().names() == []
