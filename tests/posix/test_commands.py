@@ -197,3 +197,17 @@ def test_a_released_mount_on_a_symlink_is_synced_and_is_not_unmounted_while_in_u
     program("cv", "sync", link / "file")
     program("cvumount", link)
     assert not is_mounted(mount.path)
+
+
+def test_sync_fails_for_the_unsent_changes_of_an_ended_mount_inside_another(cluster):
+    outer = cluster.mount()
+    inner = cluster.mount(path=outer.path / "inner")
+    pid = mount_at(inner.path).pid
+    (inner.path / "file").write_bytes(os.urandom(60 << 20))
+    os.kill(pid, 9)
+    wait_until(lambda: mount_at(inner.path) is None)
+    assert "not uploaded" in try_program("cvumount", inner.path).stderr
+    done = try_program("cv", "sync", inner.path / "file")
+    assert done.returncode
+    assert "not uploaded" in done.stderr
+    program("cv", "sync", outer.path / "other")

@@ -8,11 +8,13 @@ import os
 from pathlib import Path
 from typing import Any
 
+import platformdirs
+
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
-from cloudverge_host.mounts import topmost_mounts
+from cloudverge_host.mounts import mounted_at, topmost_mounts
 from cloudverge_mount.process.controlclient import ask
-from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
+from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, read_record, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 
 
@@ -20,14 +22,29 @@ def sync(path: Path | None = None) -> None:
     """Wait for the mount with this path; None: for all. Raises CloudVergeError unless everything is stored."""
     mounts = mounts_of(None, idle=True) if path is None else _mounts_behind(path)
     errors = [error for record in mounts if (error := _sync(record))]
-    if path is None:
+    left = None if path is None else _left_at(path)
+    if left is None or left:
         from cloudverge_mount.process.statefolders import unmounted  # slow to import
 
-        errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unmounted() if each.has_unsent]
+        unsent = (each for each in unmounted() if each.has_unsent and (left is None or each.folder in left))
+        errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unsent]
     if errors:
         raise make_error(errors[0].code, "\n".join(clean(error.message) for error in errors))
     if not mounts:
         raise Refused(Code.NOT_FOUND, "nothing is mounted")
+
+
+def _left_at(path: Path) -> set[str]:
+    """The state folders of ended mounts that have served this path. Another mount may serve it now."""
+    named, root = through_link(path, all_mounts()), platformdirs.user_state_path("cloudverge")
+    places = (named, named if mounted_at(named) else Path(os.path.realpath(named)))
+    return {
+        os.path.realpath(file.parent)
+        for file in (*root.glob("*/mount.json"), *root.glob("elsewhere/*/mount.json"))
+        if (last := read_record(file))
+        and not is_alive(last)
+        and any(place.is_relative_to(last.mountpoint) for place in places)
+    }
 
 
 def _mounts_behind(path: Path) -> list[MountRecord]:
