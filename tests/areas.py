@@ -55,7 +55,7 @@ AREAS = {
     "metaserver/commit/": f"metaserver/commit/ {HISTORY}",
     "metaserver/leasing/": LEASES,
     "metaserver/namespace/": HISTORY,
-    "metaserver/search/": "web/test_search web/test_photos web/test_indexer",
+    "metaserver/search/": "metaserver/search/ web/test_search web/test_photos web/test_indexer",
     "metaserver/publiclinks/": "metaserver/publiclinks/ faults/test_links",
     "metaserver/schema/": FORMATS,
     "metaserver/upkeep/": "metaserver/upkeep/ faults/test_damage faults/test_full_disks faults/test_removed_node",
