@@ -1,9 +1,12 @@
 """The words of documents and of queries."""
 
+from itertools import islice, product
+
 import pytest
 from hypothesis import given, strategies
 
 from cloudverge_protocol.searchwords import (
+    SEAM,
     WORDS_MAX,
     bounded_words,
     context_of,
@@ -33,6 +36,17 @@ def matches(text, query):
         ("보일러를 수리", "보일러", ["보일러"]),
         ("यह किताब है", "किताब", ["किताब"]),
         ("invoice_2025-17", "2025-17", ["2025", "17"]),
+        ("Acme™ boiler", "acme boiler", ["Acme", "boiler"]),
+        ("Acme™ boiler", "Acme™ boiler", ["Acme™", "boiler"]),
+        ("Smith² wrote of 80 m²", "smith m2", ["Smith", "m²"]),
+        ("№17 has 5½ rooms", "17 5 rooms", ["17", "5", "rooms"]),
+        (f"Smith{SEAM}2 on CO{SEAM}2", "smith co2", ["Smith", "CO2"]),
+        ("in Baden-\r\nWürttemberg", "württemberg in", ["in", "Württemberg"]),
+        ("in Baden-\nWürttemberg", "Baden-Württemberg", ["Baden", "Württemberg"]),
+        ("an insur\u2010\n  ance¹ pays", "insurance pays", ["insur-ance", "pays"]),
+        ("Heiz\xad\nkessel", "heizkessel", ["Heiz-kessel"]),
+        ("\u2f08口", "人口", ["人口"]),
+        ("ﾎﾞｲﾗｰ", "ボイラー", ["ボイラー"]),
     ],
 )
 def test_a_query_matches_regardless_of_case_accents_and_script(text, query, marked):
@@ -45,7 +59,7 @@ def test_all_words_must_match_and_only_the_last_may_be_unfinished(query):
     assert not matches("new boiler 锅炉", query)
 
 
-@given(strategies.text(max_size=40))
+@given(strategies.text(max_size=40) | strategies.text(f"ab1²™-\n \xad{SEAM}锅\u0301", max_size=12))
 def test_each_text_is_found_by_itself_and_its_terms_need_no_quoting(text):
     assert matches(text, text)
     assert not set("".join(term.word for term in terms_of(text))) & set("'\\ \0:")
@@ -60,6 +74,20 @@ def test_the_context_is_a_short_part_of_a_long_text():
 def test_lists_of_words_are_cut_between_words():
     assert len(indexed_words(" ".join(map(str, range(2 * WORDS_MAX)))).split()) == WORDS_MAX
     assert bounded_words("a\0b  锅炉 cd", 9) == "ab"
+
+
+@pytest.mark.parametrize(("letters", "length"), [("абвг", 12), ("कखगघङ", 8)])
+def test_the_limit_on_words_is_the_same_in_other_scripts(letters, length):
+    text = " ".join(map("".join, islice(product(letters, repeat=length), WORDS_MAX)))
+    assert indexed_words(text) == text
+
+
+def test_a_released_metaserver_accepts_the_longest_list():
+    assert len(indexed_words(" ".join(f"{number:040}" for number in range(WORDS_MAX)))) <= 256 * 1024
+
+
+def test_a_query_still_fits_the_words_that_earlier_releases_have_stored():
+    assert [term.word for term in terms_of(f"Acme™ m² Heiz{SEAM}kessel")] == ["acmetm", "m2", "heizkessel"]
 
 
 def test_hidden_files_and_locks_are_not_indexed():

@@ -83,7 +83,7 @@ async def test_notes_and_headers_count_and_tracked_deletions_do_not(extraction):
         "content.xml": "<text><tracked-changes><p>x</p></tracked-changes>"
         "<p>o<annotation><p>one</p></annotation>ne"
         "<note><note-citation>1</note-citation><p>two</p></note></p></text>",
-        "styles.xml": "<styles><p>Click to edit</p><header><p>three</p></header></styles>",
+        "styles.xml": "<styles><p>Click to edit</p><master-page><header><p>three</p></header></master-page></styles>",
     }
     assert await facts(extraction, "docx", zipped(word)) == Facts("one two three")
     assert await facts(extraction, "odt", zipped(writer)) == Facts("one two three")

@@ -16,7 +16,7 @@ from cloudverge_web.workerpipe import CONFINED
 FOLDER: Final = "/packages"
 MODULES: Final = (
     "cloudverge_web", "cloudverge_protocol", "PIL", "pillow_heif", "_pillow_heif", "pypdfium2",
-    "pypdfium2_raw", "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl",
+    "pypdfium2_raw", "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl", "babel",
 )  # fmt: skip
 # Wheels keep compiled libraries beside their package.
 BESIDE: Final = {

@@ -4,14 +4,12 @@ import codecs
 import re
 import time
 from collections.abc import Iterator
-from contextlib import closing
 from typing import BinaryIO, Final
-
-import pypdfium2
 
 from cloudverge_protocol.typed import encoding_of
 from cloudverge_web.extractor.encodings import legacy_encoding
 from cloudverge_web.extractor.office import ENDINGS, office_text
+from cloudverge_web.extractor.pdftext import pdf_text
 
 CHARS_MAX: Final = 1024 * 1024
 ENOUGH_S: Final = (
@@ -21,7 +19,7 @@ ENOUGH_S: Final = (
 
 def text_of(file: BinaryIO, ending: str) -> str:
     """Raises any exception if the file is damaged or encrypted."""
-    read = _pdf_text if ending == "pdf" else office_text if ending in ENDINGS else _plain_text
+    read = pdf_text if ending == "pdf" else office_text if ending in ENDINGS else _plain_text
     pieces, length, until_s = [], 0, time.process_time() + ENOUGH_S
     for piece in read(file):
         if piece:
@@ -30,14 +28,6 @@ def text_of(file: BinaryIO, ending: str) -> str:
         if length >= CHARS_MAX or time.process_time() > until_s:
             break
     return "".join(pieces)[:CHARS_MAX]
-
-
-def _pdf_text(file: BinaryIO) -> Iterator[str]:
-    with closing(pypdfium2.PdfDocument(file)) as document:
-        for page in document:
-            with closing(page), closing(page.get_textpage()) as text:
-                # PDFium marks a hyphen at the end of a line with one of these.
-                yield text.get_text_range().replace("\ufffe", "").replace("\x02", "") + "\n"
 
 
 def _plain_text(file: BinaryIO) -> Iterator[str]:

@@ -5,17 +5,18 @@ from datetime import date, timedelta
 from decimal import ROUND_HALF_UP, Decimal
 from typing import Final
 
+SYSTEM_DATE: Final = "m/d/yyyy"  # each computer shows it in the way of its country
 # Files do not spell out the formats with these numbers.
 BUILT_IN: Final = {
-    **dict.fromkeys((1, 3, 5, 6, 37, 38), "0"),
-    **dict.fromkeys((2, 4, 7, 8, 39, 40), "0.00"),
-    **dict.fromkeys((*range(14, 18), *range(27, 32), 36, 57, 58), "y-m-d"),
-    **dict.fromkeys((*range(18, 22), 32, 33, 45, 47), "h:mm"),
-    9: "0%",
-    10: "0.00%",
-    22: "y-m-d h:mm",
-    46: "[h]:mm",
-}
+    **dict.fromkeys((3, 5, 6, 37, 38, 41, 42), "#,##0"),
+    **dict.fromkeys((4, 7, 8, 39, 40, 43, 44), "#,##0.00"),
+    **dict.fromkeys((14, *range(27, 32), 36, 57, 58), SYSTEM_DATE),
+    **dict.fromkeys((20, 32), "h:mm"),
+    **dict.fromkeys((21, 33), "h:mm:ss"),
+    1: "0", 2: "0.00", 9: "0%", 10: "0.00%", 11: "0.00E+00", 12: "# ?/?", 13: "# ??/??", 15: "d-mmm-yy", 16: "d-mmm",
+    17: "mmm-yy", 18: "h:mm AM/PM", 19: "h:mm:ss AM/PM", 22: f"{SYSTEM_DATE} h:mm", 45: "mm:ss", 46: "[h]:mm:ss",
+    47: "mm:ss.0", 48: "##0.0E+0",
+}  # fmt: skip
 _LITERALS: Final = re.compile(r'"[^"]*"|[\\_*].|\[(?![hms]+\])[^\]]*\]')
 _CURRENCY: Final = re.compile(r"(?<=\[\$)[^-\]]+|(?<![\[_])[A-Z]{0,2}[$€£¥₹]")
 _AMOUNT: Final = re.compile(

@@ -1,34 +1,41 @@
-"""The text of the files of Microsoft Office and OpenDocument, with notes and headers, but without tracked deletions."""
+"""The text of the files of Microsoft Office, with notes, headers and charts, but without tracked deletions."""
 
 import re
-from collections.abc import Collection, Iterator
+from collections.abc import Iterator, Mapping
 from typing import BinaryIO, Final
 from zipfile import ZipFile
 
+from cloudverge_protocol.searchwords import SEAM
+from cloudverge_web.extractor.cellwords import spellings
+from cloudverge_web.extractor.opendocument import open_document_text
+from cloudverge_web.extractor.sheets import formats_of, is_from_1904
 from cloudverge_web.extractor.zippedxml import events
 
 ENDINGS: Final = ("docx", "docm", "xlsx", "xlsm", "pptx", "ppsx", "odt", "ods", "odp", "odg")
-# The main text comes first, in case the rest is cut off. Templates of slides have only placeholders.
+_TEMPLATES: Final = r"ppt/slide(Masters/slideMaster|Layouts/slideLayout)"
+# The main text comes first, in case the rest is cut off.
 _PARTS: Final = (
     r"word/document|xl/sharedStrings|ppt/slides/slide",
     r"word/(header|footer|footnotes|endnotes|comments)|ppt/notesSlides/notesSlide|xl/comments|\w+/comments/\w+",
-    r"\w+/(charts/chart|diagrams/data|drawings/drawing)",
-    r"xl/worksheets/sheet",
+    rf"xl/workbook|word/numbering|ppt/(commentAuthors|authors)|{_TEMPLATES}",
+    r"\w+/(charts/chart|charts/chartEx|diagrams/data|drawings/drawing)",
+    r"xl/(worksheets|chartsheets)/sheet",
 )
-# ``Fallback`` repeats a text box, and ``rPh`` is a pronunciation.
-_SKIPPED: Final = frozenset({"del", "moveFrom", "Fallback", "rPh"})
+_SKIPPED: Final = frozenset({"del", "moveFrom", "Fallback", "rPh"})  # ``Fallback`` repeats a text box
 _HEADERS: Final = frozenset(page + end for page in ("odd", "even", "first") for end in ("Header", "Footer"))
 _HEADER_CODES: Final = re.compile(r'&("[^"]*"|K[\w+-]{6}|\d+|.)')
-_BREAKS: Final = (
-    frozenset({"p", "br", "cr", "tab", "ptab", "noBreakHyphen", "si", "c", "v", "text"}) | _HEADERS
-)
-_ODF_SKIPPED: Final = frozenset(
-    {"tracked-changes", "note-citation", "binary-data", "ruby-text", "page-number"}
-)
-_ODF_BREAKS: Final = frozenset({"p", "h", "s", "tab", "line-break", "creator", "date", "title", "desc"})
-_ODF_HEADERS: Final = frozenset(
-    end + page for end in ("header", "footer") for page in ("", "-left", "-first")
-)
+_ESCAPE: Final = re.compile("_x(00[0-9A-F]{2})_")  # Excel writes control characters like this
+_TEXTS: Final = frozenset({"t", "text", "author"})
+_BREAKS: Final = _HEADERS | {
+    "p", "br", "cr", "tab", "ptab", "noBreakHyphen", "sym", "footnoteReference", "endnoteReference", "si", "c", "v",
+    "pt", "text", "author",
+}  # fmt: skip
+_OF_FORMULAS: Final = frozenset({"e", "sub", "sup", "num", "den"})
+# The attribute that an element shows. ``textpath`` is a watermark, and ``lvlText`` a label such as "Article %1".
+_SHOWN: Final = {
+    "sheet": "name", "comment": "author", "cmAuthor": "name", "author": "name", "textpath": "string",
+    "listEntry": "val", "lvlText": "val",
+}  # fmt: skip
 
 
 def office_text(file: BinaryIO) -> Iterator[str]:
@@ -36,46 +43,85 @@ def office_text(file: BinaryIO) -> Iterator[str]:
     with ZipFile(file) as archive:
         names = sorted(set(archive.namelist()), key=lambda name: (len(name), name))  # slide9, then slide10
         if "content.xml" in names:
-            yield from _open_document(archive, "content.xml", ("p", "h", "header-decl", "footer-decl"))
-            if "styles.xml" in names:
-                yield from _open_document(archive, "styles.xml", _ODF_HEADERS)
+            yield from open_document_text(archive)
             return
         parts = [name for part in _PARTS for name in names if re.fullmatch(rf"(?i)({part})\d*\.xml", name)]
         if not parts:
             raise ValueError("the archive has no document")
+        reader = _Reader(archive)
         for name in parts:
-            yield from _office_open_xml(archive, name)
+            yield from reader.text(name)
+        yield from (f" {each}" for each in reader.asides)
 
 
-def _office_open_xml(archive: ZipFile, name: str) -> Iterator[str]:
-    inside, is_shared, needs_space = "", False, False
-    for kind, value, attributes in events(archive, name, _SKIPPED):
-        text = ""
-        if kind != "text":
-            inside = value if kind == "start" else ""
-            if value == "c":  # the value of such a cell is only the number of its text
-                is_shared = attributes.get("t") == "s"
-            if needs_space and value in _BREAKS:
-                text, needs_space = " ", False
-        elif inside in ("t", "text") or (inside == "v" and not is_shared):
-            text, needs_space = value.replace("_x000D_", " "), True
-        elif inside in _HEADERS:
-            text, needs_space = _HEADER_CODES.sub(" ", value), True
-        yield text  # also an empty one, so that the caller can stop
+class _Reader:
+    """Reads the parts of one file. ``asides`` are texts that would disturb the context of a match in their place."""
 
+    def __init__(self, archive: ZipFile) -> None:
+        self.asides: dict[str, None] = {}
+        self._archive = archive
+        self._formats, self._is_from_1904 = formats_of(archive), is_from_1904(archive)
+        self._kind, self._format = "n", ""  # of the present cell, or of the values of a chart
+        self._is_raised = self._is_placeholder = self._is_pronunciation = False
 
-def _open_document(archive: ZipFile, name: str, within: Collection[str]) -> Iterator[str]:
-    depth, is_comment, comments = 0, False, list[str]()
-    for kind, value, _ in events(archive, name, _ODF_SKIPPED):
-        if kind == "text":
-            text = value if depth else ""
-        elif value in within:
-            depth, text = depth + (1 if kind == "start" else -1), " "
-        elif value == "annotation":
-            is_comment, text = kind == "start", ""
-        else:
-            text = " " if value in _ODF_BREAKS else ""
-        if is_comment:  # it can be attached in the middle of a word
-            comments.append(text)
-        yield "" if is_comment else text
-    yield from comments
+    def text(self, name: str) -> Iterator[str]:
+        is_template, inside, content, needs_space = re.match(_TEMPLATES, name), "", "", False
+        self._kind, self._format = "n", ""
+        for kind, value, attributes in events(self._archive, name, _SKIPPED):
+            if kind == "text" and inside not in _TEXTS:
+                content += value  # a number can arrive in two pieces
+                continue
+            text = self._run(value) if kind == "text" else self._value(inside, content) if content else ""
+            if kind != "text":
+                inside, content = value if kind == "start" else "", ""
+                text += self._started(value, attributes) if kind == "start" else ""
+                self._is_pronunciation = kind == "start" if value == "rt" else self._is_pronunciation
+                if value in _BREAKS and (text or needs_space):
+                    text += " "
+            if is_template and self._is_placeholder:  # "Click to add a title" is on no slide
+                text = ""
+            needs_space = not text.endswith(" ") if text else needs_space
+            yield text  # also an empty one, so that the caller can stop
+
+    def _started(self, tag: str, attributes: Mapping[str, str]) -> str:
+        match tag:
+            case "c":
+                self._kind = attributes.get("t", "n")
+                self._format = self._formats.get(int(attributes.get("s") or 0), "")
+            case "strCache" | "strLit" | "multiLvlStrCache" | "strDim" | "txData" | "tx":
+                self._kind = "str"
+            case "numCache" | "numLit" | "numDim":
+                self._kind, self._format = "n", ""
+            case "r" | "fld" | "si" | "is" | "sp" | "graphicFrame":
+                self._is_raised = False
+                self._is_placeholder &= tag in ("r", "fld")
+            case "ph":
+                self._is_placeholder = True
+            case "vertAlign":
+                self._is_raised = attributes.get("val") != "baseline"
+            case "rPr":
+                self._is_raised = not attributes.get("baseline", "0").startswith("0")
+        if shown := attributes.get(_SHOWN.get(tag, "")):
+            self.asides[re.sub(r"%\d", " ", shown) if tag == "lvlText" else shown] = None
+        return SEAM * (tag in _OF_FORMULAS)
+
+    def _run(self, text: str) -> str:
+        text = _ESCAPE.sub(lambda found: chr(int(found[1], 16)), text)
+        if self._is_pronunciation:
+            self.asides[text] = None
+            return ""
+        return f"{SEAM}{text}{SEAM}" if self._is_raised else text
+
+    def _value(self, tag: str, content: str) -> str:
+        if tag in _HEADERS:
+            return _HEADER_CODES.sub(" ", content)
+        if tag == "formatCode":
+            self._format = content
+        # The value of a cell of the kind s is only the number of its text.
+        if tag not in ("v", "pt") or self._kind == "s" or content.isspace():
+            return ""
+        if self._kind != "n":
+            return {"0": "FALSE", "1": "TRUE"}.get(content, content) if self._kind == "b" else content
+        shown, *others = spellings(content, self._format, is_from_1904=self._is_from_1904)
+        self.asides.update((each, None) for each in others if each != shown)
+        return shown

@@ -75,33 +75,39 @@ def _after(last: range, repeated: str | None) -> range:
     return range(last.stop, last.stop + int(repeated or 1))
 
 
+def formats_of(archive: ZipFile) -> dict[int, str]:
+    """The number formats of an xlsx file, by the number of a cell's style."""
+    own = {int(each["numFmtId"]): each["formatCode"] for each in _all(archive, "styles.xml", "numFmt")}
+    formats, styles = BUILT_IN | own, _all(archive, "styles.xml", "xf")
+    return dict(enumerate(formats.get(int(each.get("numFmtId", 0)), "") for each in styles))
+
+
+def is_from_1904(archive: ZipFile) -> bool:
+    """Whether an xlsx file counts its days as old Macs did."""
+    return any(each.get("date1904") in ("1", "true") for each in _all(archive, "workbook.xml", "workbookPr"))
+
+
+def _all(archive: ZipFile, part: str, tag: str) -> list[Mapping[str, str]]:
+    if f"xl/{part}" not in archive.namelist():
+        return []
+    found = events(archive, f"xl/{part}", ("cellStyleXfs", "dxfs", "extLst"))
+    return [attributes for kind, value, attributes in found if (kind, value) == ("start", tag)]
+
+
 class _Workbook:
     """An xlsx file. Its cells refer to texts and number formats in other parts."""
 
     def __init__(self, archive: ZipFile) -> None:
         self._archive = archive
         self._texts, self._further_texts = list[str](), self._shared_texts()
-        formats = BUILT_IN | {
-            int(each["numFmtId"]): each["formatCode"] for each in self._all("styles.xml", "numFmt")
-        }
-        self._formats = dict(
-            enumerate(formats.get(int(each.get("numFmtId", 0)), "") for each in self._all("styles.xml", "xf"))
-        )
-        self._is_from_1904 = any(
-            each.get("date1904") in ("1", "true") for each in self._all("workbook.xml", "workbookPr")
-        )
+        self._formats, self._is_from_1904 = formats_of(archive), is_from_1904(archive)
 
     def cells(self) -> Iterator[Cell]:
-        parts = {each["Id"]: each["Target"] for each in self._all("_rels/workbook.xml.rels", "Relationship")}
-        for sheet in self._all("workbook.xml", "sheet"):
+        relations = _all(self._archive, "_rels/workbook.xml.rels", "Relationship")
+        parts = {each["Id"]: each["Target"] for each in relations}
+        for sheet in _all(self._archive, "workbook.xml", "sheet"):
             if sheet.get("state", "visible") == "visible":
                 yield from self._cells_of(sheet["name"], posixpath.join("/xl", parts[sheet["id"]])[1:])
-
-    def _all(self, part: str, tag: str) -> list[Mapping[str, str]]:
-        if f"xl/{part}" not in self._archive.namelist():
-            return []
-        found = events(self._archive, f"xl/{part}", ("cellStyleXfs", "dxfs", "extLst"))
-        return [attributes for kind, value, attributes in found if (kind, value) == ("start", tag)]
 
     def _cells_of(self, sheet: str, part: str) -> Iterator[Cell]:
         row, column, inside = 0, 0, ""
