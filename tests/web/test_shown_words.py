@@ -6,7 +6,7 @@ from contextlib import aclosing
 import pytest
 
 from cloudverge_protocol.searchwords import context_of, indexed_words, terms_of
-from cloudverge_web.extraction import Extraction
+from cloudverge_web.extraction import Extraction, Facts
 from cloudverge_web.extractor.cellwords import spellings
 from cloudverge_web.extractor.documents import text_of
 from cloudverge_web.sandbox import Sandbox
@@ -173,3 +173,12 @@ def test_an_open_document_is_found_by_its_charts_fields_sheets_and_templates():
     }
     seen = ["Budget", "Lindqvist", "Agreed", "Smith", "boiler", "Confidential", "Turnover"]
     check("ods", zipped(parts), seen, ["Table1", "secret", "ler", "Click"])
+
+
+@pytest.mark.trio
+@needs("bwrap")
+async def test_a_form_of_adobes_designer_is_read_although_pdfium_warns_of_it(tmp_path):
+    field = "/Subtype/Widget/DA(/F 9 Tf)/FT/Tx/T(name)/V(Lindqvist)"
+    files = Stored(drawn("(Applicant) Tj", field, fields="7 0 R]/XFA[(template) 6 0 R"))
+    async with aclosing(Extraction(Sandbox(tmp_path / "cluster"))) as extraction:
+        assert await extraction.facts(files, b"a.pdf", files.inode) == Facts("applicant lindqvist")
