@@ -10,7 +10,7 @@ from pathlib import Path
 
 # The keys are beginnings of paths after ``tests/``. The empty key holds for every run.
 DEBIAN = {
-    "": "chromium-headless-shell dbus-daemon e2fsprogs gocryptfs",
+    "": "chromium-headless-shell dbus-daemon e2fsprogs",
     "cli/desktop/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
     "csi/test_kubernetes": "containerd runc busybox-static",
     "csi/test_podman": "podman runc busybox-static",
