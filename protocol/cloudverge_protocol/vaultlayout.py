@@ -1,4 +1,4 @@
-"""The names in the folder of a vault. ``cv vault`` creates them, and the page recognises a vault by them.
+"""The names in the folder of a vault. ``cv vault`` creates them, and the servers recognise a vault by them.
 
 NAME.vault/
     encrypted/           an ordinary folder of gocryptfs, with gocryptfs.conf
@@ -15,3 +15,4 @@ CONFIG: Final = "gocryptfs.conf"  # in ENCRYPTED
 RECOVERY_CONFIG: Final = "recovery.conf"
 LOCK: Final = "lock"
 WRITER: Final = "writer "
+LOG_DETAIL: Final = "vault"  # of the line that stands for the changes in a vault on a brief page of the log

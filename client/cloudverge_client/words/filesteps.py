@@ -11,6 +11,7 @@ from typing import Final
 from cloudverge_client.account.answers import LogEntry
 from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.moments import moment_of
+from cloudverge_protocol.vaultlayout import LOG_DETAIL
 
 TOGETHER_S: Final = 120.0  # a file that is being written gets a line each minute
 SAVE_S: Final = 5.0  # for which a save may leave a name without a file
@@ -74,6 +75,9 @@ class _Folding:
                 self._arrive(step, "restored" if "restored" in details else "added")
             case "wrote" | "changed" if entry.path in self._unnamed:
                 pass
+            case "wrote" if details == [LOG_DETAIL]:
+                step.verb = "changed a vault"
+                self.steps.append(step)
             case "wrote":
                 self._write(step)
             case "changed":

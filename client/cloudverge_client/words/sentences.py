@@ -15,7 +15,7 @@ from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.translation import N_, _, grouped, ngettext
 
 _TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
-_ALTERNATING: Final = {"added", "changed", "adjusted"}  # as in a copy over an older one
+_ALTERNATING: Final = {"added", "changed", "adjusted", "changed a vault"}  # as in a copy over an older one
 _NAME: Final = "\0"  # holds the place of the name in a sentence; no path contains it
 # What was done, and the same for several objects in a folder.
 _ADDED: Final = N_("added %(what)s"), N_("added %(what)s to %(folder)s")
@@ -131,6 +131,8 @@ def _continues(last: Step, step: Step) -> bool:
         step.source == last.path or (step.verb == "moved" and _folder([last]) != _folder([step]))
     ):
         return False
+    if step.verb == "changed a vault" and step.path != last.path:
+        return False
     return step.first_s - last.last_s <= TOGETHER_S
 
 
@@ -189,6 +191,10 @@ def _of_one(step: Step, verb: str) -> tuple[str, str]:
             return _("moved %(what)s to the top folder", what=_NAME), step.source
         case "replaced" if step.source:
             return _("replaced %(what)s with %(name)s", what=_NAME, name=step.source), step.path
+        case "changed a vault" if step.path:
+            return _("changed the vault %(name)s", name=_NAME), step.path
+        case "changed a vault":  # a guest's shared folder is the vault
+            return _("changed %(what)s", what=_NAME), _("the shared vault")
         case "saved":
             return _("saved %(what)s", what=_NAME), step.path
     what = _("the folder %(name)s", name=_NAME) if step.is_folder else _NAME

@@ -146,7 +146,7 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
         limit: Annotated[int, Query(ge=1, le=LIMIT_MAX)] = 100,
         brief: bool = False,
     ) -> LogOut:
-        """The changes, the newest first; ``brief``: of very many that were made at once, only the last ones."""
+        """The changes, the newest first; ``brief``: of very many at once only the last ones, and a vault as one."""
         return await log.page(_person(request), Asked(InodeId(ino), below, before, limit, brief))
 
     @router.get("/v1/recent", responses=_REFUSALS | problems(400, 403))

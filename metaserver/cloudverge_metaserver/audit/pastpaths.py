@@ -125,6 +125,10 @@ class Whereabouts:
             self._parents.update((InodeId(ino), InodeId(parent)) for ino, parent in rows)
             level = {parent for ino in level if (parent := self._parents[ino]) not in self._parents}
 
+    def parent(self, ino: InodeId) -> InodeId:
+        """The folder of ``ino``, or NOWHERE. Call ``learn_parents`` first."""
+        return self._parents.get(ino, NOWHERE)
+
     def is_below(self, ino: InodeId, folder: InodeId) -> bool:
         """Whether ``ino`` is ``folder`` or below it. Call ``learn_parents`` first."""
         return folder in self.upwards(ino)
@@ -133,7 +137,7 @@ class Whereabouts:
         """``ino`` and the folders above it. Call ``learn_parents`` first."""
         for _ in range(DEPTH_MAX):
             yield ino
-            above = self._parents.get(ino, NOWHERE)
+            above = self.parent(ino)
             if above in (ino, NOWHERE):
                 return
             ino = above

@@ -25,6 +25,7 @@ from cloudverge_metaserver.audit.pastpaths import NOWHERE, Moment, Whereabouts
 from cloudverge_metaserver.audit.recent import RecentOut, recent_files
 from cloudverge_metaserver.audit.recorder import Auditor
 from cloudverge_metaserver.audit.successors import Succession, SuccessorsOut
+from cloudverge_metaserver.audit.vaultchanges import Row, VaultChanges
 from cloudverge_metaserver.database.authors import authors_of
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -110,7 +111,10 @@ class LogOut(pydantic.BaseModel):
 
 @dataclass(frozen=True)
 class Asked:
-    """A request for a page. ``before`` 0: the newest lines. ``is_brief``: with only the end of each long run."""
+    """A request for a page. ``before`` 0: the newest lines.
+
+    ``is_brief``: with only the end of each long run, and with each vault as one thing.
+    """
 
     ino: InodeId
     below: bool
@@ -139,7 +143,7 @@ class AuditLog:
                 await where.learn_parents([ino])
                 if not where.is_below(ino, identity.root):
                     raise Refused(Code.NOT_FOUND, "there is no such file or folder")
-            reading = _Reading(connection, identity, where)
+            reading = _Reading(connection, identity, where, VaultChanges(connection, identity, where))
             return await reading.page(ino, asked)
 
     async def recent(self, identity: Identity, limit: int) -> RecentOut:
@@ -208,6 +212,7 @@ class _Reading:
     connection: Connection
     identity: Identity
     where: Whereabouts
+    vaults: VaultChanges
     reached: int | None = None
 
     async def page(self, ino: InodeId, asked: Asked) -> LogOut:
@@ -232,6 +237,8 @@ class _Reading:
         for _ in range(0, SCANNED_MAX, PAGE):
             some = await self._some(ino, asked.below, before)
             wanted = await self._wanted(some, ino, asked.below)
+            if asked.is_brief:
+                wanted = await self.vaults.thinned(wanted)
             following = some[-1]["n"] if len(some) == PAGE else None
             async with aclosing(self._visible(wanted)) as visible:
                 async for row, line in visible:
@@ -280,14 +287,17 @@ class _Reading:
 
     async def _lines(self, rows: Sequence[asyncpg.Record]) -> list[tuple[asyncpg.Record, LogLine]]:
         """The lines that the caller may see, in order."""
+        told = [self.vaults.as_told(row) for row in rows]
         await self.where.learn(
             Moment(each, row["n"])
-            for row in rows
+            for row in told
             for each in (*_touched(row)[1:], *(() if row["name"] is not None else (row["ino"],)))
         )
-        return [(row, line) for row in rows if (line := self._line(row)) is not None]
+        return [
+            (row, line) for row, line in zip(rows, map(self._line, told), strict=True) if line is not None
+        ]
 
-    def _line(self, row: asyncpg.Record) -> LogLine | None:
+    def _line(self, row: Row) -> LogLine | None:
         path, detail = self._path(row), row["detail"]
         if row["action"] == "renamed":
             old = self._path_of(row, row["parent"], row["name"])
@@ -312,7 +322,7 @@ class _Reading:
             ino=shown_ino(self.identity, row["ino"]),
         )
 
-    def _path(self, row: asyncpg.Record) -> bytes | None:
+    def _path(self, row: Row) -> bytes | None:
         """The path after the change."""
         if row["new_parent"] is not None:
             return self._path_of(row, row["new_parent"], row["new_name"])
@@ -323,7 +333,7 @@ class _Reading:
         named = self.where.named(Moment(row["ino"], row["n"]))
         return self._path_of(row, *named) if named else None
 
-    def _path_of(self, row: asyncpg.Record, folder: InodeId, name: bytes) -> bytes | None:
+    def _path_of(self, row: Row, folder: InodeId, name: bytes) -> bytes | None:
         names = self.where.path(Moment(folder, row["n"]), name, self.identity.root)
         return None if names is None else b"/".join(names)
 
@@ -355,6 +365,6 @@ class _Reading:
         return bool(row["prev"] == linked_back and linked_on == row["hash"])
 
 
-def _touched(row: asyncpg.Record) -> list[InodeId]:
+def _touched(row: Row) -> list[InodeId]:
     """The inode and the folders of a line."""
     return [row["ino"], *(each for each in (row["parent"], row["new_parent"]) if each not in (None, NOWHERE))]

@@ -9,6 +9,8 @@ from typing import Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.audit import folderindex
+from cloudverge_metaserver.audit.pastpaths import Whereabouts
+from cloudverge_metaserver.audit.vaultchanges import VaultChanges
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import ListedFile, ListedOut, listed_by_number
 from cloudverge_protocol.ids import ID_MAX
@@ -34,12 +36,17 @@ class RecentOut(ListedOut):
 
 
 async def recent_files(connection: Connection, identity: Identity, limit: int) -> RecentOut:
-    """Those below the caller's root, the newest first. Hidden files and folders are left out."""
+    """Those below the caller's root, the newest first. Hidden files are left out, and a vault is one entry."""
     files, paths, times, before = list[ListedFile](), dict[int, str](), dict[int, float](), ID_MAX
+    vaults = VaultChanges(connection, identity, Whereabouts(connection, identity.space))
     for _ in range(0, SCANNED_MAX, PAGE):
         numbers = await folderindex.candidates(connection, identity.space, identity.root, before, PAGE)
         rows = await connection.fetch(_FILES, identity.space, numbers)
-        if new := {ino: at.timestamp() for ino, at in rows if ino not in times}:
+        shown, new = await vaults.shown_for([ino for ino, _at in rows]), dict[int, float]()
+        for ino, at in rows:
+            if ino in shown and shown[ino] not in times:
+                new.setdefault(shown[ino], at.timestamp())
+        if new:
             listed = await listed_by_number(connection, identity, list(new))
             files += [each for each in listed.files if not _is_hidden(bytes.fromhex(each.path_hex))]
             times |= new

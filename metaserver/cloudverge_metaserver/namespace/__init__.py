@@ -4,5 +4,6 @@ Reading order: ``read`` (TREE and LOAD) with ``listings``, ``treewalk`` (selects
 ``singlerows`` and ``past`` (earlier states) with ``guestreading`` and ``missingfiles``;
 ``versions`` with ``trashentries`` and ``deletedtrees``; ``changedby``; ``feed`` (changes
 since a point in the oplog) with ``feedfilter`` (the same for a session confined to one folder, pure); ``paths``;
-``finding`` with ``nameindex`` and ``following``; ``itemholders`` (the files of shares, links and favourites).
+``finding`` with ``nameindex``, ``vaults`` and ``following``;
+``itemholders`` (the files of shares, links and favourites).
 """

@@ -1,6 +1,7 @@
 """Lists for the page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
 
-All are of the committed namespace, and of what lies below the caller's root.
+All are of the committed namespace, and of what lies below the caller's root. The lists by words and by time leave out
+what is in a vault.
 """
 
 from collections.abc import Sequence
@@ -23,7 +24,8 @@ from cloudverge_metaserver.namespace.paths import (
     shown_ino,
     shown_names,
 )
-from cloudverge_protocol.ids import ID_MAX, ROOT_INODE
+from cloudverge_metaserver.namespace.vaults import IS_VAULT, in_vaults
+from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, SpaceId
 from cloudverge_protocol.typed import words_of
 
 LISTED_MAX: Final = 10_000  # files that a request may ask for
@@ -59,14 +61,14 @@ _NEWEST: Final = f"""
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
     ) d limit $5
 """  # noqa: S608
-# The same for the files below the folder $6. It reads only that folder, but all of it.
+# The same for the files below the folder $6. It reads only that folder, but all of it except vaults.
 _NEWEST_BELOW: Final = f"""
     with recursive below(parent, name, ino, kind) as (
         select 0::bigint, ''::bytea, $6::bigint, 16384
         union all
         select d.* from below b cross join lateral (
             select parent, name, ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-        ) d where b.kind = 16384
+        ) d where b.kind = 16384 and not {IS_VAULT.format("b.ino")}
     )
     select {_COLUMNS} from below d {_INODE}
     where d.kind = 32768 and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
@@ -141,25 +143,19 @@ class Finding:
     ) -> ListedOut:
         """Up to ``limit`` files and folders below the folder ``ino`` whose name contains each word of ``text``."""
         space, most = identity.space, _candidates(identity, ino, limit)
-        words = [each.encode(errors="surrogateescape") for each in words_of(text)]
-        words = words or [folded_name(text.encode(errors="surrogateescape"))]
         async with self._database.connection() as connection:
             await check_epoch(connection, identity)
         is_indexed = await self._index.catch_up(space)
         async with self._database.snapshot() as connection:
-            rows = []
-            if not is_indexed:
-                typed = text.encode(errors="surrogateescape").split()
-                rows = await connection.fetch(_UNINDEXED, space, typed or words, most)
-            if grams := grams_of(space, words):
-                await connection.execute(
-                    "set local enable_bitmapscan = on"
-                )  # the only way to read this index
-                rows += await connection.fetch(_BY_GRAMS, space, words, most, grams)
-                await connection.execute("set local enable_bitmapscan = off")
-            else:
-                rows += await connection.fetch(_BY_SHORT_WORDS, space, words, most)
-            found = await _placed(connection, identity, rows, limit, await _way_to(connection, identity, ino))
+            way = await _way_to(connection, identity, ino)
+            rows = await _named(connection, space, text, most, is_indexed=is_indexed)
+            found = await _placed(connection, identity, rows, limit, way)
+            if (
+                len(found) <= limit and most <= len(rows) < CANDIDATES_MAX
+            ):  # names in vaults have filled the list
+                most = CANDIDATES_MAX
+                rows = await _named(connection, space, text, most, is_indexed=is_indexed)
+                found = await _placed(connection, identity, rows, limit, way)
         return _listed(found, limit, is_indexed and len(rows) < most)
 
     async def newest(
@@ -231,7 +227,25 @@ class Finding:
 async def listed_by_number(connection: Connection, identity: Identity, inos: Sequence[int]) -> ListedOut:
     """Those of these inodes that lie below the caller's root, in the same order."""
     rows = await connection.fetch(_NUMBERED, identity.space, inos)
-    return _listed(await _placed(connection, identity, rows, len(rows), []), len(rows), True)
+    found = await _placed(connection, identity, rows, len(rows), [], with_vaults=True)
+    return _listed(found, len(rows), True)
+
+
+async def _named(
+    connection: Connection, space: SpaceId, text: str, most: int, *, is_indexed: bool
+) -> list[asyncpg.Record]:
+    """The names in the whole space that contain each word of ``text``."""
+    typed, rows = text.encode(errors="surrogateescape"), []
+    words = [each.encode(errors="surrogateescape") for each in words_of(text)] or [folded_name(typed)]
+    if not is_indexed:
+        rows = await connection.fetch(_UNINDEXED, space, typed.split() or words, most)
+    if grams := grams_of(space, words):
+        await connection.execute("set local enable_bitmapscan = on")  # the only way to read this index
+        rows += await connection.fetch(_BY_GRAMS, space, words, most, grams)
+        await connection.execute("set local enable_bitmapscan = off")
+    else:
+        rows += await connection.fetch(_BY_SHORT_WORDS, space, words, most)
+    return rows
 
 
 def _candidates(identity: Identity, ino: int, wanted: int) -> int:
@@ -248,7 +262,13 @@ async def _way_to(connection: Connection, identity: Identity, ino: int) -> list[
 
 
 async def _placed(
-    connection: Connection, identity: Identity, rows: list[asyncpg.Record], limit: int, way: list[bytes]
+    connection: Connection,
+    identity: Identity,
+    rows: list[asyncpg.Record],
+    limit: int,
+    way: list[bytes],
+    *,
+    with_vaults: bool = False,
 ) -> _Placed:
     """The first rows that lie below the path ``way``. They are more than ``limit`` if there are so many."""
     folders: dict[int, list[bytes] | None] = {}
@@ -257,7 +277,8 @@ async def _placed(
         part = rows[start : start + FOUND_MAX]
         if new := list({row["parent"] for row in part} - folders.keys()):
             above = await shown_names(connection, identity, new)
-            folders |= {ino: above.get(ino) for ino in new}
+            hidden = set() if with_vaults else await in_vaults(connection, identity, above)
+            folders |= {ino: None if ino in hidden else above.get(ino) for ino in new}
         for row in part:
             if (names := folders[row["parent"]]) is not None and names[: len(way)] == way:
                 found[b"/".join((*names, row["name"]))] = row
