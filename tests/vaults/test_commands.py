@@ -96,6 +96,18 @@ def test_creating_replaces_nothing_and_gives_no_key_to_the_servers(mount, vaults
     assert (vaults.key_file.read_text(), new.exists(), os.listdir(mount.path)) == (key, False, before)
 
 
+def test_a_failed_creation_leaves_no_key_file_that_blocks_the_next_one(cluster, vaults):
+    mount = cluster.mount()
+    read_only = cluster.mount("-o", "ro", user=mount.user)
+    done = vaults.attempt("create", read_only / NAME, "--key-file", vaults.key_file, "--yes")
+    assert (done.returncode, "recovery key is in" in done.stderr, vaults.key_file.exists()) == (
+        1,
+        False,
+        False,
+    )
+    vaults.create(mount)
+
+
 def test_the_decrypted_files_are_never_shown_inside_a_mount(mount, vaults):
     (vaults.folder / "link").symlink_to(mount.path)
     (vaults.folder / "dangling").symlink_to(mount / "plain")

@@ -4,12 +4,14 @@ import errno
 import os
 import signal
 import socket
-from contextlib import suppress
+import sqlite3
+import subprocess
+from contextlib import closing, contextmanager, suppress
 
 import pytest
 
 from cloudverge_host.mounts import mounted_at
-from tests.fixtures.cluster import SHORT_LEASE, wait_until
+from tests.fixtures.cluster import SHORT_LEASE, program, wait_until
 from tests.vaults.conftest import NAME
 
 
@@ -37,6 +39,61 @@ def test_a_second_device_is_told_who_writes_and_reads_each_append(pair, vaults):
     with pytest.raises(OSError) as refusal:
         append(reader / "log", "at once\n")
     assert refusal.value.errno == errno.EROFS
+
+
+@contextmanager
+def shown_by_a_program(path):
+    with path.open("rb") as file:
+        file.read()
+        viewer = subprocess.Popen(["sleep", "600"], stdin=file)
+    try:
+        yield f"sleep (process {viewer.pid})"
+    finally:
+        viewer.kill()
+        viewer.wait()
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("is_same_device", [False, True])
+def test_the_status_names_only_the_program_that_keeps_a_saved_file_unreadable(pair, vaults, is_same_device):
+    vaults.create(pair.ann)
+    mount = pair.ann if is_same_device else pair.bob
+    writer, reader = vaults.open(pair.ann), vaults.open(mount, expect="read-only")
+    (writer / "folder").mkdir()
+    for name in ("log", "folder/notes"):
+        (writer / name).write_text("old\n")
+    with shown_by_a_program(reader / "log"), shown_by_a_program(reader / "folder/notes") as viewer:
+        append(writer / "log", "more\n")
+        (writer / "folder/notes").write_text("new\n")
+        wait_until(lambda: vaults.record(reader).must_close == viewer, 30, "the keeper names the viewer")
+        assert f"until {viewer} has closed it" in program("cv", "status", mount.path)
+        assert (reader / "log").read_text() == "old\nmore\n"
+        with pytest.raises(OSError, match="Input/output error"):
+            (reader / "folder/notes").read_text()
+    wait_until(lambda: not vaults.record(reader).must_close, 30, "the keeper names no program")
+    assert (reader / "folder/notes").read_text() == "new\n"
+
+
+@pytest.mark.slow
+def test_a_reader_is_advised_to_read_databases_with_at_which_gives_one_state(pair, vaults):
+    vaults.create(pair.ann)
+    writer = vaults.open(pair.ann)
+    done = vaults.attempt("open", pair.bob / NAME, vaults.folder / "reader")
+    assert "read databases with --at" in done.stderr
+    with closing(sqlite3.connect(writer / "db", isolation_level=None)) as writing:
+        writing.executescript(
+            "create table t(id integer primary key, amount, note);"
+            "with recursive n(i) as (select 1 union all select i + 1 from n where i < 1000)"
+            "insert into t select i, 100, randomblob(1500) from n"
+        )
+        pair.ann.sync()
+        past = vaults.open(pair.bob, "--at", "now", expect="read-only")
+        with closing(sqlite3.connect(past / "db")) as reading:
+            rows = reading.execute("select amount from t order by id")
+            first = rows.fetchmany(10)
+            writing.execute("update t set amount = amount + iif(id = 1, -50, 50) where id in (1, 1000)")
+            pair.ann.sync()
+            assert first + rows.fetchall() == [(100,)] * 1000
 
 
 def test_devices_that_take_turns_keep_all_lines(pair, vaults):

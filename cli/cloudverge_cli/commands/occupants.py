@@ -5,6 +5,7 @@ Only /proc is read, because accessing the mount itself could wait for a server t
 
 import os
 from collections.abc import Iterator, Sequence
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -26,6 +27,20 @@ def occupants_of_shares(mountpoints: Sequence[Path]) -> str:
     return _listed(_programs_in(mountpoints)) if mountpoints else ""
 
 
+def programs_with(files: Sequence[Path]) -> str:
+    """The programs other than this one that use one of these files, for a message that names no file."""
+    paths, found = set(map(str, files)), []
+    for process in _processes():
+        with suppress(OSError):
+            if process.name != str(os.getpid()) and any(path in paths for _, path in _uses(process)):
+                found.append(clean(_name_of(process)))
+    return _listed(found)
+
+
+def _name_of(process: Path) -> str:
+    return f"{(process / 'comm').read_text(errors='backslashreplace').strip()} (process {process.name})"
+
+
 def _programs_in(mountpoints: Sequence[Path]) -> list[str]:
     starts = tuple(f"{each}/" for each in mountpoints)
     return [said for process in _processes() if (said := _in_words(process, starts))]
@@ -45,8 +60,7 @@ def _in_words(process: Path, starts: tuple[str, ...]) -> str:
     try:
         for use, path in _uses(process):
             if f"{path}/".startswith(starts):
-                name = (process / "comm").read_text(errors="backslashreplace").strip()
-                return clean(f"{name} (process {process.name}) {use.format(path)}")
+                return clean(f"{_name_of(process)} {use.format(path)}")
     except OSError:
         pass
     return ""

@@ -11,6 +11,7 @@ from cloudverge_cli.commands import prompts
 from cloudverge_cli.commands.flags import Yes
 from cloudverge_cli.commands.indexer import keep_indexer_out
 from cloudverge_cli.commands.inmount import ask_about, located
+from cloudverge_cli.commands.occupants import programs_with
 from cloudverge_cli.commands.past import state_arguments
 from cloudverge_cli.commands.syncing import synced
 from cloudverge_cli.commands.tables import say
@@ -28,7 +29,7 @@ from cloudverge_mount.process.daemon import in_background
 from cloudverge_mount.process.openvaults import VaultState, all_vaults, is_vault_at
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.vaultlayout import ENCRYPTED, SUFFIX
+from cloudverge_protocol.vaultlayout import ENCRYPTED, RECOVERY_CONFIG, SUFFIX
 
 ANSWER_WITHIN_S: Final = 10.0
 NOBODY_CAN_RESET: Final = (
@@ -38,6 +39,10 @@ NOBODY_CAN_RESET: Final = (
 OFFLINE_QUESTION: Final = (
     "This device is offline, so it cannot know whether another one writes to the vault. If both change a file, you "
     "get two versions of it.\nWrite anyway?"
+)
+READER_LIMITS: Final = (
+    "locks and events of the writer do not reach this folder: read databases with --at, and reload in programs that "
+    'watch files. If a file gives "Input/output error", cv status names the program that must close it'
 )
 
 Vault = Annotated[
@@ -110,14 +115,25 @@ def create_vault(
     passphrase, key = _new_passphrase("passphrase", from_stdin=from_stdin), keys.new_recovery_key()
     if key_file is None:
         _have_key_copied(key)
+        keys.create(path, passphrase, key)
     else:
-        write_atomically(key_file, f"{key}\n".encode())
-        say(f"the recovery key is in {key_file}")
-    keys.create(path, passphrase, key)
+        _create_with_key_file(path, passphrase, key, key_file)
     synced(mount)
     typer.echo(
         clean(f"the vault {path} is created: cv vault open shows its files in a folder of your choice")
     )
+
+
+def _create_with_key_file(path: Path, passphrase: str, key: str, key_file: Path) -> None:
+    """The key is stored first, so that no vault lacks it. A key that opens nothing would block the next attempt."""
+    write_atomically(key_file, f"{key}\n".encode())
+    try:
+        keys.create(path, passphrase, key)
+    finally:
+        if (path / RECOVERY_CONFIG).exists():
+            say(f"the recovery key is in {key_file}")
+        else:
+            key_file.unlink()
 
 
 def _have_key_copied(key: str) -> None:
@@ -163,15 +179,21 @@ def open_vault(
     secret = gocryptfs.SecretPipe()
     opening = Opening(mount, path, source, folder, config, secret, why_read_only, offline)
     lock = VaultLock(path, f"{mount.user} on {socket.gethostname()}", lambda: _progress(mount)["is_away"])
-    keeper = Keeper(opening, lock, lambda: _progress(mount).get("changed_open_files", []))
+    keeper = Keeper(opening, lock, lambda: _progress(mount).get("changed_open_files", []), programs_with)
     in_background(
         lambda announcer: keeper.run(announcer.mounted),
         secret.read_fd,
         lambda: secret.feed(lambda: _secret(recover=recover, from_stdin=from_stdin)),
     )
+    _tell_opened(folder, is_present=not at)
+
+
+def _tell_opened(folder: Path, *, is_present: bool) -> None:
     for record in all_vaults():
         if record.folder == str(folder):
             typer.echo(clean(record.in_words()))
+            if record.state is VaultState.READ_ONLY and is_present:
+                say(READER_LIMITS)
 
 
 @vault.command("close")

@@ -4,5 +4,5 @@ All cryptography is that of gocryptfs. This package adds a recovery key, and let
 because two writers damage a file of gocryptfs. Decision 0055 has the reasons.
 
 Reading order: gocryptfs (the program), keys (the two configurations), lock (the right to write), hiddenfiles (conflict
-copies), keeper (the process that stays with an open vault).
+copies), stalefiles (what a reader cannot read), keeper (the process that stays with an open vault).
 """

@@ -10,6 +10,7 @@ import select
 import shutil
 import signal
 import socket
+import stat
 import subprocess
 import tempfile
 import threading
@@ -18,7 +19,7 @@ from collections import deque
 from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager, suppress
 from pathlib import Path
-from typing import Final
+from typing import Final, NamedTuple
 
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.emptymountpoint import guarded
@@ -116,6 +117,16 @@ class SecretPipe:
         return any(events & select.POLLIN for _, events in waiting.poll())
 
 
+class OpenFile(NamedTuple):
+    """An encrypted file that gocryptfs has open. It has one descriptor for each time that a program has opened it."""
+
+    descriptor: int
+    path: Path
+    device: int
+    inode: int
+    ctime_ns: int
+
+
 class Decrypting:
     """A running gocryptfs that shows ``encrypted`` at ``folder``. It dies with the thread that has started it."""
 
@@ -170,11 +181,22 @@ class Decrypting:
 
     def has_open(self, device: int, inodes: Collection[int]) -> bool:
         """Whether one of these encrypted files is open in gocryptfs."""
-        for descriptor in Path(f"/proc/{self._process.pid}/fd").glob("*") if inodes else ():
+        return bool(inodes) and any(
+            each.device == device and each.inode in inodes for each in self.open_files()
+        )
+
+    def open_files(self) -> list[OpenFile]:
+        """Waits if their mount does."""
+        files = []
+        for link in Path(f"/proc/{self._process.pid}/fd").glob("*"):
             with suppress(OSError):
-                if (found := descriptor.stat()).st_dev == device and found.st_ino in inodes:
-                    return True
-        return False
+                if stat.S_ISREG((found := link.stat()).st_mode):
+                    files.append(
+                        OpenFile(
+                            int(link.name), link.readlink(), found.st_dev, found.st_ino, found.st_ctime_ns
+                        )
+                    )
+        return files
 
     def exit_code(self) -> int | None:
         """None while gocryptfs runs. It ends by itself after an unmount."""

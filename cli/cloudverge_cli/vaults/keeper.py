@@ -8,7 +8,7 @@ import os
 import signal
 import threading
 import time
-from collections.abc import Callable
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from dataclasses import dataclass
 from enum import Enum, auto
@@ -20,6 +20,7 @@ from msgspec.structs import replace
 from cloudverge_cli.vaults.gocryptfs import Decrypting, SecretPipe
 from cloudverge_cli.vaults.hiddenfiles import HiddenFiles
 from cloudverge_cli.vaults.lock import Finding, Hold, VaultLock
+from cloudverge_cli.vaults.stalefiles import StaleFiles
 from cloudverge_host.processes import start_time
 from cloudverge_mount.process.openvaults import VaultRecord, VaultState, publish, withdraw
 from cloudverge_mount.process.runningmounts import MountRecord, is_alive
@@ -74,12 +75,20 @@ def _in_thread(work: Callable[[], None]) -> threading.Thread:
 
 
 class Keeper:
-    """``run`` returns when the vault is closed. ``changed_open_files`` asks the mount for that key of its status."""
+    """``run`` returns when the vault is closed.
+
+    ``changed_open_files`` asks the mount for that key of its status. For ``programs_with``, see ``StaleFiles``.
+    """
 
     def __init__(
-        self, opening: Opening, lock: VaultLock, changed_open_files: Callable[[], list[int]]
+        self,
+        opening: Opening,
+        lock: VaultLock,
+        changed_open_files: Callable[[], list[int]],
+        programs_with: Callable[[Sequence[Path]], str],
     ) -> None:
         self._opening, self._lock, self._changed_open_files = opening, lock, changed_open_files
+        self._programs_with, self._must_close = programs_with, ""
         self._latest = Finding(Hold.UNSURE), _now_s()
         self._is_writer = self._is_open = self._must_end = False
         self._device = 0
@@ -123,6 +132,8 @@ class Keeper:
             self._check(gocryptfs)
             _in_thread(lambda: self._check_all_the_time(gocryptfs))
             _in_thread(lambda: self._finish_opening(gocryptfs, opened))
+            if not self._is_writer and opening.source == opening.vault:  # an earlier state never changes
+                _in_thread(lambda: self._look_for_stale_files(gocryptfs))
             ended = self._watch(gocryptfs)
         finally:
             gocryptfs.end()
@@ -140,6 +151,15 @@ class Keeper:
             _in_thread(hidden.reveal_all).join(REVEALING_WAIT_S)
         self._is_open = True
         opened()
+
+    def _look_for_stale_files(self, gocryptfs: Decrypting) -> None:
+        """It has its own thread, because a read waits for the servers. Only ``_watch`` writes the record."""
+        opening = self._opening
+        stale = StaleFiles(gocryptfs, opening.source / ENCRYPTED, opening.folder, self._programs_with)
+        while not self._must_end:
+            with suppress(OSError):
+                self._must_close = stale.programs()
+            time.sleep(CHECK_EVERY_S)
 
     def _heed_signal(self, *_: object) -> None:
         self._must_end = True
@@ -192,6 +212,9 @@ class Keeper:
                 gocryptfs.resume()
                 paused_since_s = None
                 self._tell(VaultState.WRITABLE, "")
+            if self._must_close != self._record.must_close:
+                self._record = replace(self._record, must_close=self._must_close)
+                self._tell(self._record.state, self._record.reason)
             time.sleep(TICK_S)
         return ""
 

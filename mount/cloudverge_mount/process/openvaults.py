@@ -38,7 +38,11 @@ class VaultState(StrEnum):
 
 
 class VaultRecord(msgspec.Struct, frozen=True):
-    """``vault`` lies in the mount at ``mountpoint``, or in one of its shares. ``folder`` shows the decrypted files."""
+    """``vault`` lies in the mount at ``mountpoint``, or in one of its shares. ``folder`` shows the decrypted files.
+
+    ``must_close``: the programs that keep a file of a read-only vault unreadable. The record is stored outside the
+    vault, so it does not name that file.
+    """
 
     vault: str
     folder: str
@@ -47,6 +51,7 @@ class VaultRecord(msgspec.Struct, frozen=True):
     started: int
     state: VaultState
     reason: str = ""
+    must_close: str = ""
 
     def in_words(self) -> str:
         """One line for ``cv status``."""
@@ -54,7 +59,10 @@ class VaultRecord(msgspec.Struct, frozen=True):
             f"was closed at {self.folder}" if self.state is VaultState.CLOSED else f"is open at {self.folder}"
         )
         how += "" if self.state in (VaultState.CLOSED, VaultState.WRITABLE) else f", {self.state}"
-        return f"the vault {self.vault} {how}{f': {self.reason}' if self.reason else ''}"
+        how += f": {self.reason}" if self.reason else ""
+        if self.must_close and self.state is VaultState.READ_ONLY:
+            how += f'. A file that was saved again gives "Input/output error" until {self.must_close} has closed it'
+        return f"the vault {self.vault} {how}"
 
     def is_kept(self) -> bool:
         """Whether the keeper still runs."""
