@@ -150,9 +150,8 @@ class Finding:
             way = await _way_to(connection, identity, ino)
             rows = await _named(connection, space, text, most, is_indexed=is_indexed)
             found = await _placed(connection, identity, rows, limit, way)
-            if (
-                len(found) <= limit and most <= len(rows) < CANDIDATES_MAX
-            ):  # names in vaults have filled the list
+            # Names in vaults can have filled the list.
+            if len(found) <= limit and most <= len(rows) < CANDIDATES_MAX:
                 most = CANDIDATES_MAX
                 rows = await _named(connection, space, text, most, is_indexed=is_indexed)
                 found = await _placed(connection, identity, rows, limit, way)
