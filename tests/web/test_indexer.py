@@ -10,6 +10,7 @@ import pytest
 import trio
 
 from cloudverge_client.account.answers import Backlog, DueFile
+from cloudverge_web.devices import signed_out
 from cloudverge_web.extraction import Facts
 from cloudverge_web.indexer import STOP_AFTER_S, WORK_WITHIN_S, Indexer
 from tests.fixtures.accounts import PASSWORD
@@ -124,6 +125,61 @@ async def test_a_user_on_the_page_does_not_wait_for_the_files_of_all_who_have_le
         await trio.sleep(5)
     after = [each.people.store_facts.await_count for each in devices.values()]
     assert all(map(operator.lt, before, after)), "those who have left still get their turns"
+
+
+def busy_device(spaces, read):
+    """Files wait for ever in each of its spaces. ``read`` gets the space of each file."""
+    listed = [SimpleNamespace(id=each, rw=True) for each in spaces]
+    people = AsyncMock(**{"spaces.return_value": listed, "backlog.return_value": ONE_FILE})
+    people.ticket.side_effect = lambda space: space
+    people.store_facts.side_effect = lambda space, *_: read.append(space)
+    return SimpleNamespace(people=people)
+
+
+def slow_indexer(nursery):
+    async def facts(*_, within_s):
+        await trio.sleep(2)
+        return Facts("word")
+
+    indexer = Indexer(NoSpaces(), SimpleNamespace(trouble=AsyncMock(return_value=""), facts=facts))
+    nursery.start_soon(indexer.run)
+    return indexer
+
+
+@pytest.mark.trio
+async def test_a_user_with_many_spaces_gets_one_of_them_in_each_turn(nursery, autojump_clock):
+    indexer, read = slow_indexer(nursery), []
+    indexer.note("ann", busy_device([1, 2, 3], read))
+    indexer.note("bob", busy_device([9], read))
+    await trio.sleep(120)
+    assert read[-8:].count(9) == 4
+    assert [each for each in read if each != 9][:6] == [1, 2, 3, 1, 2, 3]
+
+
+@pytest.mark.trio
+async def test_a_lent_device_is_signed_out_when_it_is_replaced_or_idle_or_the_server_ends(
+    nursery, autojump_clock
+):
+    indexer, (first, second, third) = slow_indexer(nursery), (AsyncMock() for _ in range(3))
+    await indexer.borrow("ann", busy_device([1], []), first)
+    await indexer.borrow("ann", busy_device([], []), second)
+    await indexer.borrow("bob", busy_device([2], []), third)
+    assert [each.await_count for each in (first, second, third)] == [1, 0, 0]
+    await trio.sleep(2 * STOP_AFTER_S)
+    assert [each.await_count for each in (first, second, third)] == [1, 1, 0]
+    indexer.stop()
+    await trio.sleep(1)
+    assert [each.await_count for each in (first, second, third)] == [1, 1, 1]
+
+
+@pytest.mark.trio
+async def test_the_work_of_a_browser_goes_on_when_a_lent_device_is_revoked(nursery, autojump_clock):
+    indexer, read, lent = slow_indexer(nursery), [], busy_device([1], [])
+    indexer.note("ann", busy_device([1], read))
+    lent.people.spaces.side_effect = signed_out()
+    await indexer.borrow("ann", lent, AsyncMock())
+    await trio.sleep(120)
+    assert (lent.people.spaces.await_count, len(read) > 10) == (1, True)
 
 
 @pytest.mark.slow

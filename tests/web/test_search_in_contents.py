@@ -44,6 +44,7 @@ def test_a_word_is_found_in_each_kind_of_document_after_the_names(ann):
     assert (names[0], len(names)) == ("z boiler.txt", len(ENDINGS) + 1)
     assert found(ann, "boiler roof") == found(ann, "') | !x:* \\") == []
     assert ann.get(f"/context/{ann.space}/lease.docx?words=boiler").json()[:2] == ["The ", "boiler"]
+    assert "at most 255 characters" in ann.get(f"/context/{ann.space}/lease.docx?words={'a' * 256}").text
 
 
 @pytest.mark.slow

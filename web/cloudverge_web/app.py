@@ -58,7 +58,7 @@ from cloudverge_web.pages.notices import make_notice_routes
 from cloudverge_web.pages.past import make_trash_routes
 from cloudverge_web.pages.photos import make_photo_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
-from cloudverge_web.pages.search import make_search_routes
+from cloudverge_web.pages.search import make_indexing_routes, make_search_routes
 from cloudverge_web.pages.security import make_security_routes
 from cloudverge_web.pages.selections import Selections
 from cloudverge_web.pages.sharelists import make_share_list_routes
@@ -142,6 +142,7 @@ def make_app(
         make_share_list_routes(pages, file_links),
         make_upload_routes(uploads, spaces),
         make_upload_link_routes(pages, upload_links, spaces, uploads),
+        *([make_indexing_routes(indexer, devices)] if indexer else []),
     ):
         add_routes(api, router)
     chunks = _add_apps(

@@ -3,10 +3,13 @@
 The web server has no right to any file. So it works with the sign-in of an owner or editor who uses the page, in a
 session that only reads, and takes no lease from any device. It looks for work less and less often after that user's
 last request or last file, and stops after an hour. So an idle cluster gets no requests.
+
+``cv search`` ends long before the work does. So it signs in like a browser and lends that device to the indexer, which
+signs it out when it stops. Each user has at most one such device.
 """
 
 import math
-from collections.abc import Collection
+from collections.abc import Awaitable, Callable, Collection
 from contextlib import suppress
 from dataclasses import dataclass, replace
 from itertools import count
@@ -41,6 +44,9 @@ PRESENT_S: Final = 20.0  # for so long after a request, a user is on the page, a
 TURN_S: Final = 5.0  # for one space, before the next one
 FILE_WITHIN_S: Final = 120.0  # with its download; the parser has a limit on its CPU time
 REST: Final = 2.0  # times as long as a file has taken, so that people have two thirds of the time
+SIGN_OUT_S: Final = 3.0  # the end of the web server waits for it
+# ``cv search`` asks only for these. Its device would replace that of a browser, and end that one's work with itself.
+NO_VISITS: Final = ("/context/", "/indexing", "/sign-out")
 
 _log = structlog.get_logger()
 
@@ -57,6 +63,8 @@ class _User:
     visited_s: float = -math.inf  # the last request
     used_s: float = -math.inf  # the last request or file
     due_s: float = math.inf
+    space: int = 0  # that has had the last turn
+    sign_out: Callable[[], Awaitable[None]] | None = None  # of a lent device
 
 
 def _next_of(users: Collection[_User], now_s: float, turn: int) -> _User | None:
@@ -77,7 +85,8 @@ class Indexer:
         """The same application, whose requests tell which users are on the page."""
 
         async def serve(scope: Scope, receive: Receive, send: Send) -> None:
-            if (visit := scope.get("state", {}).get("visit")) and visit.device.key.startswith(BROWSER):
+            visit = scope.get("state", {}).get("visit")
+            if visit and visit.device.key.startswith(BROWSER) and not scope["path"].startswith(NO_VISITS):
                 self.note(
                     visit.who.key, visit.device, OPEN_TAB_S if scope["path"].startswith("/watch/") else 0
                 )
@@ -94,12 +103,25 @@ class Indexer:
             user.due_s = due_s
             self._has_news.notify()
 
+    async def borrow(self, key: str, device: Device, sign_out: Callable[[], Awaitable[None]]) -> None:
+        """Work as after a visit, with a device that nobody else uses, and sign it out at the end."""
+        key = f"{key}=lent"  # a browser of the same user goes on when this device ends
+        earlier = replace(self._users[key]) if key in self._users else None
+        self.note(key, device)
+        self._users[key].sign_out = sign_out
+        if earlier and earlier.device is not device:
+            await _give_back(earlier)
+
     async def run(self) -> None:
         """Work until ``stop``."""
         with self._running:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self._spaces.run)
-                await self._take_turns()
+                try:
+                    await self._take_turns()
+                finally:
+                    for user in self._users.values():
+                        nursery.start_soon(_give_back, user)
 
     def stop(self) -> None:
         """Call it before the extraction is closed, or the current file would count as damaged."""
@@ -115,28 +137,35 @@ class Indexer:
             user.due_s = math.inf
             pause_s = await self._turn(user)
             user.due_s = min(user.due_s, trio.current_time() + pause_s)
+            if user.due_s == math.inf:
+                await _give_back(user)
 
     async def _turn(self, user: _User) -> float:
-        """Work on each space of a user; returns the pause until the next turn."""
+        """Work on the user's next space that has waiting files; returns the pause until the next turn."""
         if trio.current_time() > user.visited_s + WORK_WITHIN_S:
             return math.inf
-        device, has_worked = user.device, False
+        device, end_s = user.device, trio.current_time() + TURN_S
         try:
-            for space in filter(may_write, await device.people.spaces()):
+            spaces = [each.id for each in await device.people.spaces() if may_write(each)]
+            for space in sorted(spaces, key=lambda each: (each <= user.space, each)):
                 with suppress(CloudVergeError):  # one space must not block the others
-                    backlog = await device.people.backlog(await device.people.ticket(space.id))
+                    backlog = await device.people.backlog(await device.people.ticket(space))
                     if not backlog.is_on or (backlog.files and await self._extraction.trouble()):
                         break
                     if backlog.files:
-                        await self._read_some(user.key, device, Place(space.id), backlog)
-                        has_worked, user.used_s = True, trio.current_time()
+                        user.space = space
+                        await self._read_some(user.key, device, Place(space), backlog)
+                        user.used_s = trio.current_time()
+                        return 0
+                if space == user.space and trio.current_time() > end_s:  # a slow failure has used up the turn
+                    break
         except Denied:
             return math.inf
         except (CloudVergeError, NoSandbox) as error:
             _log.info("indexing is put off", reason=str(error))
         except Exception:
             _log.exception("indexing has failed")
-        return 0 if has_worked else pause_after(trio.current_time() - user.used_s)
+        return pause_after(trio.current_time() - user.used_s)
 
     async def _read_some(self, user: str, device: Device, place: Place, backlog: Backlog) -> None:
         # The cache folders lie beside those of browsers, and are swept with them.
@@ -169,6 +198,15 @@ class Indexer:
                 files, f"file.{file.ending}".encode(), inode, within_s=math.inf
             )
         raise Unavailable(Code.UNAVAILABLE, f"the file has not arrived within {FILE_WITHIN_S:.0f} s")
+
+
+async def _give_back(user: _User) -> None:
+    """Sign out a lent device, which would otherwise stay in the user's list for a month."""
+    sign_out, user.sign_out = user.sign_out, None
+    if sign_out:
+        with trio.move_on_after(SIGN_OUT_S) as scope, suppress(OSError):
+            scope.shield = True
+            await sign_out()
 
 
 async def _report(device: Device, place: Place, file: DueFile, outcome: str, facts: Facts) -> bool:

@@ -5,7 +5,8 @@ read the files of the web server's user.
 
 Each picture on stdin begins with its length in four bytes, the size of a thumbnail in PNG in two, and that of one in
 WebP in two more. The first size that is not 0 counts. Two further bytes number the page of a PDF file, from 0.
-Each answer on stdout begins with its length. It is empty if there is no thumbnail.
+Each answer on stdout begins with its length. It is empty if there is no thumbnail. After the last page, it is a picture
+of one pixel, so that a browser can tell the end of a document from a page that has failed.
 """
 
 import contextlib
@@ -23,14 +24,18 @@ from cloudverge_web.extractor.photos import open_picture
 SIZE: Final = 320
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
 PIXELS_MAX: Final = 120_000_000
+PDF_MARK_WITHIN: Final = 1024  # viewers allow other bytes before it, and some web shops write them
 HEADER: Final = struct.Struct("<LHHH")
 
 
 def _opened(data: bytes, side: int, number: int) -> Image.Image:
     """A picture, or one page of a PDF file."""
-    if not data.startswith(b"%PDF"):
-        return open_picture(io.BytesIO(data))
+    if b"%PDF" not in data[:PDF_MARK_WITHIN]:
+        return Image.new("RGB", (1, 1)) if number else open_picture(io.BytesIO(data))
     with contextlib.closing(pypdfium2.PdfDocument(data)) as document:
+        document.init_forms()  # without it, PDFium leaves the fields of a form empty
+        if number >= len(document):
+            return Image.new("RGB", (1, 1))
         page = document[number]
         image: Image.Image = page.render(scale=side / max(page.get_size())).to_pil().copy()
         return image

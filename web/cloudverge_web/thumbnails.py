@@ -35,7 +35,7 @@ HEIF_TYPES: Final = ("image/heic", "image/heif")
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", *HEIF_TYPES,
                 "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
-EDITION: Final = 2  # raise it when the same file gives another picture, so that no cache keeps the old one
+EDITION: Final = 3  # raise it when the same file gives another picture, so that no cache keeps the old one
 
 
 def has_heif_decoder() -> bool:
@@ -48,6 +48,12 @@ def has_thumbnail(name: bytes, inode: Inode) -> bool:
     if recipe := recipe_for(name, inode):
         return recipe.kind == "video"
     return inode.is_file and 0 < inode.size <= SOURCE_BYTES_MAX and type_of(name) in TYPES
+
+
+def _pages_max(name: bytes, inode: Inode) -> int:
+    if has_thumbnail(name, inode):
+        return PAGES_MAX if type_of(name) == "application/pdf" else 1
+    return PAGES_MAX if recipe_for(name, inode) else 0
 
 
 def thumbnail_version(inode: Inode) -> str:
@@ -93,7 +99,7 @@ class Thumbnails:
         """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
 
         ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``.
-        ``page``: of an office file, from 0.
+        ``page``: of a PDF or office file, from 0. After the last page, the picture has one pixel.
         """
         found = await self._webp(
             files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1]), page
@@ -120,8 +126,7 @@ class Thumbnails:
     ) -> bytes:
         name = path[-1] if path else b""
         recipe = recipe_for(name, inode)
-        pages = 1 if has_thumbnail(name, inode) else PAGES_MAX if recipe else 0
-        if not 0 <= page < pages:
+        if not 0 <= page < _pages_max(name, inode):
             return b""
         key = hashlib.sha256(f"{files.session.space}/{thumbnail_version(inode)}".encode()).hexdigest()
         ending = f"-{size}-{page}" if page else "" if size == SIZES[0] else f"-{size}"

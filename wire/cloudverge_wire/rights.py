@@ -185,7 +185,8 @@ WEB: Final = _routes(
         GET,POST /zip/{place}  GET,POST /zip/{place}/{path:path}
         GET,POST /choose/{place}  GET,POST /choose/{place}/{path:path}
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}
-        GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
+        GET /search  GET /search/{place}  POST /indexing
+        GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
         GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
         GET /context/{place}/{path:path}  GET /photos  GET /help
     """),

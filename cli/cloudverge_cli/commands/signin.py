@@ -15,6 +15,7 @@ from msgspec import structs
 from cloudverge_cli.commands import prompts, proving
 from cloudverge_cli.commands.flags import AsJson, Cluster, PasswordStdin, Server, User, Yes, wish_of
 from cloudverge_cli.commands.prompts import approve
+from cloudverge_cli.commands.searchpage import end_indexing
 from cloudverge_cli.commands.tables import say, show, show_json
 from cloudverge_cli.commands.trust import OtherCa, UnconfirmedCa, auth_behind, trusted_ca
 from cloudverge_client.account.authserver import AuthClient
@@ -323,6 +324,7 @@ def logout(server: Server = "", cluster: Cluster = None, user: User = "", yes: Y
         )
 
     async def sign_out(people: People) -> None:
+        await end_indexing(people)
         with contextlib.suppress(Denied):  # the sign-in has ended already
             await people.log_out()
         await people.sign_in.end_here()

@@ -6,7 +6,6 @@ from typing import Final, NamedTuple
 
 import msgspec
 
-from cloudverge_client.api.contenttags import etag_of
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import translated
@@ -16,7 +15,7 @@ from cloudverge_web.pages.tables import table_of
 from cloudverge_web.readable import Readable
 from cloudverge_web.textfiles import TEXT_BYTES as TEXT_BYTES  # released here
 from cloudverge_web.textfiles import editable, is_text, may_be_editable, shown_text, unicode_encoding
-from cloudverge_web.thumbnails import has_thumbnail
+from cloudverge_web.thumbnails import has_thumbnail, thumbnail_version
 from cloudverge_web.workers import FileParts, Read, Worker
 
 MARKDOWN_CHARS: Final = 64 * 1024  # longer files are shown as text
@@ -32,7 +31,7 @@ class Preview(NamedTuple):
     is_editable: bool = False
     why_not_editable: str = ""
     sheets: Sequence[tuple[str, list[list[str]]]] = ()  # the name and rows of each table
-    version: str = ""  # of a document, for the addresses of its pages
+    version: str = ""  # of a PDF or office file, for the addresses of its pages
     pages_max: int = PAGES_MAX
     is_empty: bool = False
 
@@ -42,8 +41,10 @@ async def preview_of(texts: Worker, files: Readable, inode: Inode, name: bytes, 
     kind = type_of(name)
     if not inode.is_file or not inode.size:
         return Preview(is_empty=not inode.size, is_editable=may_be_editable(name, inode))
+    if kind == "application/pdf":
+        return Preview("pdf", version=thumbnail_version(inode))
     if is_shown(kind) and kind != "text/plain":
-        return Preview("pdf" if kind == "application/pdf" else kind.partition("/")[0])
+        return Preview(kind.partition("/")[0])
     if has_thumbnail(name, inode):
         return Preview("converted")
     async with files.opened(inode) as fh:
@@ -52,7 +53,7 @@ async def preview_of(texts: Worker, files: Readable, inode: Inode, name: bytes, 
             return table
         data = await files.fs.read(fh, 0, TEXT_BYTES)
     if (recipe := recipe_for(name, inode)) and data.startswith(recipe.starts):
-        return Preview("document", version=etag_of(inode))
+        return Preview("document", version=thumbnail_version(inode))
     is_whole = inode.size <= len(data)
     encoding = await encoding_in(texts, files, data, is_whole=is_whole)
     text = shown_text(data, encoding or "cp1252", is_whole=is_whole)

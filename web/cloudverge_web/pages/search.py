@@ -1,10 +1,11 @@
 """The page with the results of a search, from all spaces and shared folders of the user."""
 
 from collections.abc import Iterable, Sequence
-from typing import Annotated, Any, Final
+from functools import partial
+from typing import Any, Final
 from urllib.parse import urlencode
 
-from fastapi import APIRouter, Query, Request
+from fastapi import APIRouter, Request
 from starlette.responses import JSONResponse, Response
 
 from cloudverge_client.account.answers import Indexed, Listed
@@ -12,12 +13,13 @@ from cloudverge_client.account.everywhere import ask_everywhere
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.searchwords import DOCUMENTS, WAITING_COUNTED, ending_of
 from cloudverge_protocol.typed import words_of
-from cloudverge_web.devices import Place
+from cloudverge_web.devices import Devices, Place
 from cloudverge_web.extraction import Extraction
+from cloudverge_web.indexer import Indexer
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.shortlists import Found, rows_of
 from cloudverge_web.views import PAGE_ROWS, inode_of, is_system_file, natural, place_of, where
-from cloudverge_web.visits import visit_of
+from cloudverge_web.visits import COOKIE, visit_of
 
 TEXT_CHARS: Final = 255
 
@@ -30,9 +32,7 @@ def make_search_routes(pages: Pages, extraction: Extraction) -> APIRouter:
     @router.get("/search/{place}")
     async def search(request: Request, place: str = "", name: str = "") -> Response:
         """What has each word in its name, that of ``place`` first. Then the documents that contain each word."""
-        visit, text, first = visit_of(request), name.strip(), place_of(place) if place else None
-        if len(text) > TEXT_CHARS:
-            raise Refused(Code.INVALID, f"a search has at most {TEXT_CHARS} characters: use fewer words")
+        visit, text, first = visit_of(request), _checked(name), place_of(place) if place else None
         places = (
             dict(sorted((await visit.shown_places()).items(), key=lambda each: each[0] != first))
             if words_of(text)
@@ -55,15 +55,36 @@ def make_search_routes(pages: Pages, extraction: Extraction) -> APIRouter:
         )  # fmt: skip
 
     @router.get("/context/{place}/{path:path}")
-    async def context(request: Request, words: Annotated[str, Query(max_length=TEXT_CHARS)]) -> Response:
+    async def context(request: Request, words: str) -> Response:
         """The text around these words, read from the file itself, because the index stores no text."""
-        place, path = where(request.scope["raw_path"])
+        words, (place, path) = _checked(words), where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
         inode = await files.find(path)
         is_document = inode.is_file and ending_of(path[-1]) in DOCUMENTS
         return JSONResponse(await extraction.context(files, path[-1], inode, words) if is_document else [])
 
     return router
+
+
+def make_indexing_routes(indexer: Indexer, devices: Devices) -> APIRouter:
+    """For ``cv search``, which has no browser that stays signed in."""
+    router = APIRouter()
+
+    @router.post("/indexing")
+    async def lend(request: Request) -> Response:
+        """Start the indexing. The caller loses its cookie, and the indexer signs the device out when it stops."""
+        visit, answer = visit_of(request), Response(status_code=204)
+        await indexer.borrow(visit.who.key, visit.device, partial(devices.end, visit.device))
+        answer.delete_cookie(COOKIE)
+        return answer
+
+    return router
+
+
+def _checked(query: str) -> str:
+    if len(text := query.strip()) > TEXT_CHARS:
+        raise Refused(Code.INVALID, f"a search has at most {TEXT_CHARS} characters: use fewer words")
+    return text
 
 
 async def index_state(answers: Sequence[Indexed | None], extraction: Extraction) -> dict[str, Any]:

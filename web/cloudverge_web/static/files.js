@@ -115,14 +115,29 @@
     if (event.key?.startsWith("Arrow") && event.target.matches(".cells")) event.stopPropagation();
   }, true);
 
-  // The number of pages is not known before the conversion. So each page asks for the next, until one is missing.
+  // Browsers on an iPhone or iPad have a viewer, but in a frame it shows only the first page. An iPad calls itself a Mac.
+  const hasPdfViewer = navigator.pdfViewerEnabled && !(/iPhone|iPad|Macintosh/.test(navigator.userAgent) && navigator.maxTouchPoints);
+  document.documentElement.classList.toggle("pdf-viewer", Boolean(hasPdfViewer));
+
+  function openDocument() {
+    if (!find("#document") || hasPdfViewer && find("#pdf")) return;
+    find("#document img").loading = "eager";  // it is hidden until it has come
+    addPage();
+  }
+
+  // The number of pages is not known before the conversion. So each page asks for the next, until one has a single pixel.
   function addPage() {
     const pages = find("#document"), last = pages?.lastElementChild;
     if (!last?.complete || !last.naturalWidth) return;
     find("#document-waiting").hidden = true;
     const count = pages.children.length;
+    if (count > 1 && last.naturalWidth * last.naturalHeight === 1) return last.remove();
     if (count >= Number(pages.dataset.most)) return void (find("#document-cut").hidden = false);
-    const next = Object.assign(new Image(), {loading: "lazy", alt: _("Page %(number)s", {number: count + 1}), onerror: () => next.remove()});
+    const next = Object.assign(new Image(), {loading: "lazy", alt: _("Page %(number)s", {number: count + 1})});
+    next.onerror = () => {
+      if (next.isConnected) find("#document-failed").hidden = false;
+      next.remove();
+    };
     next.src = `${pages.firstElementChild.src}&page=${count}`;
     pages.append(next);
   }
@@ -130,6 +145,6 @@
   document.addEventListener("load", ({target}) => target.parentNode?.id === "document" && addPage(), true);
   for (const name of ["DOMContentLoaded", "htmx:after:swap"]) {
     document.addEventListener(name, openEditor);
-    document.addEventListener(name, addPage);
+    document.addEventListener(name, openDocument);
   }
 })();
