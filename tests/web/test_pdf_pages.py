@@ -85,7 +85,7 @@ def read_to_the_end(page, address, count):
 @pytest.mark.slow
 def test_without_a_viewer_users_and_visitors_see_all_pages_of_each_version(browser, web_url, ann):
     ann.upload("out/lease.pdf", pages(2))
-    ann.upload("out/lease.pdf", pages(3), overwrite="1")
+    ann.upload("out/lease.pdf", pages(3))
     tour, own = touring(browser, web_url, ann), f"{ann.home}/out/lease.pdf"
     asked = []
     tour.page.on("request", lambda request: asked.append(request.resource_type))

@@ -27,16 +27,16 @@ def site():
 class User:
     """Somebody who has signed up on the page, and has then left it for good."""
 
-    def __init__(self, cluster):
-        with Visitor(cluster.report["web_url"]) as visitor:
+    def __init__(self, cluster, url=""):
+        with Visitor(url or cluster.report["web_url"]) as visitor:
             self.cluster, self.name = cluster, visitor.sign_up().name
             visitor.post("/sign-out")
         known = Credentials(cluster.report["cluster"], self.name, password=PASSWORD)
         file_in_cluster_folder(cluster.home, known.cluster, self.name).save(known)
         self.flags = "--cluster", cluster.home, "--user", self.name
 
-    def cv(self, *words):
-        done = try_program("cv", *words, *self.flags)
+    def cv(self, *words, **options):
+        done = try_program("cv", *words, *self.flags, **options)
         assert done.returncode == 0, done.stderr
         return done
 
@@ -61,11 +61,15 @@ class User:
         return len(self.cluster.sql(query, self.name))
 
 
-def test_the_command_starts_the_indexing_and_shows_the_text_around_a_match_only_on_a_terminal(site):
+def test_the_command_starts_the_indexing_and_shows_the_text_around_a_match_only_on_a_terminal(
+    site, monkeypatch, tmp_path
+):
+    monkeypatch.setenv("XDG_CONFIG_HOME", str(tmp_path))  # other tests must not find this sign-in
     ann = User(site)
     mount = mount_of(site, ann.name)
     (mount / "a #1?.txt").write_text("The \x1b[2Jold boiler is \x9b loud")
     mount.sync()
+    ann.cv("login", "--password-stdin", input=PASSWORD)
     assert "--contents" in ann.cv("search", "boiler").stderr
     assert "indexing has started" in ann.search("boiler").stderr
     wait_until(lambda: "a #1?.txt" in ann.search("boiler").stdout, 90, "the file is found", every_s=1)
@@ -81,17 +85,28 @@ def test_the_command_starts_the_indexing_and_shows_the_text_around_a_match_only_
 
 
 def test_a_reader_and_a_guest_start_nothing(site):
-    ann, bob = User(site), User(site)
-    mount = mount_of(site, ann.name)
+    ann, guest, reader = User(site), User(site), User(site)
+    ann.cv("space", "create", "team")
+    ann.cv("member", "add", "team", reader.name, "reader")
+    mount = mount_of(site, ann.name, "--space", "team")
     (mount / "shared").mkdir()
     (mount / "shared/a.txt").write_text("boiler")
     mount.sync()
-    assert try_program("cv", "grant", mount / "shared", "--to", bob.name, "--rw").returncode == 0
-    for _ in ("guest", "reader"):
-        assert "indexing runs while an owner or editor" in bob.search("boiler").stderr
-        assert bob.search_devices() == 0
-        ann.cv("space", "add", ann.name, bob.name, "--role", "reader") if _ == "guest" else None
+    assert try_program("cv", "grant", mount / "shared", "--to", guest.name, "--rw").returncode == 0
+    for each in (guest, reader):
+        assert "indexing runs while an owner or editor" in each.search("boiler").stderr
+        assert each.search_devices() == 0
     ann.search("boiler")
-    wait_until(lambda: "a.txt" in bob.search("boiler").stdout, 90, "the file is found", every_s=1)
-    assert bob.on_a_terminal("boiler").count("\x1b[1mboiler") == 2
-    assert bob.search_devices() == 0
+    wait_until(lambda: "a.txt" in reader.search("boiler").stdout, 90, "the file is found", every_s=1)
+    for each in (guest, reader):
+        assert "\x1b[1mboiler" in each.on_a_terminal("boiler")
+        assert each.search_devices() == 0
+
+
+def test_without_a_web_server_the_command_still_searches(cluster, web_url):
+    ann = User(cluster, web_url)  # this cluster does not know the address of its page
+    mount = mount_of(cluster, ann.name)
+    (mount / "boiler.txt").write_text("boiler")
+    mount.sync()
+    done = ann.search("boiler")
+    assert ("boiler.txt" in done.stdout, "needs the web server" in done.stderr) == (True, True)
