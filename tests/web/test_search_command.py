@@ -56,7 +56,7 @@ class User:
         return shown.decode()
 
     def search_devices(self):
-        query = """select from auth.devices d join auth.users u on u.id = d.user_id
+        query = """select d.id from auth.devices d join auth.users u on u.id = d.user_id
             where u.name = $1 and d.name like 'cv search%' and revoked_at is null"""
         return len(self.cluster.sql(query, self.name))
 
