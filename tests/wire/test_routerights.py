@@ -15,11 +15,16 @@ from cloudverge_wire.rights import Role
 from cloudverge_wire.routerights import RouteRules, routes_of
 
 ANY = MagicMock()
+UNWATCHED = MagicMock(watching=lambda app: app)
 SERVERS = {
     "AUTH": lambda: auth_api(ANY),
     "METASERVER": lambda: metaserver_api(ANY, ANY),
     "CHUNKSERVER": lambda: chunkserver_app(dict, dict),
-    "WEB": lambda: web_app(ANY, ANY, ANY, ANY, is_secure=False, folder_links=ANY, file_links=ANY).serve._app,
+    "WEB": lambda: (
+        web_app(
+            ANY, ANY, ANY, ANY, is_secure=False, folder_links=ANY, file_links=ANY, indexer=UNWATCHED
+        ).serve._app
+    ),
 }
 
 

@@ -55,6 +55,8 @@ async def visit_page(people: People, text: str, documents: Sequence[Document], *
                 if indexes:
                     answer = await page.post("/indexing", headers={"origin": str(page.base_url).rstrip("/")})
                     visit.is_indexing = answer.status_code == httpx.codes.NO_CONTENT
+                if visit.is_indexing:
+                    page.cookies.clear()  # or the end of this block would sign the indexer's device out
         except CloudVergeError as error:
             visit.trouble = error.message
         except (ValueError, LookupError):  # such as the page of a proxy, in the place of our JSON

@@ -19,7 +19,7 @@ from cloudverge_web.indexer import Indexer
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.shortlists import Found, rows_of
 from cloudverge_web.views import PAGE_ROWS, inode_of, is_system_file, natural, place_of, where
-from cloudverge_web.visits import COOKIE, visit_of
+from cloudverge_web.visits import visit_of
 
 TEXT_CHARS: Final = 255
 
@@ -72,11 +72,10 @@ def make_indexing_routes(indexer: Indexer, devices: Devices) -> APIRouter:
 
     @router.post("/indexing")
     async def lend(request: Request) -> Response:
-        """Start the indexing. The caller loses its cookie, and the indexer signs the device out when it stops."""
-        visit, answer = visit_of(request), Response(status_code=204)
+        """Start the indexing. The indexer signs the caller's device out when it stops."""
+        visit = visit_of(request)
         await indexer.borrow(visit.who.key, visit.device, partial(devices.end, visit.device))
-        answer.delete_cookie(COOKIE)
-        return answer
+        return Response(status_code=204)
 
     return router
 
