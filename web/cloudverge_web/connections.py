@@ -3,14 +3,13 @@
 In Hypercorn 0.18, an error in the HTTP code of one connection ends the whole server: a damaged request for HTTP/2 is
 enough. It also waits without limit for clients that do not read, and goes on storing a WebSocket message that it
 has found too large. If a request is answered before its body has arrived, Hypercorn closes the connection without
-saying so. If the unread body fills the queue of the request, the connection hangs for ever.
+saying so.
 """
 
 import dataclasses
-import functools
 import socket
 import ssl
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
 
@@ -27,8 +26,7 @@ from hypercorn.protocol.events import Response
 from hypercorn.protocol.h11 import H11Protocol
 from hypercorn.protocol.ws_stream import FrameTooLargeError, WebsocketBuffer
 from hypercorn.trio.tcp_server import TCPServer
-from starlette.types import Message as AppMessage
-from starlette.types import Receive, Scope, Send
+from starlette.types import Send
 from wsproto.events import Message
 
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY
@@ -70,33 +68,11 @@ class _AnnouncedClose(H11Protocol):
         await super().stream_send(event)
 
 
-async def _discarding(
-    app: Callable[..., Awaitable[None]], scope: Scope, receive: Receive, send: Send, *rest: object
-) -> None:
-    """Run a request. The end of its answer waits for a free place in its queue, so the queue is emptied then."""
-
-    async def discard() -> None:
-        while True:
-            await receive()
-
-    async def send_and_discard(message: AppMessage) -> None:
-        if message["type"] == "http.response.body" and not message.get("more_body"):
-            async with trio.open_nursery() as nursery:
-                nursery.start_soon(discard)
-                await send(message)
-                nursery.cancel_scope.cancel()
-        else:
-            await send(message)
-
-    await app(scope, receive, send if scope.get("method") in ("GET", "HEAD") else send_and_discard, *rest)
-
-
 class Connection(TCPServer):
     """One connection."""
 
     async def run(self) -> None:
         """Serve it. An error ends only this connection."""
-        self.app = functools.partial(_discarding, self.app)
         try:
             with trio.CancelScope() as serving:
                 _serving.set(serving)
