@@ -12,7 +12,7 @@ import pytest
 
 from cloudverge_cli.commands import syncing
 from cloudverge_host import mounts as kernel
-from cloudverge_mount.process.runningmounts import MountRecord
+from cloudverge_mount.process.runningmounts import MountRecord, encode_record
 from cloudverge_protocol.errors import Refused
 
 PLACES = ("cloud", "cloud/inner", "other")
@@ -104,3 +104,22 @@ def test_sync_asks_exactly_the_mounts_that_can_hold_a_write(tmp_path, monkeypatc
             if (got := asked(root / path)) != (wanted := expected(world, places)):
                 wrong.append((world, path, got, wanted))
     assert wrong[:1] == []
+
+
+def test_sync_finds_exactly_the_unsent_changes_that_ended_mounts_have_left(tmp_path, monkeypatch):
+    """A mount counts with its shares. One that has sent everything must not cause the slow search."""
+    root = tmp_path.resolve()
+    monkeypatch.setenv("XDG_STATE_HOME", str(root / "state"))
+    paths, served = make_paths(root), {}
+    for number, (place, is_sent) in enumerate(itertools.product((*PLACES, SHARE), (True, False))):
+        (folder := root / "state/cloudverge" / str(number)).mkdir(parents=True)
+        last = MountRecord(str(root / place), 1, 0, "ann", str(folder), "")
+        last = last._replace(share_of=str(root / "cloud")) if place == SHARE else last
+        (folder / "mount.json").write_bytes(encode_record(last))
+        if not is_sent:
+            served[str(folder)] = (f"{place}/", "cloud/") if place == SHARE else (f"{place}/",)
+    monkeypatch.setattr(syncing, "has_unsent", lambda folder: str(folder) in served)
+    monkeypatch.setattr(syncing, "all_mounts", list)
+    for path, places in paths.items():
+        wanted = {each for each in served if any(f"{place}/".startswith(served[each]) for place in places)}
+        assert syncing._left_at(root / path) == wanted, path

@@ -12,6 +12,7 @@ import platformdirs
 
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
+from cloudverge_client.space.unsent import has_unsent
 from cloudverge_host.mounts import mounted_at, topmost_mounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, read_record, with_shares
@@ -35,7 +36,7 @@ def sync(path: Path | None = None) -> None:
 
 
 def _left_at(path: Path) -> set[str]:
-    """The state folders of ended mounts that have served this path. Another mount may serve it now."""
+    """The folders with unsent changes of ended mounts at this path, and of their shares. Another may serve it now."""
     named, root = through_link(path, all_mounts()), platformdirs.user_state_path("cloudverge")
     places = (named, named if mounted_at(named) else Path(os.path.realpath(named)))
     return {
@@ -43,7 +44,10 @@ def _left_at(path: Path) -> set[str]:
         for file in (*root.glob("*/mount.json"), *root.glob("elsewhere/*/mount.json"))
         if (last := read_record(file))
         and not is_alive(last)
-        and any(place.is_relative_to(last.mountpoint) for place in places)
+        and any(
+            place.is_relative_to(top) for place in places for top in (last.mountpoint, last.share_of) if top
+        )
+        and has_unsent(file.parent)
     }
 
 
