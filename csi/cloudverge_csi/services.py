@@ -113,9 +113,8 @@ class Node:
         except Refused as error:
             if error.code != Code.NOT_FOUND:
                 raise
-            health = Health(
-                error.message, is_usable=False
-            )  # after an error, the kubelet keeps the last state
+            # After an error, the kubelet would keep the last state.
+            health = Health(error.message, is_usable=False)
         status, reason = (DEGRADED, "MountDegraded") if health.is_usable else (INACCESSIBLE, "MountUnusable")
         entries = [{1: status, 2: reason, 3: _shortened(health.problem)}] if health.problem else []
         return {1: {1: volume_id, 2: entries}}

@@ -135,7 +135,7 @@ class Volume:
         write_atomically(folder / "token", access.token.encode())
         return folder
 
-    def _mount(self, staging: Path, folder: Path) -> MountRecord:
+    def _mount(self, staging: Path, folder: Path) -> None:
         server, ca = _address_in(folder)
         arguments = [f"--server={server}", f"--token-file={folder / 'token'}"]
         arguments += [f"--ca={folder / 'ca.pem'}"] if ca else []
@@ -145,9 +145,8 @@ class Volume:
             programs.cvmount(self._name, arguments)
         except Unavailable as error:
             raise Unavailable(error.code, with_advice(error.message)) from None
-        if (mount := self._running()) is None:
+        if self._running() is None:
             raise Unavailable(Code.UNAVAILABLE, f"the mount has ended at once: see {folder}/state/mount.log")
-        return mount
 
     def unstage(self, staging: Path) -> None:
         """Send all changes, also those of mounts that have died, and unmount. Fails while any are unsent."""
