@@ -116,8 +116,8 @@ class Node:
             # After an error, the kubelet would keep the last state.
             health = Health(error.message, is_usable=False)
         status, reason = (DEGRADED, "MountDegraded") if health.is_usable else (INACCESSIBLE, "MountUnusable")
-        entries = [{1: status, 2: reason, 3: _shortened(health.problem)}] if health.problem else []
-        return {1: {1: volume_id, 2: entries}}
+        entry: Fields = {1: status, 2: reason, 3: _shortened(health.problem)}
+        return {1: {1: volume_id, 2: [entry] if health.problem else []}}
 
     def _health(self, volume_id: str, path: Path | None) -> Health:
         health = Volume(self._root, volume_id).health(path)
