@@ -9,7 +9,7 @@ Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``w
 ``frames``, ``messages``, ``codec``; ``checksum``, ``sidecar``, ``digests``, ``receipts``, ``databasekey``,
 ``refusals``, ``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
 ``metaservercode``, ``servertokens``, ``s3answers``, ``terminaltext``, ``plurals``, ``displaynames``, ``searchwords``,
-``vaultlayout``, ``undolog``.
+``photolibrary``, ``vaultlayout``, ``undolog``.
 
 ``moved`` keeps the released names of modules that have moved. ``loading`` imports the code of a program.
 ``translation`` marks the texts of pages and mails.

@@ -56,6 +56,7 @@ from cloudverge_web.pages.methods import make_method_routes
 from cloudverge_web.pages.moving import make_moving_routes
 from cloudverge_web.pages.notices import make_notice_routes
 from cloudverge_web.pages.past import make_trash_routes
+from cloudverge_web.pages.photofolders import make_photo_folder_routes
 from cloudverge_web.pages.photos import make_photo_routes
 from cloudverge_web.pages.rendering import PACKAGE, Pages
 from cloudverge_web.pages.search import make_search_routes
@@ -190,7 +191,8 @@ def _page_routes(
         make_moving_routes(pages, selections),
         make_notice_routes(pages),
         make_search_routes(pages, thumbnails.extraction),
-        make_photo_routes(pages, thumbnails.extraction),
+        make_photo_routes(pages, thumbnails.extraction, selections, upload_links),
+        make_photo_folder_routes(pages),
         make_trash_routes(pages),
         make_activity_routes(pages),
         make_shortlist_routes(pages),

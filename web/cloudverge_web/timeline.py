@@ -10,11 +10,12 @@ Position = tuple[int, int]  # a date in seconds, and an inode
 
 
 class Photo(NamedTuple):
-    """A photo or a video."""
+    """A photo or a video. ``video``: that of a Live Photo."""
 
     position: Position
     place: Place
     file: ListedFile
+    video: ListedFile | None = None
 
 
 def merged(answers: Iterable[tuple[int, Place, Indexed]], limit: int) -> tuple[list[Photo], Position | None]:
@@ -27,7 +28,8 @@ def merged(answers: Iterable[tuple[int, Place, Indexed]], limit: int) -> tuple[l
     for space, place, answer in answers:
         ends += [answer.rest] if answer.rest else []
         for file in answer.files:
-            photos.setdefault((space, file.ino), Photo((int(answer.times[file.ino]), file.ino), place, file))
+            position = int(answer.times[file.ino]), file.ino
+            photos.setdefault((space, file.ino), Photo(position, place, file, answer.videos.get(file.ino)))
     ordered = sorted(photos.values(), key=lambda each: each.position, reverse=True)
     if len(ordered) > limit:
         ends.append(ordered[limit - 1].position)

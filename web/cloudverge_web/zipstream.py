@@ -50,12 +50,20 @@ class Zip(Response):
         self._has_symlinks = has_symlinks
         del self.headers["content-length"]
         self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
-        self._files, self._folder = files, folder
+        self._files = files  # of the folder that is being sent
         self._due: IO[bytes] = tempfile.SpooledTemporaryFile(PIECE_BYTES)  # noqa: SIM115  closed in __call__
-        self._names = _spooled(self._due, names)
+        self._sources: list[tuple[Files, Iterator[bytes], int, bytes]] = []
+        self.include(files, names, folder)
         self._list: IO[bytes] = tempfile.SpooledTemporaryFile(IN_MEMORY_BYTES)  # noqa: SIM115  closed in __call__
         self._count, self._sent_bytes = 0, 0
         self._waiting = bytearray()
+
+    def include(
+        self, files: Files, names: Iterable[bytes], folder: Inode, below: Iterable[bytes] = ()
+    ) -> None:
+        """Also send these names of a folder. ``below``: their path in the zip file."""
+        path = b"".join(for_zip(each) + b"/" for each in below)
+        self._sources.append((files, _spooled(self._due, names), folder.ino, path))
 
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Send the answer, until the client is gone."""
@@ -63,7 +71,9 @@ class Zip(Response):
         with self._list, self._due:
             async with trio.open_nursery() as nursery:
                 nursery.start_soon(until_gone, receive, nursery.cancel_scope)
-                await self._add_all(send)
+                for files, names, folder, path in self._sources:
+                    self._files = files
+                    await self._add_all(send, names, folder, path)
                 await self._end(send)
                 nursery.cancel_scope.cancel()
         await send({"type": "http.response.body", "body": b""})
@@ -78,9 +88,8 @@ class Zip(Response):
         data, self._waiting = bytes(self._waiting), bytearray()
         await send({"type": "http.response.body", "body": data, "more_body": True})
 
-    async def _add_all(self, send: Send) -> None:
-        path, pace = b"", Pace()
-        levels = [(self._folder.ino, 0, self._names)]  # each with the length of its path
+    async def _add_all(self, send: Send, names: Iterator[bytes], folder: int, path: bytes) -> None:
+        pace, levels = Pace(), [(folder, len(path), names)]  # each with the length of its path
         while levels:
             await pace.give_way()
             folder, length, names = levels[-1]

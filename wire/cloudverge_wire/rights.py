@@ -187,7 +187,7 @@ WEB: Final = _routes(
         POST,OPTIONS /upload/{place}  POST,OPTIONS /upload/{place}/{path:path}  DELETE,HEAD,PATCH /uploads/{key}
         GET /search  GET /search/{place}  GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
         GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
-        GET /context/{place}/{path:path}  GET /photos  GET /help
+        GET /context/{place}/{path:path}  GET,POST /photos  GET,POST /photos/folders  GET /help
     """),
     (Rule(Role.ADMIN), "GET,POST /admin  GET,POST /admin/search  GET,POST /admin/{tab}"),
     (Rule(Role.USER | Role.APP), """

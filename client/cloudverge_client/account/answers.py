@@ -324,6 +324,7 @@ class Indexed(Listed, frozen=True):
     waiting: int = 0
     rest: tuple[int, int] | None = None  # of photos: the date and inode below which the next page begins
     years: list[int] = []
+    videos: dict[int, ListedFile] = {}  # of Live Photos, by the inode of the photo
 
 
 class DueFile(msgspec.Struct, frozen=True):

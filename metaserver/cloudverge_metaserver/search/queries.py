@@ -4,6 +4,7 @@ A row counts only while its stamp is current, so nobody finds the words of an ea
 reads only the rows of the shared folder. So no flag, count or delay tells what other files contain.
 """
 
+from bisect import bisect_left
 from collections.abc import Sequence
 from typing import Final, NamedTuple
 
@@ -13,9 +14,10 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.namespace.finding import WALKED_MAX, ListedFile, listed_by_number
+from cloudverge_metaserver.namespace.finding import TIME_MAX_S, WALKED_MAX, ListedFile, listed_by_number
 from cloudverge_metaserver.namespace.paths import check_epoch
 from cloudverge_metaserver.search.factindex import IS_ON, FactIndex
+from cloudverge_metaserver.search.tiles import Older, Position, Tiles
 from cloudverge_protocol.ids import ROOT_INODE, SpaceId
 from cloudverge_protocol.searchwords import WAITING_COUNTED, Term, terms_of
 
@@ -45,25 +47,9 @@ _WAITING: Final = f"""
     select count(*) from (select from {{rows}} where space - 0 = $1 and due_at is not null limit {WAITING_COUNTED}) f
 """  # noqa: S608
 _DATE: Final = "coalesce(taken_s, changed_s)"
-_PHOTOS: Final = "{rows} where space + 0 = $1 and changed_s is not null"
 _OLDER: Final = f"""
-    select at_s, ino, stamp = meta.stamp_of($1, ino) as is_current from (
-        select {_DATE} as at_s, ino, stamp from {_PHOTOS} and ({_DATE}, ino + 0) < ($3, $4)
-        order by {_DATE} desc, ino + 0 desc limit $5
-    ) f
-"""  # noqa: S608
-_YEARS_OF_FOLDER: Final = f"select distinct extract(year from to_timestamp({_DATE}))::int from {_PHOTOS}"  # noqa: S608
-# One step in the index for each year.
-_YEARS_OF_SPACE: Final = f"""
-    with recursive years(year) as (
-        select 9999
-        union all
-        select (
-            select extract(year from to_timestamp({_DATE}))::int
-            from {_PHOTOS} and {_DATE} < extract(epoch from make_date(year, 1, 1))::bigint
-            order by {_DATE} desc limit 1
-        ) from years where year is not null
-    ) select year from years where year < 9999
+    select {_DATE}, ino from {{rows}} where space + 0 = $1 and changed_s is not null and ({_DATE}, ino + 0) < ($3, $4)
+    order by {_DATE} desc, ino + 0 desc limit $5
 """  # noqa: S608
 
 
@@ -86,6 +72,9 @@ class PhotosOut(IndexedOut):
     )
     rest: tuple[int, int] | None = pydantic.Field(description="before and ino for the next page")
     years: list[int]
+    videos: dict[int, ListedFile] = pydantic.Field(
+        default={}, description="by the inode of a Live Photo: its video, which is not among the files"
+    )
 
 
 class _Scope(NamedTuple):
@@ -113,8 +102,21 @@ def _tsquery(space: SpaceId, terms: Sequence[Term]) -> str:
     return " & ".join(f"'{space}/{term.word}'{':*' * term.is_prefix}" for term in terms)
 
 
-def _is_hidden(file: ListedFile) -> bool:
-    return b"/." in b"/" + bytes.fromhex(file.path_hex)
+async def _older_in(scope: _Scope) -> Older:
+    """Each query for a shared folder reads all its rows, so they are read only once."""
+
+    async def of_index(before: Position, count: int) -> list[Position]:
+        return [(at_s, ino) for at_s, ino in await scope.fetch(_OLDER, *before, count)]
+
+    if scope.inos is None:
+        return of_index
+    rising = (await of_index((2 * TIME_MAX_S, 0), WALKED_MAX))[::-1]
+
+    async def of_list(before: Position, count: int) -> list[Position]:
+        end = bisect_left(rising, before)
+        return rising[max(0, end - count) : end][::-1]
+
+    return of_list
 
 
 class Queries:
@@ -143,23 +145,23 @@ class Queries:
             )
 
     async def photos(self, identity: Identity, before: tuple[int, int], limit: int) -> PhotosOut:
-        """Those with a lower date and inode than ``before``. A page is short if some are in hidden folders."""
+        """Those with a lower date and inode than ``before``. A page is short if very many are left out."""
         is_on = await self._admit(identity)
         is_listed = await self._index.catch_up(identity.space)
         async with self._database.snapshot() as connection:
             scope = await _scope_of(connection, identity)
-            rows = await scope.fetch(_OLDER, *before, limit + 1)
-            times = {row["ino"]: row["at_s"] for row in rows[:limit] if row["is_current"]}
-            listed = await listed_by_number(connection, identity, list(times))
-            years = await scope.fetch(_YEARS_OF_SPACE if scope.inos is None else _YEARS_OF_FOLDER)
+            timeline = Tiles(connection, identity, await _older_in(scope))
+            tiles, rest = await timeline.page(before, limit)
+            files, videos = await timeline.listed(tiles)
             return PhotosOut(
-                files=[file for file in listed.files if not _is_hidden(file)],
+                files=files,
                 is_complete=is_listed and scope.is_whole,
                 is_on=is_on,
                 waiting=(await scope.fetch(_WAITING))[0][0] if is_on else 0,
-                times=times,
-                rest=rows[limit - 1][:2] if len(rows) > limit else None,
-                years=[row[0] for row in years],
+                times={each.file["ino"]: each.file["at_s"] for each in tiles},
+                rest=rest,
+                years=await timeline.years(),
+                videos=videos,
             )
 
     async def _admit(self, identity: Identity) -> bool:

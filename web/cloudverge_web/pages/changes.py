@@ -17,7 +17,7 @@ from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.listing import in_same_order
 from cloudverge_web.pages.past import item_number
 from cloudverge_web.pages.rendering import notice_url
-from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections, relocated
+from cloudverge_web.pages.selections import SELECTED_MAX, Selection, Selections, joined, relocated
 from cloudverge_web.pages.sharing import SHARING, share
 from cloudverge_web.pages.transfers import move_back, transfer_all
 from cloudverge_web.pages.undoing import before_deleting, undo
@@ -80,41 +80,58 @@ async def _selected(asked: Asked) -> Selection:
     return Selection(asked.place, path, items, folder_ino=folder.ino)
 
 
-async def _delete(asked: Asked) -> str:
-    files, selection = asked.files, await _selected(asked)
+async def delete_all(visit: Visit, selections: Selections, selection: Selection) -> str:
+    """Move the items to the trash. Returns the address of the page with the result."""
     if not selection.items:
-        return asked.url(selection.folder, "already-gone")
-    async for name in paced(selection.items):
-        await asked.visit.check_unlocked(files, (*selection.folder, name))
-    selection = await before_deleting(asked.visit, files, selection)
+        return notice_url(selection.url, "already-gone")
+    for part in selection.parts:
+        files = await visit.files(part.place)
+        async for name in paced(part.items):
+            await visit.check_unlocked(files, (*part.folder, name))
+    deleted = joined([await _delete_part(visit, each) for each in selection.parts])
+    return notice_url(selection.url, "deleted", selection.total, undo=selections.add(visit.who.key, deleted))
+
+
+async def _delete_part(visit: Visit, selection: Selection) -> Selection:
+    files = await visit.files(selection.place)
+    selection = await before_deleting(visit, files, selection)
     with files.noticing_refusals():
         try:
             async for name in paced(selection.items):
                 with unless_gone():
-                    await asked.visit.check_unlocked(files, (*selection.folder, name))  # time has passed
+                    await visit.check_unlocked(files, (*selection.folder, name))  # time has passed
                     await files.delete((*selection.folder, name), deletion=selection.deletion)
         finally:
             await files.store(await files.find(selection.folder))
-    key = asked.selections.add(asked.visit.who.key, selection)
-    return notice_url(asked.url(selection.folder), "deleted", len(selection.items), undo=key)
+    return selection
+
+
+async def undo_all(visit: Visit, selections: Selections, upload_links: UploadLinks, key: str) -> str:
+    """Undo a deletion or a move. Returns the address of the page with the result."""
+    selection = selections.find(visit.who.key, key, "restore it from the trash, or move it back")
+    selection = await relocated(visit, selection)
+    if selection.moved:
+        return await move_back(visit, selection)
+    return notice_url(selection.url, await undo(visit, upload_links, selection), selection.total)
+
+
+def chooser_url(visit: Visit, selections: Selections, selection: Selection) -> str:
+    """The page that asks where the items shall go."""
+    if not selection.items:
+        return notice_url(selection.url, "already-gone")
+    return f"{url_of('choose', *selection[:2])}?what={selections.add(visit.who.key, selection)}"
+
+
+async def _delete(asked: Asked) -> str:
+    return await delete_all(asked.visit, asked.selections, await _selected(asked))
 
 
 async def _undo(asked: Asked) -> str:
-    selection = asked.selections.find(
-        asked.visit.who.key, asked.form.text("what"), "restore it from the trash, or move it back"
-    )
-    selection = await relocated(asked.visit, selection)
-    if selection.moved:
-        return await move_back(asked.visit, selection)
-    note = await undo(asked.visit, asked.upload_links, selection)
-    return notice_url(url_of("files", *selection[:2]), note, len(selection.items))
+    return await undo_all(asked.visit, asked.selections, asked.upload_links, asked.form.text("what"))
 
 
 async def _choose(asked: Asked) -> str:
-    selection = await _selected(asked)
-    if not selection.items:
-        return asked.url(selection.folder, "already-gone")
-    return f"{url_of('choose', *selection[:2])}?what={asked.selections.add(asked.visit.who.key, selection)}"
+    return chooser_url(asked.visit, asked.selections, await _selected(asked))
 
 
 async def _move(asked: Asked) -> str:

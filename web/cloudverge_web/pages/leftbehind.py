@@ -29,10 +29,16 @@ class LeftBehind(NamedTuple):
 
 async def left_behind(visit: Visit, selection: Selection) -> LeftBehind:
     """As far as the user may know it. Raises CloudVergeError."""
-    selection = await relocated(visit, selection)
-    is_owner = getattr(dict(await visit.places()).get(selection.place), "role", "") == "owner"
-    versions = await _versions(await visit.files(selection.place), selection)
-    return LeftBehind(await _shares(visit, selection), is_owner, *versions)
+    parts, places = (await relocated(visit, selection)).parts, dict(await visit.places())
+    is_owner = all(getattr(places.get(each.place), "role", "") == "owner" for each in parts)
+    until_s = trio.current_time() + CHECKED_WITHIN_S
+    versions = [await _versions(await visit.files(each.place), each, until_s) for each in parts]
+    return LeftBehind(
+        [share for each in parts for share in await _shares(visit, each)],
+        is_owner,
+        [version for found, _ in versions for version in found],
+        all(is_whole for _, is_whole in versions),
+    )
 
 
 async def _shares(visit: Visit, selection: Selection) -> list[tuple[str, ShareRow]]:
@@ -47,10 +53,10 @@ async def _shares(visit: Visit, selection: Selection) -> list[tuple[str, ShareRo
     ]
 
 
-async def _versions(files: Files, selection: Selection) -> tuple[list[tuple[str, str]], bool]:
+async def _versions(files: Files, selection: Selection, until_s: float) -> tuple[list[tuple[str, str]], bool]:
     """Also returns whether all files were checked."""
     due, found = deque[Path]((name,) for name in selection.items), list[tuple[str, str]]()
-    until_s, has_skipped = trio.current_time() + CHECKED_WITHIN_S, False
+    has_skipped = False
     for _ in range(CHECKED_MAX):
         if not due or trio.current_time() > until_s:
             break

@@ -12,7 +12,7 @@ from cloudverge_web.pages.changes import new_folder
 from cloudverge_web.pages.forms import form_of, outdated
 from cloudverge_web.pages.leftbehind import left_behind
 from cloudverge_web.pages.rendering import Pages
-from cloudverge_web.pages.selections import Selection, Selections
+from cloudverge_web.pages.selections import Selection, Selections, joined
 from cloudverge_web.pages.transfers import transfer_all
 from cloudverge_web.views import Crumb, natural, shown, url_of, where
 from cloudverge_web.visits import visit_of
@@ -49,7 +49,8 @@ def make_moving_routes(pages: Pages, selections: Selections) -> APIRouter:
             if form.text("do") not in ("move", "copy"):
                 raise outdated()
             is_move, then = form.text("do") == "move", url_of("files", place, path)
-            if is_move and place != selection.place and form.has("ask"):  # the released form moves at once
+            is_leaving = any(each.place != place for each in selection.parts)
+            if is_move and is_leaving and form.has("ask"):  # the released form moves at once
                 return await _question(pages, request, selection, what)
             url = await transfer_all(visit, selections, selection, place, path, is_move=is_move, then=then)
             return RedirectResponse(url, 303)
@@ -61,11 +62,13 @@ def make_moving_routes(pages: Pages, selections: Selections) -> APIRouter:
 
 async def _question(pages: Pages, request: Request, selection: Selection, what: str) -> Response:
     visit, (place, path) = visit_of(request), where(request.scope["raw_path"])
+    leaving = [each for each in selection.parts if each.place != place] or selection.parts
+    sources = dict.fromkeys([await visit.name_of(each.place) for each in leaving])
     return await pages.page(
-        visit, "leftbehind.html", place=place, left=await left_behind(visit, selection),
-        source=await visit.name_of(selection.place), target=await visit.name_of(place),
-        count=len(selection.items), first=shown(next(iter(selection.items), b"")),
-        here=f"{url_of('choose', place, path)}?what={what}", back=url_of("files", *selection[:2]),
+        visit, "leftbehind.html", place=place, left=await left_behind(visit, joined(leaving)),
+        source=", ".join(sources), target=await visit.name_of(place),
+        count=selection.total, first=shown(next(iter(selection.items), b"")),
+        here=f"{url_of('choose', place, path)}?what={what}", back=selection.url,
     )  # fmt: skip
 
 
@@ -78,7 +81,8 @@ async def _page(
     if count := min(FOLDERS_MAX, max(0, folder.nlink - 2)):
         listed = await visit.device.people.page(await visit.ticket(place), folder.ino, 0, count)
         names = sorted((each.names[-1] for each in listed.files), key=natural)
-    is_source = (place, path) == selection[:2]
+    is_source = all((place, path) == each[:2] for each in selection.parts)
+    sources = [await visit.files(each) for each in {each.place for each in selection.parts}]
 
     def url(names: Path) -> str:
         return f"{url_of('choose', place, names)}?what={what}"
@@ -89,7 +93,7 @@ async def _page(
         visit, "choose.html", status, place=place, message=message, what=what, here=url(path),
         crumbs=[Crumb(name, url(path[:depth])) for depth, name in enumerate(trail)],
         folders=[Crumb(shown(name), url((*path, name))) for name in offered],
-        count=len(selection.items), first=shown(next(iter(selection.items), b"")), is_cut=count == FOLDERS_MAX,
-        back=url_of("files", *selection[:2]), may_write=not files.session.read_only,
-        may_move=not is_source and not (await visit.files(selection.place)).session.read_only,
+        count=selection.total, first=shown(next(iter(selection.items), b"")), is_cut=count == FOLDERS_MAX,
+        back=selection.url, may_write=not files.session.read_only,
+        may_move=not is_source and not any(each.session.read_only for each in sources),
     )  # fmt: skip

@@ -105,7 +105,8 @@ def note_for(subject: str, action: str) -> str:
 def notice_url(url: str, note: str, count: int = 1, *, undo: str = "", numbered: int = 0) -> str:
     """The address of a page that says what was done. ``numbered``: items that got another name."""
     told = {"note": note, "count": count if count > 1 else 0, "undo": undo, "numbered": numbered}
-    return f"{url}?{urlencode({key: value for key, value in told.items() if value})}" if note else url
+    query = urlencode({key: value for key, value in told.items() if value})
+    return f"{url}{'&' if '?' in url else '?'}{query}" if note else url
 
 
 def notice_in(request: Request) -> dict[str, Any]:

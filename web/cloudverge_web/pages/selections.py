@@ -1,6 +1,7 @@
 """Remembers selected files from one page to the next: until a folder is chosen, or a change is undone."""
 
 import secrets
+from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from cachetools import TTLCache
@@ -11,6 +12,7 @@ from cloudverge_client.api.past import Deletion
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_web.devices import Place
+from cloudverge_web.views import url_of
 from cloudverge_web.visits import Visit
 
 KEPT_S: Final = 6 * 3600.0
@@ -19,7 +21,7 @@ SELECTED_MAX: Final = 50_000
 
 
 class Selection(NamedTuple):
-    """Names in one folder, each with the inode that it had."""
+    """Names in one folder, each with the inode that it had. On the timeline, it can go on in other folders."""
 
     place: Place
     folder: Path
@@ -28,13 +30,39 @@ class Selection(NamedTuple):
     deletion: Deletion | None = None  # the names that were deleted in them
     moved: tuple[Path, ...] = ()  # where each item went, in the same place
     folder_ino: int = ROOT_INODE
+    others: tuple["Selection", ...] = ()
+    origin: str = ""  # the address of its page, if that is not the one of its folder
+
+    @property
+    def parts(self) -> list["Selection"]:
+        """One selection for each folder."""
+        return [self._replace(others=()), *self.others]
+
+    @property
+    def total(self) -> int:
+        """The number of items in all folders."""
+        return sum(len(each.items) for each in self.parts)
+
+    @property
+    def url(self) -> str:
+        """The page on which it was made."""
+        return self.origin or url_of("files", self.place, self.folder)
+
+
+def joined(parts: Sequence[Selection]) -> Selection:
+    """One selection with these parts, of which there is at least one."""
+    return parts[0]._replace(others=tuple(parts[1:]))
 
 
 async def relocated(visit: Visit, selection: Selection) -> Selection:
-    """The selection with the present path of its folder. Raises Refused(NOT_FOUND).
+    """The selection with the present paths of its folders. Raises Refused(NOT_FOUND).
 
     Another folder may have the old path now, and other people may see that one.
     """
+    return joined([await _relocated(visit, each) for each in selection.parts])
+
+
+async def _relocated(visit: Visit, selection: Selection) -> Selection:
     files, old, ino = await visit.files(selection.place), selection.folder, selection.folder_ino
     with unless_gone():
         if (await files.find(old)).ino == ino:
@@ -55,7 +83,8 @@ async def relocated(visit: Visit, selection: Selection) -> Selection:
 def _weight(selection: Selection) -> int:
     # The record of a large deletion is on the disk, but it keeps a file open and a cache in memory.
     deleted = min(5 * selection.deletion.count, 10_000) if selection.deletion else 0
-    return 10 + len(selection.items) + len(selection.shares) + len(selection.moved) + deleted
+    own = 10 + len(selection.items) + len(selection.shares) + len(selection.moved) + deleted
+    return own + sum(map(_weight, selection.others))
 
 
 class Selections:

@@ -10,8 +10,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _, translated
 from cloudverge_web.devices import Place
 from cloudverge_web.pages.rendering import notice_url
-from cloudverge_web.pages.selections import Selection, Selections, relocated
-from cloudverge_web.views import url_of
+from cloudverge_web.pages.selections import Selection, Selections, joined, relocated
 from cloudverge_web.visits import Visit
 
 
@@ -26,62 +25,73 @@ async def transfer_all(
     then: str,
 ) -> str:
     """Returns the address ``then``, with a note about the result."""
-    selection = await relocated(visit, selection)
-    source, target = await visit.files(selection.place), await visit.files(place)
+    selection, target = await relocated(visit, selection), await visit.files(place)
     root = (await visit.ticket(place)).root if place.grant else None
-    to, items, arrived = Destination(target, path, root or ROOT_INODE), dict[bytes, int](), list[Path]()
-    folders = await source.find_folder(selection.folder), await target.find_folder(path)
+    to, parts = Destination(target, path, root or ROOT_INODE), list[Selection]()
+    try:
+        for part in selection.parts:
+            await _transfer_part(visit, part, to, parts, is_move=is_move)
+    except CloudVergeError as error:
+        if not (some := sum(len(each.items) for each in parts)):
+            raise
+        done = {"error": translated(error.message), "some": some, "all": selection.total}
+        message = (
+            _("%(error)s. Before that, %(some)s of %(all)s were moved", **done)
+            if is_move
+            else _("%(error)s. Before that, %(some)s of %(all)s were copied", **done)
+        )
+        raise make_error(error.code, message) from None
+    if not (names := [pair for each in parts for pair in zip(each.items, each.moved, strict=True)]):
+        return notice_url(then, "already-gone")
+    undo, moved = "", [each for each in parts if each.items and each.folder != path]
+    # After a move to another space, the items are copies, and the originals are in the trash.
+    if is_move and moved and all(each.place == place for each in parts):
+        undo = selections.add(visit.who.key, joined(moved))
+    numbered = sum(name != now[-1] for name, now in names)
+    return notice_url(then, "moved" if is_move else "copied", len(names), undo=undo, numbered=numbered)
+
+
+async def _transfer_part(
+    visit: Visit, part: Selection, to: Destination, done: list[Selection], *, is_move: bool
+) -> None:
+    """Adds the items that have arrived to ``done``, also if it fails."""
+    source, target, items, arrived = await visit.files(part.place), to.files, dict[bytes, int](), list[Path]()
+    folders = await source.find_folder(part.folder), await target.find_folder(to.path)
     with source.noticing_refusals(), target.noticing_refusals():
         try:
-            async for name in paced(selection.items):
+            async for name in paced(part.items):
                 inode = None
                 with unless_gone():  # it was deleted meanwhile, or moved by an earlier attempt
-                    inode = await source.find((*selection.folder, name))
+                    inode = await source.find((*part.folder, name))
                 if inode is None:
                     continue
                 if is_move:
-                    await visit.check_unlocked(source, (*selection.folder, name))
-                arrived.append(
-                    (*path, await transfer(source, (*selection.folder, name), to, is_move=is_move))
-                )
+                    await visit.check_unlocked(source, (*part.folder, name))
+                arrived.append((*to.path, await transfer(source, (*part.folder, name), to, is_move=is_move)))
                 items[name] = inode.ino
-        except CloudVergeError as error:
-            done = {"error": translated(error.message), "some": len(items), "all": len(selection.items)}
-            message = (
-                _("%(error)s. Before that, %(some)s of %(all)s were moved", **done)
-                if is_move
-                else _("%(error)s. Before that, %(some)s of %(all)s were copied", **done)
-            )
-            raise make_error(error.code, message if items else error.message) from None
         finally:
             await target.store(folders[1])
             if is_move:
                 await source.store(folders[0])
-    if not items:
-        return notice_url(then, "already-gone")
-    undo = ""
-    # After a move to another space, the items are copies, and the originals are in the trash.
-    if is_move and place == selection.place and path != selection.folder:
-        undo = selections.add(visit.who.key, selection._replace(items=items, moved=tuple(arrived)))
-    numbered = sum(name != now[-1] for name, now in zip(items, arrived, strict=True))
-    return notice_url(then, "moved" if is_move else "copied", len(items), undo=undo, numbered=numbered)
+            done.append(part._replace(items=items, moved=tuple(arrived)))
 
 
 async def move_back(visit: Visit, selection: Selection) -> str:
     """Undo a move. Returns the address of the page with the result."""
     files, count, numbered = await visit.files(selection.place), 0, 0
-    folder = await files.find_folder(selection.folder)
-    with files.noticing_refusals():
-        try:
-            async for (name, ino), now in paced(zip(selection.items.items(), selection.moved, strict=True)):
-                with unless_gone():
-                    await visit.check_unlocked(files, now)
-                    numbered += await _move_if_same(files, now, ino, folder, name) != name
-                    count += 1
-        finally:
-            await files.store(folder)
-    note = "moved-back" if count == len(selection.items) else "not-all-back"
-    return notice_url(url_of("files", *selection[:2]), note, count, numbered=numbered)
+    for part in selection.parts:
+        folder = await files.find_folder(part.folder)
+        with files.noticing_refusals():
+            try:
+                async for (name, ino), now in paced(zip(part.items.items(), part.moved, strict=True)):
+                    with unless_gone():
+                        await visit.check_unlocked(files, now)
+                        numbered += await _move_if_same(files, now, ino, folder, name) != name
+                        count += 1
+            finally:
+                await files.store(folder)
+    note = "moved-back" if count == selection.total else "not-all-back"
+    return notice_url(selection.url, note, count, numbered=numbered)
 
 
 async def _move_if_same(files: Files, path: Path, ino: int, folder: Inode, name: bytes) -> bytes:

@@ -13,9 +13,10 @@ from cloudverge_client.api.files import Files, Path, names_in, text_of
 from cloudverge_client.api.past import Deletion
 from cloudverge_client.api.resuming import replacement, resume
 from cloudverge_client.words.reach import UPLOADS
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, at_moment
+from cloudverge_protocol.translation import translated
 from cloudverge_web.pages.past import undelete
 from cloudverge_web.pages.selections import Selection
 from cloudverge_web.pages.sharing import path_for_auth
@@ -36,6 +37,21 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
     Two tabs, or a retry after a failure, can each have deleted a part of a folder. Only the part of this request comes
     back, because a share may be younger than the other part. The note then says where the rest is.
     """
+    are_resumed, refusals = True, list[Refused]()
+    for part in selection.parts:
+        try:
+            are_resumed &= await _undo_part(visit, upload_links, part)
+        except Refused as error:  # a name that is in use again must not keep the other folders in the trash
+            refusals.append(error)
+    if refusals:
+        raise make_error(refusals[0].code, ". ".join(translated(each.message) for each in refusals))
+    note = "restored" if are_resumed else "unshared"
+    has_spared = any(each.deletion and each.deletion.has_spared for each in selection.parts)
+    return f"{note}-own" if has_spared else note
+
+
+async def _undo_part(visit: Visit, upload_links: UploadLinks, selection: Selection) -> bool:
+    """Returns whether all shares go on."""
     files = await visit.files(selection.place)
     # A share goes only to the copy of its own inode, never to a newer file or folder with that name.
     copies = {grant.root: 0 for _, grant in selection.shares}
@@ -51,8 +67,7 @@ async def undo(visit: Visit, upload_links: UploadLinks, selection: Selection) ->
             for path, grant in selection.shares
         ]
         visit.forget_places()  # for the marks of shared items
-    note = "restored" if all(resumed) else "unshared"
-    return f"{note}-own" if selection.deletion and selection.deletion.has_spared else note
+    return all(resumed)
 
 
 async def _at(files: Files, path: Path) -> Inode | None:

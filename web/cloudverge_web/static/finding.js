@@ -38,7 +38,7 @@
     const page = new DOMParser().parseFromString(await get(url).then((answer) => answer.text()).catch(() => ""), "text/html");
     if (!link.isConnected || link.href !== url || !page.querySelector(".photos") || page.querySelector("main .message")) return;
     for (const month of page.querySelectorAll(".photos section")) {
-      if (month.dataset.month === list.lastElementChild?.dataset.month) list.lastElementChild.append(...month.querySelectorAll("a"));
+      if (month.dataset.month === list.lastElementChild?.dataset.month) list.lastElementChild.append(...month.querySelectorAll("[data-tile]"));
       else list.append(month);
     }
     const next = page.querySelector("#older-photos");
@@ -46,6 +46,12 @@
     link.href = next.getAttribute("href");
     if (list.querySelectorAll("a").length < TILES_MAX) older.observe(link);
   }
+
+  // After an action, the user returns to the page that has loaded the first selected photo, not to the newest ones.
+  document.addEventListener("submit", ({target}) => {
+    const tile = target.querySelector("[data-tile]:has(:checked)");
+    if (tile) target.setAttribute("action", tile.dataset.tile);
+  }, true);
 
   function observe({type}) {
     visible.clear();

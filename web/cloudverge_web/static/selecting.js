@@ -1,12 +1,12 @@
-// Selects rows and moves between them, with the clicks and keys of a file manager. Without this script, there are checkboxes.
+// Selects rows or the timeline's tiles, and moves between them, with the clicks and keys of a file manager. Without this script, there are checkboxes.
 (() => {
   "use strict";
-  const ROWS = "#list tbody tr", CONTROLS = "a, button, input";
+  const ROWS = "#list :is(tbody tr, [data-tile])", NAME = ".name a, [data-tile] > a", CONTROLS = "a, button, input";
   const {_, ngettext} = window.i18n;
   const find = (selector) => document.querySelector(selector);
   const rows = () => [...document.querySelectorAll(ROWS)];
   const boxOf = (row) => row.querySelector("[name=item]");
-  const handleOf = (row) => row.querySelector(".name a") ?? row.querySelector(CONTROLS);
+  const handleOf = (row) => row.querySelector(NAME) ?? row.querySelector(CONTROLS);
   const keyOf = (row) => boxOf(row)?.value ?? handleOf(row).href;
   const rowWith = (key) => rows().find((row) => keyOf(row) === key);
 
@@ -38,6 +38,8 @@
     if (find("#all")) find("#all").checked = number > 0 && number === boxes().length;
     if (find("#selected-count")) find("#selected-count").textContent = everything?.checked ? _("Selected:") : ngettext("%(num)s selected", "%(num)s selected", number);
   }
+
+  document.addEventListener("list:changed", count);  // the viewer may have deleted a selected tile
 
   let anchor = "";  // the key of the row at which a range begins
 
@@ -109,13 +111,21 @@
 
   // --- keys --------------------------------------------------------------------------------------------
 
+  // Each month begins a new line, so the lines of the timeline differ in length.
+  function tileBeyond(tile, direction) {
+    const all = direction > 0 ? rows() : rows().reverse(), place = (each) => each.getBoundingClientRect(), {top, left} = place(tile);
+    const next = all.slice(all.indexOf(tile)).find((each) => place(each).top !== top) ?? tile;
+    return [...next.parentNode.children].findLast((each) => place(each).top === place(next).top && place(each).left <= left);
+  }
+
   // The row to which a key leads from ``row``, or from outside the list.
   function rowFor(key, row) {
     const all = rows(), across = all.filter((each) => each.offsetTop === all[0].offsetTop).length;
-    const sideways = find("#list .grid") ? {ArrowLeft: -1, ArrowRight: 1} : {};
+    const sideways = find("#list :is(.grid, .photos)") ? {ArrowLeft: -1, ArrowRight: 1} : {};
     const step = {ArrowUp: -across, ArrowDown: across, Home: -Infinity, End: Infinity, ...sideways}[key];
     if (!step) return null;
     if (!row && Number.isFinite(step)) return currentRow();
+    if (row?.matches("[data-tile]") && ["ArrowUp", "ArrowDown"].includes(key)) return tileBeyond(row, step);
     return all[Math.max(0, Math.min(all.indexOf(row) + step, all.length - 1))];
   }
 
@@ -132,8 +142,8 @@
     } else if (!boxes().length) return false;
     else if (isCtrl && key.toLowerCase() === "a") mark(rows(), true);
     else if (key === "Escape") mark(rows(), false);
-    else if (key === " " && row && target.matches(".name a")) select(row, {isRange: shiftKey, keepsOthers: true});
-    else if (key === "Enter" && row && target === boxOf(row)) row.querySelector(".name a")?.click();
+    else if (key === " " && row && target.matches(NAME)) select(row, {isRange: shiftKey, keepsOthers: true});
+    else if (key === "Enter" && row && target === boxOf(row)) row.querySelector(NAME)?.click();
     else if ((key === "Delete" || (metaKey && key === "Backspace")) && !repeat && meansSelection(row)) find("#list [value=delete-selected]")?.click();
     else return false;
     return true;

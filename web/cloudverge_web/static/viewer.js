@@ -1,11 +1,14 @@
 // The full-screen viewer for the links in #list that have data-large (a picture) or data-video.
 // Each of these addresses in a link adds a button: data-download, data-share, data-details, data-delete, and
 // data-favourite (with data-starred if it is one). A deletion removes the link's row or [data-tile], or else the link.
+// The caption shows data-date and data-folder. A Live Photo has data-live (its video), data-live-name and data-item.
 (() => {
   "use strict";
   const LARGE_PIXELS = 2048, CONTROLS_PIXELS = 72, VIEWED = "#list a:is([data-large], [data-video])";
   const ICONS = new URL("icons.svg", document.currentScript.src);
-  const {_} = window.i18n;
+  const PARTIAL = ".pages, #older-photos, #newest-photos, .years [aria-current]";  // signs that the page has only a part of the list
+  const {_, locale} = window.i18n;
+  const DAY = new Intl.DateTimeFormat(locale, {dateStyle: "long", timeZone: "UTC"});  // a camera's date has no time zone
   const make = (tag, values) => Object.assign(document.createElement(tag), values);
 
   // The addresses are copied, because htmx may use the same element for another file later.
@@ -20,7 +23,7 @@
 
   function adviceFor(slide) {
     const advice = make("p", {textContent: _("This browser cannot play this video. Download it, and open it in a video player such as VLC.")});
-    if (slide.download) advice.append(make("a", {className: "button", href: slide.download, download: "", textContent: _("Download the video")}));
+    if (slide.download) advice.append(make("a", {className: "button", href: slide.live ? `${slide.live}?download` : slide.download, download: "", textContent: _("Download the video")}));
     return advice;
   }
 
@@ -90,11 +93,16 @@
   }
 
   async function remove(viewer, slide) {
-    const {next} = await post(slide.delete, {do: "delete"});
+    const {next} = await post(slide.delete, slide.live ? {do: "delete-selected", item: slide.item, videos: 1} : {do: "delete"});
     const slides = viewer.options.dataSource, at = slides.indexOf(slide);
     const tile = slide.link.closest("tr, [data-tile]") ?? slide.link, gap = new Comment();
     if (slide.link.dataset.delete === slide.delete) tile.replaceWith(gap);
-    if (viewer.isDestroying || slides.length === 1) return viewer.close();
+    const told = !slide.live ? _("“%(name)s” was moved to the trash.", {name: slide.alt})
+      : _("“%(name)s” and its video “%(video)s” were moved to the trash.", {name: slide.alt, video: slide.liveName});
+    if (viewer.isDestroying || slides.length === 1) {
+      if (slide.live) document.querySelector("#main").prepend(make("p", {className: "note", role: "status", textContent: told}));
+      return viewer.close();
+    }
     settle(viewer);
     if (viewer.currIndex > at || viewer.currIndex === slides.length - 1) viewer.prev();
     slides.splice(at, 1);
@@ -112,7 +120,25 @@
       say(viewer, note);
     }
     const button = make("button", {textContent: _("Undo"), onclick: () => change(viewer, undo)});
-    say(viewer, _("“%(name)s” was moved to the trash.", {name: slide.alt}), button);
+    say(viewer, told, button);
+  }
+
+  function offerVideo(viewer, {live, liveName}) {
+    if (!live) return;
+    const link = make("a", {className: "button", href: `${live}?download`, download: "", textContent: _("Download the video")});
+    say(viewer, _("The video of this Live Photo is a file of its own, “%(video)s”.", {video: liveName}), link);
+  }
+
+  // Changes between a Live Photo and its video.
+  function play(viewer) {
+    const slide = viewer.currSlide.data;
+    Object.assign(slide, slide.video ? {video: undefined, type: undefined} : {video: slide.live, type: "video"});
+    viewer.refreshSlideContent(viewer.currIndex);
+  }
+
+  function caption(element, {alt, date, folder}) {
+    element.replaceChildren(alt);
+    if (date) element.append(make("small", {textContent: `${DAY.format(new Date(date))} · ${folder}`}));
   }
 
   // Through htmx, so that uploads continue.
@@ -133,6 +159,7 @@
       onClick(event) {
         settle(viewer);
         if (viewer.currSlide.data[name]) onClick?.(event);
+        if (name === "download") offerVideo(viewer, viewer.currSlide.data);
       },
       html: `<svg class="action" aria-hidden="true"><use href="${ICONS}#${icon}"/></svg>`,
       onInit: follow((element, slide) => {
@@ -140,12 +167,13 @@
         update?.(element, slide);
       }),
     });
+    button("live", "video", _("Play the Live Photo"), () => play(viewer), (element, slide) => { element.ariaPressed = Boolean(slide.video); });
     button("share", "share", _("Share"), () => leaveFor(viewer, viewer.currSlide.data.share));
     button("favourite", "star", _("Favourite"), () => change(viewer, star), (element, slide) => { element.ariaPressed = slide.isStarred; });
     button("download", "download", _("Download"), null, (element, slide) => Object.assign(element, {href: slide.download, download: ""}));
     button("details", "info", _("Details"), () => leaveFor(viewer, viewer.currSlide.data.details));
     button("delete", "trash", _("Delete"), (event) => event.detail < 2 && change(viewer, remove));
-    viewer.ui.registerElement({name: "caption", appendTo: "root", onInit: follow((element, slide) => { element.textContent = slide.alt; })});
+    viewer.ui.registerElement({name: "caption", appendTo: "root", onInit: follow(caption)});
     viewer.ui.registerElement({name: "note", appendTo: "root", onInit: (element) => { element.role = "status"; }});
     viewer.element.ariaLabel = _("Pictures and videos");
     viewer.on("keydown", ({originalEvent: {key, repeat}}) => {
@@ -175,6 +203,7 @@
     const links = [...document.querySelectorAll(VIEWED)];
     const viewer = new PhotoSwipe({
       dataSource: links.map(slideOf), index: links.indexOf(link), bgOpacity: 1, loop: false, showHideAnimationType: "none", returnFocus: false,
+      counter: !document.querySelector(PARTIAL),
       errorMsg: _("There is no preview of this picture. Download it to open it."),
       closeTitle: _("Close"), zoomTitle: _("Zoom"), arrowPrevTitle: _("Previous"), arrowNextTitle: _("Next"),
     });
