@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 import asyncpg
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX, TIME_MAX_S, ListedFile
 from cloudverge_metaserver.namespace.paths import shown_names
@@ -22,7 +23,7 @@ from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.photolibrary import MARKERS, Shot, is_of_program, live_videos, related_names
 from cloudverge_protocol.vaultlayout import CONFIG, ENCRYPTED, SUFFIX
 
-SCANNED_MAX: Final = 200_000  # rows for one page, and as many for its years
+SCANNED_MAX: Final = cap(200_000, tiny=5)  # rows for one page, and as many for its years
 BATCH_MAX: Final = 4000
 
 Position = tuple[int, int]  # a date in seconds, and an inode

@@ -167,7 +167,7 @@
         update?.(element, slide);
       }),
     });
-    button("live", "video", _("Play the Live Photo"), () => play(viewer), (element, slide) => { element.ariaPressed = Boolean(slide.video); });
+    button("live", "play", _("Play the Live Photo"), () => play(viewer), (element, slide) => { element.ariaPressed = Boolean(slide.video); });
     button("share", "share", _("Share"), () => leaveFor(viewer, viewer.currSlide.data.share));
     button("favourite", "star", _("Favourite"), () => change(viewer, star), (element, slide) => { element.ariaPressed = slide.isStarred; });
     button("download", "download", _("Download"), null, (element, slide) => Object.assign(element, {href: slide.download, download: ""}));
