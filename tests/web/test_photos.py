@@ -242,6 +242,28 @@ def test_photos_of_several_folders_and_spaces_are_downloaded_deleted_and_moved_t
     assert ann.read("to/2.jpg").content == contents["blue"]
 
 
+def view_the_live_photo(tour, ann):
+    page, viewer = tour.page, tour.page.locator(".pswp")
+    tour.follow("live.JPG")
+    expect(viewer).to_contain_text("July 14, 2021 · My files / phone")
+    expect(viewer.locator(".pswp__counter")).to_have_text("2 / 9")
+    with page.expect_download() as begun:
+        viewer.get_by_role("link", name="Download", exact=True).click()
+    assert begun.value.suggested_filename == "live.JPG"
+    tour.check("timeline-viewer")
+    assert tour.download("Download the video") == ann.read("phone/live.MOV").content
+    tour.press("Play the Live Photo")
+    tour.says("This browser cannot play this video.")
+    tour.press("Play the Live Photo")
+    expect(viewer.locator(".pswp__video")).to_have_count(0)
+    tour.press("Delete", within=viewer)
+    tour.says("“live.JPG” and its video “live.MOV” were moved to the trash.")
+    assert ann.listed("phone") == []
+    tour.press("Undo", within=viewer)
+    tour.says("2 items were restored.")
+    tour.press("Close", within=viewer)
+
+
 @pytest.mark.slow
 @pytest.mark.parametrize("size", ["desktop", "phone"])
 def test_the_browser_selects_photos_leaves_out_a_folder_and_tells_of_the_video(browser, web_url, ann, size):
@@ -252,7 +274,7 @@ def test_the_browser_selects_photos_leaves_out_a_folder_and_tells_of_the_video(b
     indexed(ann)
     tour = Tour(browser, web_url, size, "light", has_touch=size == "phone")
     tour.enter(ann)
-    page, viewer, shown = tour.page, tour.page.locator(".pswp"), tour.page.locator(".photos a")
+    page, shown = tour.page, tour.page.locator(".photos a")
     tour.follow("Photos")
     expect(page.locator(".selected")).to_be_hidden()
     tour.check("timeline")
@@ -274,24 +296,7 @@ def test_the_browser_selects_photos_leaves_out_a_folder_and_tells_of_the_video(b
     tour.press("Undo")
     indexed(ann)
     page.goto("/photos")
-    tour.follow("live.JPG")
-    expect(viewer).to_contain_text("July 14, 2021 · My files / phone")
-    expect(viewer.locator(".pswp__counter")).to_have_text("2 / 9")
-    with page.expect_download() as begun:
-        viewer.get_by_role("link", name="Download", exact=True).click()
-    assert begun.value.suggested_filename == "live.JPG"
-    tour.check("timeline-viewer")
-    assert tour.download("Download the video") == ann.read("phone/live.MOV").content
-    tour.press("Play the Live Photo")
-    tour.says("This browser cannot play this video.")
-    tour.press("Play the Live Photo")
-    expect(viewer.locator(".pswp__video")).to_have_count(0)
-    tour.press("Delete", within=viewer)
-    tour.says("“live.JPG” and its video “live.MOV” were moved to the trash.")
-    assert ann.listed("phone") == []
-    tour.press("Undo", within=viewer)
-    tour.says("2 items were restored.")
-    tour.press("Close", within=viewer)
+    view_the_live_photo(tour, ann)
     tour.mark("receipt.jpg")
     tour.press("Leave out a folder")
     tour.check("timeline-folders")
