@@ -188,7 +188,7 @@ WEB: Final = _routes(
         GET /search  GET /search/{place}  POST /indexing
         GET,POST /trash/{place}  GET /log/{place}  GET /log/{place}/{path:path}
         GET /activity  GET /recent  GET /favourites  POST /favourite/{place}/{path:path}
-        GET /context/{place}/{path:path}  GET /photos  GET /help
+        GET /context/{place}/{path:path}  GET,POST /photos  GET,POST /photos/folders  GET /help
     """),
     (Rule(Role.ADMIN), "GET,POST /admin  GET,POST /admin/search  GET,POST /admin/{tab}"),
     (Rule(Role.USER | Role.APP), """
