@@ -5,7 +5,7 @@ from contextlib import aclosing
 
 import pytest
 
-from cloudverge_protocol.searchwords import context_of, indexed_words, terms_of
+from cloudverge_protocol.searchwords import WORDS_MAX, context_of, indexed_words, terms_of
 from cloudverge_web.extraction import Extraction, Facts
 from cloudverge_web.extractor.cellwords import spellings
 from cloudverge_web.extractor.documents import text_of
@@ -182,3 +182,28 @@ async def test_a_form_of_adobes_designer_is_read_although_pdfium_warns_of_it(tmp
     files = Stored(drawn("(Applicant) Tj", field, fields="7 0 R]/XFA[(template) 6 0 R"))
     async with aclosing(Extraction(Sandbox(tmp_path / "cluster"))) as extraction:
         assert await extraction.facts(files, b"a.pdf", files.inode) == Facts("applicant lindqvist")
+
+
+@pytest.mark.parametrize(
+    ("name", "odd"),
+    [
+        ("xl/styles.xml", '<numFmt numFmtId="164"/>'),
+        ("xl/workbook.xml", '<sheet name="R&D"/>'),
+        ("xl/worksheets/sheet1.xml", '<c s="1.0"><v>1</v></c>'),
+        ("xl/charts/chart1.xml", "<t>cut"),
+    ],
+)
+def test_an_odd_part_does_not_hide_the_rest_of_a_workbook(name, odd):
+    parts = {"xl/sharedStrings.xml": "<t>boiler</t>", "xl/worksheets/sheet2.xml": "<c><v>12</v></c>"}
+    check("xlsx", zipped(parts | {name: odd}), ["boiler", "12"])
+
+
+def test_an_odd_formula_does_not_hide_its_document():
+    parts = {"content.xml": "<p>boiler</p>", "Object 1/content.xml": "<mi>&alpha;</mi>"}
+    check("odt", zipped(parts), ["boiler"])
+
+
+def test_the_name_of_a_sheet_counts_before_its_many_numbers():
+    cells = "".join(f"<c><v>{number}</v></c>" for number in range(WORDS_MAX))
+    parts = {"xl/workbook.xml": '<sheet name="Budget"/>', "xl/worksheets/sheet1.xml": f"<row>{cells}</row>"}
+    check("xlsx", zipped(parts), ["Budget"])

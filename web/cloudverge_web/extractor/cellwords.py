@@ -20,7 +20,7 @@ LANGUAGES: Final = ("en", "de", "es", "fr")  # those of the page, for a format t
 CODE_CHARS: Final = 255  # the limit of Excel
 _SYMBOL: Final = re.compile(r'(?i)"[^"]*"|[\\_*].|\[[^\]]*\]|general|am/pm|a/p|e[-+]|y+|m+|d+|h+|s+|.')
 _CONDITION: Final = re.compile(r"\[([<=>]+) *(-?[\d.]+)\]")
-_UNIT: Final = re.compile(r"(?i)([ymdhs])\1*|\[([hms])\2*\]")
+_UNIT: Final = re.compile(r"(?ai)([ymdhs])\1*|\[([hms])\2*\]")
 _DIGITS: Final = ("0", "#", "?")
 _SECONDS: Final = {"h": 3600, "m": 60, "s": 1}
 _LONG_SYSTEM_DATE: Final = ("[$-f800]", "[$-x-sysdate]")  # Excel ignores the rest of such a format

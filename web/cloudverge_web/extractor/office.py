@@ -2,6 +2,7 @@
 
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import BinaryIO, Final
 from zipfile import ZipFile
 
@@ -50,19 +51,33 @@ def office_text(file: BinaryIO) -> Iterator[str]:
             raise ValueError("the archive has no document")
         reader = _Reader(archive)
         for name in parts:
-            yield from reader.text(name)
-        yield from (f" {each}" for each in reader.asides)
+            try:
+                yield from reader.text(name)
+            except Exception:
+                if re.match(_PARTS[0], name):  # the main text counts without the other parts
+                    raise
+            yield " "
+            if "sheets/" not in name:  # the further spellings of numbers must not displace the next sheet
+                yield from reader.asides()
+        yield from reader.asides()
 
 
 class _Reader:
-    """Reads the parts of one file. ``asides`` are texts that would disturb the context of a match in their place."""
+    """Reads the parts of one file."""
 
     def __init__(self, archive: ZipFile) -> None:
-        self.asides: dict[str, None] = {}
+        self._asides: dict[str, None] = {}
         self._archive = archive
-        self._formats, self._is_from_1904 = formats_of(archive), is_from_1904(archive)
+        self._formats, self._is_from_1904 = dict[int, str](), False
+        with suppress(Exception):  # then the numbers are plain
+            self._formats, self._is_from_1904 = formats_of(archive), is_from_1904(archive)
         self._kind, self._format = "n", ""  # of the present cell, or of the values of a chart
         self._is_raised = self._is_placeholder = self._is_pronunciation = False
+
+    def asides(self) -> Iterator[str]:
+        """The texts since the last call that would have disturbed the context of a match in their place."""
+        yield from (f"{each} " for each in self._asides)
+        self._asides.clear()
 
     def text(self, name: str) -> Iterator[str]:
         is_template, inside, content, needs_space = re.match(_TEMPLATES, name), "", "", False
@@ -87,7 +102,8 @@ class _Reader:
         match tag:
             case "c":
                 self._kind = attributes.get("t", "n")
-                self._format = self._formats.get(int(attributes.get("s") or 0), "")
+                style = attributes.get("s", "")
+                self._format = self._formats.get(int(style) if style.isdecimal() else 0, "")
             case "strCache" | "strLit" | "multiLvlStrCache" | "strDim" | "txData" | "tx":
                 self._kind = "str"
             case "numCache" | "numLit" | "numDim":
@@ -102,13 +118,13 @@ class _Reader:
             case "rPr":
                 self._is_raised = not attributes.get("baseline", "0").startswith("0")
         if shown := attributes.get(_SHOWN.get(tag, "")):
-            self.asides[re.sub(r"%\d", " ", shown) if tag == "lvlText" else shown] = None
+            self._asides[re.sub(r"%\d", " ", shown) if tag == "lvlText" else shown] = None
         return SEAM * (tag in _OF_FORMULAS)
 
     def _run(self, text: str) -> str:
         text = _ESCAPE.sub(lambda found: chr(int(found[1], 16)), text)
         if self._is_pronunciation:
-            self.asides[text] = None
+            self._asides[text] = None
             return ""
         return f"{SEAM}{text}{SEAM}" if self._is_raised else text
 
@@ -123,5 +139,5 @@ class _Reader:
         if self._kind != "n":
             return {"0": "FALSE", "1": "TRUE"}.get(content, content) if self._kind == "b" else content
         shown, *others = spellings(content, self._format, is_from_1904=self._is_from_1904)
-        self.asides.update((each, None) for each in others if each != shown)
+        self._asides.update((each, None) for each in others if each != shown)
         return shown

@@ -3,6 +3,7 @@
 import io
 import re
 from collections.abc import Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 from zipfile import ZipFile
 
@@ -33,7 +34,8 @@ def open_document_text(archive: ZipFile) -> Iterator[str]:
     yield from reader.text(archive, "content.xml")
     yield of_pages.getvalue()
     for name in embedded:
-        yield from _Reader().text(archive, name)
+        with suppress(Exception):  # the main text counts without a damaged formula
+            yield from _Reader().text(archive, name)
 
 
 class _Reader:
