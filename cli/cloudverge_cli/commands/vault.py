@@ -29,7 +29,7 @@ from cloudverge_mount.process.daemon import in_background
 from cloudverge_mount.process.openvaults import VaultState, all_vaults, is_vault_at
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_above
 from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.vaultlayout import ENCRYPTED, RECOVERY_CONFIG, SUFFIX
+from cloudverge_protocol.vaultlayout import ENCRYPTED, SUFFIX
 
 ANSWER_WITHIN_S: Final = 10.0
 NOBODY_CAN_RESET: Final = (
@@ -106,16 +106,12 @@ def create_vault(
         raise Refused(Code.INVALID, "the recovery key needs a place: add --key-file FILE")
     if key_file is not None:
         key_file = _outside_mounts(key_file, "the recovery key")
-        if os.path.lexists(key_file):
-            raise Refused(
-                Code.EXISTS,
-                f"{key_file} exists already, and may be the key of another vault: choose a new file",
-            )
+        _require_new(key_file)
         prompts.approve(f"{NOBODY_CAN_RESET} Keep a copy of {key_file} away from this machine.", yes=yes)
     passphrase, key = _new_passphrase("passphrase", from_stdin=from_stdin), keys.new_recovery_key()
     if key_file is None:
         _have_key_copied(key)
-        keys.create(path, passphrase, key)
+        keys.finish(path, *keys.prepare(path, passphrase, key))
     else:
         _create_with_key_file(path, passphrase, key, key_file)
     synced(mount)
@@ -126,14 +122,22 @@ def create_vault(
 
 def _create_with_key_file(path: Path, passphrase: str, key: str, key_file: Path) -> None:
     """The key is stored first, so that no vault lacks it. A key that opens nothing would block the next attempt."""
+    _require_new(key_file)  # again, because the questions can take any time
     write_atomically(key_file, f"{key}\n".encode())
     try:
-        keys.create(path, passphrase, key)
-    finally:
-        if (path / RECOVERY_CONFIG).exists():
-            say(f"the recovery key is in {key_file}")
-        else:
-            key_file.unlink()
+        configs = keys.prepare(path, passphrase, key)
+    except BaseException:
+        key_file.unlink()
+        raise
+    say(f"the recovery key is in {key_file}")
+    keys.finish(path, *configs)
+
+
+def _require_new(key_file: Path) -> None:
+    if os.path.lexists(key_file):
+        raise Refused(
+            Code.EXISTS, f"{key_file} exists already, and may be the key of another vault: choose a new file"
+        )
 
 
 def _have_key_copied(key: str) -> None:

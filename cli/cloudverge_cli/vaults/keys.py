@@ -89,8 +89,8 @@ def write_config(vault: Path, config: bytes) -> None:
     write_atomically(vault / ENCRYPTED / CONFIG, config, 0o644)
 
 
-def create(vault: Path, passphrase: str, recovery_key: str) -> None:
-    """Make the files of a new vault. ``vault`` may be an empty folder."""
+def prepare(vault: Path, passphrase: str, recovery_key: str) -> tuple[bytes, bytes]:
+    """Make the folders of a new vault, which may be an empty folder. Returns the configurations for ``finish``."""
     config = gocryptfs.new_config(passphrase)
     if not has_our_settings(config):
         raise Refused(
@@ -100,5 +100,10 @@ def create(vault: Path, passphrase: str, recovery_key: str) -> None:
     vault.mkdir(exist_ok=True)
     (vault / ENCRYPTED).mkdir()  # fails for the second of two devices that create the vault at once
     (vault / LOCK).touch()
+    return config, recovery
+
+
+def finish(vault: Path, config: bytes, recovery: bytes) -> None:
+    """Store the configurations. The recovery key may open the vault also if this fails."""
     write_atomically(vault / RECOVERY_CONFIG, recovery, 0o644)
     write_config(vault, config)
