@@ -51,8 +51,17 @@ def test_a_pdf_file_may_have_other_bytes_before_its_beginning():
     assert opened(small(b"\xef\xbb\xbf\r\n" + pages(1), 320)).height == 320
 
 
-def test_a_picture_that_is_named_like_a_pdf_file_has_one_page():
-    assert [opened(small(picture(), 0, page=page)).width for page in (0, 1)] == [320, 1]
+def test_a_picture_may_name_the_pdf_file_that_it_was_made_of():
+    Image.new("RGB", (640, 480)).save(written := io.BytesIO(), "JPEG", comment="from %PDF-1.4")
+    assert opened(small(written.getvalue(), 320)).width == 320
+
+
+def test_a_page_after_the_last_is_not_found_unless_the_caller_asks_for_a_mark(ann):
+    for name, data in (("lease.pdf", pages(1)), ("photo.pdf", picture())):
+        ann.upload(f"out/{name}", data)
+        for start in (f"/thumb/{ann.space}/out", f"{ann.link('out')}/thumb"):
+            asked = ("page=0", "page=1", "page=1&png=64", "page=1&end=1")
+            assert [ann.get(f"{start}/{name}?{each}").status_code for each in asked] == [200, 404, 404, 200]
 
 
 def test_lists_have_the_icon_of_a_pdf_file_and_the_grid_its_first_page(ann):

@@ -84,6 +84,17 @@ def test_the_command_starts_the_indexing_and_shows_the_text_around_a_match_only_
     assert ann.search_devices() == 0
 
 
+def test_the_indexing_ends_when_the_device_that_has_started_it_is_revoked(site):
+    ann = User(site)
+    mount = mount_of(site, ann.name)
+    (mount / "a.txt").write_text("boiler")
+    mount.sync()
+    assert "indexing has started" in ann.search("boiler").stderr
+    [laptop] = (each["id"] for each in json.loads(ann.cv("devices", "--json").stdout) if each["current"])
+    ann.cv("devices", "revoke", str(laptop), "--yes")
+    wait_until(lambda: ann.search_devices() == 0, 30, "the indexer gives its device up", every_s=1)
+
+
 def test_a_reader_and_a_guest_start_nothing(site):
     ann, guest, reader = User(site), User(site), User(site)
     ann.cv("space", "create", "team")

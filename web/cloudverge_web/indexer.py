@@ -5,7 +5,7 @@ session that only reads, and takes no lease from any device. It looks for work l
 last request or last file, and stops after an hour. So an idle cluster gets no requests.
 
 ``cv search`` ends long before the work does. So it signs in like a browser and lends that device to the indexer, which
-signs it out when it stops. Each user has at most one such device.
+signs it out when it stops, or when the command's own device is signed out. Each user has at most one such device.
 """
 
 import math
@@ -146,6 +146,8 @@ class Indexer:
             return math.inf
         device, end_s = user.device, trio.current_time() + TURN_S
         try:
+            if user.sign_out and await _has_lost_lender(device):
+                return math.inf
             spaces = [each.id for each in await device.people.spaces() if may_write(each)]
             for space in sorted(spaces, key=lambda each: (each <= user.space, each)):
                 with suppress(CloudVergeError):  # one space must not block the others
@@ -198,6 +200,13 @@ class Indexer:
                 files, f"file.{file.ending}".encode(), inode, within_s=math.inf
             )
         raise Unavailable(Code.UNAVAILABLE, f"the file has not arrived within {FILE_WITHIN_S:.0f} s")
+
+
+async def _has_lost_lender(device: Device) -> bool:
+    """Whether the device that has added this one is revoked or signed out. auth would let this one go on."""
+    devices = await device.people.devices()
+    lenders = {each.added_by for each in devices if each.current and each.added_by}
+    return bool(lenders - {each.id for each in devices if not each.signed_out})
 
 
 async def _give_back(user: _User) -> None:

@@ -5,8 +5,8 @@ read the files of the web server's user.
 
 Each picture on stdin begins with its length in four bytes, the size of a thumbnail in PNG in two, and that of one in
 WebP in two more. The first size that is not 0 counts. Two further bytes number the page of a PDF file, from 0.
-Each answer on stdout begins with its length. It is empty if there is no thumbnail. After the last page, it is a picture
-of one pixel, so that a browser can tell the end of a document from a page that has failed.
+Each answer on stdout begins with its length. It is empty if there is no thumbnail. After the last page, it is
+``workerpipe.NO_SUCH_PAGE``.
 """
 
 import contextlib
@@ -16,7 +16,7 @@ import struct
 from typing import Final
 
 import pypdfium2
-from PIL import Image, ImageCms, ImageOps
+from PIL import Image, ImageCms, ImageOps, UnidentifiedImageError
 
 from cloudverge_web import workerpipe
 from cloudverge_web.extractor.photos import open_picture
@@ -24,18 +24,24 @@ from cloudverge_web.extractor.photos import open_picture
 SIZE: Final = 320
 MEMORY_BYTES: Final = 1024 * 1024 * 1024
 PIXELS_MAX: Final = 120_000_000
-PDF_MARK_WITHIN: Final = 1024  # viewers allow other bytes before it, and some web shops write them
 HEADER: Final = struct.Struct("<LHHH")
 
 
+class _NoSuchPage(Exception):
+    """The file has fewer pages."""
+
+
 def _opened(data: bytes, side: int, number: int) -> Image.Image:
-    """A picture, or one page of a PDF file."""
-    if b"%PDF" not in data[:PDF_MARK_WITHIN]:
-        return Image.new("RGB", (1, 1)) if number else open_picture(io.BytesIO(data))
+    """A picture, or one page of a PDF file. PDFium finds its beginning also after other bytes."""
+    with contextlib.suppress(UnidentifiedImageError):
+        picture = open_picture(io.BytesIO(data))
+        if number:
+            raise _NoSuchPage
+        return picture
     with contextlib.closing(pypdfium2.PdfDocument(data)) as document:
         document.init_forms()  # without it, PDFium leaves the fields of a form empty
         if number >= len(document):
-            return Image.new("RGB", (1, 1))
+            raise _NoSuchPage
         page = document[number]
         image: Image.Image = page.render(scale=side / max(page.get_size())).to_pil().copy()
         return image
@@ -76,6 +82,8 @@ def small(data: bytes, png_size: int, size: int = SIZE, page: int = 0) -> bytes:
             written = io.BytesIO()
             _in_srgb(upright).save(written, "PNG" if png_size else "WEBP", quality=78)
             return written.getvalue()
+    except _NoSuchPage:
+        return workerpipe.NO_SUCH_PAGE
     except Exception:  # a damaged picture can cause anything
         return b""
 

@@ -23,6 +23,7 @@ from cloudverge_web.extraction import Extraction, Facts
 from cloudverge_web.readable import Readable, user_behind
 from cloudverge_web.sandbox import NoSandbox, Sandbox
 from cloudverge_web.thumbnailstore import Entry, ThumbnailStore
+from cloudverge_web.workerpipe import NO_SUCH_PAGE
 from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 
@@ -35,6 +36,7 @@ HEIF_TYPES: Final = ("image/heic", "image/heif")
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff", *HEIF_TYPES,
                 "image/avif", "application/pdf")  # fmt: skip
 SIZES: Final = (320, 1024, 2048)  # of the longer side
+ONE_PIXEL: Final = b'<svg xmlns="http://www.w3.org/2000/svg" width="1" height="1"/>'
 EDITION: Final = 3  # raise it when the same file gives another picture, so that no cache keeps the old one
 
 
@@ -61,9 +63,14 @@ def thumbnail_version(inode: Inode) -> str:
     return f"{etag_of(inode)}-{EDITION}"
 
 
-def picture(data: bytes) -> Response:
-    """The answer with a thumbnail. Its address changes with the file, so browsers may keep it."""
-    if not data:
+def picture(data: bytes, *, marks_end: bool = False) -> Response:
+    """The answer with a thumbnail. Its address changes with the file, so browsers may keep it.
+
+    ``marks_end``: answer with one pixel after the last page, so that a browser can tell it from a page that has failed.
+    """
+    if data == NO_SUCH_PAGE and marks_end:
+        return Response(ONE_PIXEL, media_type="image/svg+xml")
+    if data in (b"", NO_SUCH_PAGE):
         return Response(status_code=404)
     return Response(
         data,
@@ -99,7 +106,7 @@ class Thumbnails:
         """The thumbnail of a file, in WebP, or with ``png_size`` in PNG; empty if there is none.
 
         ``size``: the longer side that is wanted. It is rounded up to one of ``SIZES``.
-        ``page``: of a PDF or office file, from 0. After the last page, the picture has one pixel.
+        ``page``: of a PDF or office file, from 0. After the last page, the result is ``NO_SUCH_PAGE`` or empty.
         """
         found = await self._webp(
             files, path, inode, next((each for each in SIZES if each >= size), SIZES[-1]), page

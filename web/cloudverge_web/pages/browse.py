@@ -271,7 +271,8 @@ def make_browse_routes(browser: Browser, thumbnails: Thumbnails) -> APIRouter:
         place, path = where(request.scope["raw_path"])
         files = await visit_of(request).files(place)
         inode = await _find(files, path, item)
-        answer = picture(await thumbnails.get(files, path, inode, png, size, page))
+        made = await thumbnails.get(files, path, inode, png, size, page)
+        answer = picture(made, marks_end="end" in request.query_params)
         # A mount may show another version of the file, and must not take this thumbnail for it.
         if png and etag_of(await files.fs.getattr(inode.ino)) == etag_of(inode):
             answer.headers[VERSION_HEADER] = version_of(inode.size, inode.mtime_ns, inode.ctime_ns)

@@ -44,4 +44,5 @@ class LinkPreviews:
         size, page = (
             int(text) if (text := asked.get(key, "")[:9]).isdecimal() else 0 for key in ("size", "page")
         )
-        return picture(await self._thumbnails.get(files, (name,), inode, size=size, page=page))
+        made = await self._thumbnails.get(files, (name,), inode, size=size, page=page)
+        return picture(made, marks_end="end" in asked)

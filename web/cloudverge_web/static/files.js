@@ -138,7 +138,7 @@
       if (next.isConnected) find("#document-failed").hidden = false;
       next.remove();
     };
-    next.src = `${pages.firstElementChild.src}&page=${count}`;
+    next.src = `${pages.firstElementChild.src}&end=1&page=${count}`;
     pages.append(next);
   }
 
