@@ -198,8 +198,9 @@ def test_an_odd_part_does_not_hide_the_rest_of_a_workbook(name, odd):
     check("xlsx", zipped(parts | {name: odd}), ["boiler", "12"])
 
 
-def test_an_odd_formula_does_not_hide_its_document():
-    parts = {"content.xml": "<p>boiler</p>", "Object 1/content.xml": "<mi>&alpha;</mi>"}
+@pytest.mark.parametrize("name", ["Object 1/content.xml", "styles.xml"])
+def test_an_odd_formula_or_style_does_not_hide_its_document(name):
+    parts = {"content.xml": "<p>boiler</p>", name: "<mi>&alpha;</mi>"}
     check("odt", zipped(parts), ["boiler"])
 
 

@@ -28,9 +28,12 @@ def open_document_text(archive: ZipFile) -> Iterator[str]:
     embedded = sorted({name for name in names if re.fullmatch(r".+/content\.xml", name)})
     # The styles come first, because they say which text is raised. Their own text comes after the main one.
     of_pages = io.StringIO()
-    for piece in reader.text(archive, "styles.xml") if "styles.xml" in names else ():
-        of_pages.write(piece)
-        yield ""
+    try:
+        for piece in reader.text(archive, "styles.xml"):
+            of_pages.write(piece)
+            yield ""
+    except Exception:  # the styles are missing or damaged, and may have left elements open
+        reader = _Reader()
     yield from reader.text(archive, "content.xml")
     yield of_pages.getvalue()
     for name in embedded:
