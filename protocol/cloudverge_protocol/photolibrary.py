@@ -55,9 +55,13 @@ def related_names(name: bytes) -> set[bytes]:
 
 
 def live_videos(related: Iterable[Shot]) -> dict[bytes, bytes]:
-    """The name of the video for each Live Photo, among files of one folder with related names."""
-    shots = sorted(related, reverse=True)
-    return {photo.name: video.name for photo in shots for video in shots if _is_pair(photo, video)}
+    """The name of the video for each Live Photo, among files of one folder with related names.
+
+    A video belongs to one photo only. Else deleting a converted JPEG would take the video from its HEIC.
+    """
+    shots = sorted(related, key=lambda each: (each.name.lower(), each.name), reverse=True)
+    photos = {video.name: photo.name for video in shots for photo in shots if _is_pair(photo, video)}
+    return {photo: video for video, photo in photos.items()}
 
 
 def _is_pair(photo: Shot, video: Shot) -> bool:

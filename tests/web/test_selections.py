@@ -11,7 +11,7 @@ from tests.fixtures.cluster import wait_until
 from tests.history.conftest import record_always
 from tests.history.test_renamed_files import sizes
 from tests.history.test_restored_folders import do
-from tests.web.browsing import mount_of
+from tests.web.browsing import Visitor, mount_of, web_server
 
 
 def choose(visitor, folder, names, target, do="move"):
@@ -295,3 +295,23 @@ def test_undo_puts_nothing_into_another_folder_that_has_got_the_name(ann, action
     ann.do("delete", "old")
     assert "was deleted meanwhile" in undo(ann, tax).text
     assert ann.listed("a") == ["k"]
+
+
+# The metaserver refuses a change before the page waits for it.
+REFUSING = """
+from cloudverge_web.pages import transfers
+async def refused(source, path, to, is_move):
+    source.fs.aside.reasons = ["the change was set aside"]
+    return path[-1]
+transfers.transfer = refused
+"""
+
+
+@pytest.mark.slow
+def test_a_refused_move_is_not_counted_as_done(cluster):
+    with web_server(cluster, setup=REFUSING) as url, Visitor(url) as ann:
+        ann.sign_up().upload("a.txt", b"a")
+        ann.do("new-folder", name="to")
+        page = choose(ann, "", ["a.txt"], f"{ann.space}/to").text
+    assert "was set aside" in page
+    assert "were moved" not in page

@@ -19,17 +19,16 @@ from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX, TIME_MAX_S, ListedFile
 from cloudverge_metaserver.namespace.paths import shown_names
+from cloudverge_metaserver.namespace.vaults import IS_VAULT
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.photolibrary import MARKERS, Shot, is_of_program, live_videos, related_names
-from cloudverge_protocol.vaultlayout import CONFIG, ENCRYPTED, SUFFIX
 
 SCANNED_MAX: Final = cap(200_000, tiny=5)  # rows for one page, and as many for its years
 BATCH_MAX: Final = 4000
 
 Position = tuple[int, int]  # a date in seconds, and an inode
-Older = Callable[
-    [Position, int], Awaitable[Sequence[Position]]
-]  # so many rows below a position, the newest first
+# So many rows below a position, the newest first.
+Older = Callable[[Position, int], Awaitable[Sequence[Position]]]
 
 _NAMES: Final = f"""
     select k.ino, d.parent, d.name from unnest($2::bigint[]) k(ino) cross join lateral (
@@ -49,24 +48,21 @@ _FOLDERS: Final = f"""
         select from unnest($4::bytea[]) k(name) cross join lateral (
             select kind from meta.dentries where space = $1 and parent = up.ino and name = k.name offset 0
         ) m where m.kind = 32768
-    ) or case when d.name like '%{SUFFIX}' then exists (
-        select from meta.dentries where space = $1 and name = '{CONFIG}' and parent = (
-            select ino from meta.dentries where space = $1 and parent = up.ino and name = '{ENCRYPTED}'
-        ) offset 0
-    ) else false end as is_marked
+    ) or {IS_VAULT.format("up.ino")} as is_marked
     from up left join lateral (
         select parent, name from meta.dentries where space + 0 = $1 and ino + 0 = up.ino limit 1
     ) d on true
 """  # noqa: S608
 _FILES: Final = """
-    select k.parent, k.name, i.ino, i.mode, i.size, i.mtime_ns, i.ctime_ns, coalesce(f.taken_s, f.changed_s) as at_s
+    select k.parent, k.name, i.ino, i.mode, i.size, i.mtime_ns, i.ctime_ns, coalesce(f.taken_s, f.changed_s) as at_s,
+        f.taken_s is not null or f.due_at is null as is_read
     from unnest($2::bigint[], $3::bytea[]) k(parent, name)
     cross join lateral (
         select ino from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
     ) d
     cross join lateral (select * from meta.inodes where space = $1 and ino = d.ino offset 0) i
     cross join lateral (
-        select taken_s, changed_s, stamp = meta.stamp_of($1, ino) as is_current from meta.file_facts
+        select taken_s, changed_s, due_at, stamp = meta.stamp_of($1, ino) as is_current from meta.file_facts
         where space = $1 and ino = d.ino offset 0
     ) f where f.is_current and f.changed_s is not null
 """
@@ -172,7 +168,10 @@ class Tiles:
         files, tiles = {(row["parent"], row["name"]): row for row in rows}, list[Tile]()
         for parent, name in names:
             related = {each: files[parent, each] for each in related_names(name) if (parent, each) in files}
-            videos = live_videos(Shot(each, row["at_s"], row["size"]) for each, row in related.items())
+            # Until their dates are read, all files that were copied together seem to be of one moment.
+            videos = live_videos(
+                Shot(each, row["at_s"], row["size"]) for each, row in related.items() if row["is_read"]
+            )
             if name in related and name not in videos.values():
                 tiles.append(Tile(related[name], related[videos[name]] if name in videos else None))
         return tiles

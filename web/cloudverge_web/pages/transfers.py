@@ -54,9 +54,10 @@ async def transfer_all(
 async def _transfer_part(
     visit: Visit, part: Selection, to: Destination, done: list[Selection], *, is_move: bool
 ) -> None:
-    """Adds the items that have arrived to ``done``, also if it fails."""
+    """Adds the items that have arrived to ``done``, also if a later one fails, but not if a change is refused."""
     source, target, items, arrived = await visit.files(part.place), to.files, dict[bytes, int](), list[Path]()
     folders = await source.find_folder(part.folder), await target.find_folder(to.path)
+    failure = None
     with source.noticing_refusals(), target.noticing_refusals():
         try:
             async for name in paced(part.items):
@@ -69,11 +70,15 @@ async def _transfer_part(
                     await visit.check_unlocked(source, (*part.folder, name))
                 arrived.append((*to.path, await transfer(source, (*part.folder, name), to, is_move=is_move)))
                 items[name] = inode.ino
+        except CloudVergeError as error:
+            failure = error
         finally:
             await target.store(folders[1])
             if is_move:
                 await source.store(folders[0])
-            done.append(part._replace(items=items, moved=tuple(arrived)))
+    done.append(part._replace(items=items, moved=tuple(arrived)))
+    if failure:
+        raise failure
 
 
 async def move_back(visit: Visit, selection: Selection) -> str:

@@ -93,7 +93,10 @@
   }
 
   async function remove(viewer, slide) {
-    const {next} = await post(slide.delete, slide.live ? {do: "delete-selected", item: slide.item, videos: 1} : {do: "delete"});
+    const {next, note: result} = await post(slide.delete, slide.live ? {do: "delete-selected", item: slide.item, videos: 1} : {do: "delete"});
+    const query = new URL(next).searchParams;
+    if (slide.live && query.get("count") !== "2") throw new Error(query.has("undo")
+      ? _("Only one of the two files of this Live Photo was still here. It was moved to the trash.") : result);
     const slides = viewer.options.dataSource, at = slides.indexOf(slide);
     const tile = slide.link.closest("tr, [data-tile]") ?? slide.link, gap = new Comment();
     if (slide.link.dataset.delete === slide.delete) tile.replaceWith(gap);
@@ -109,7 +112,7 @@
     reload(viewer, at);
 
     async function undo() {
-      const {note} = await post(next, {do: "undo", what: new URL(next).searchParams.get("undo")});
+      const {note} = await post(next, {do: "undo", what: query.get("undo")});
       gap.replaceWith(tile);
       if (viewer.isDestroying) return;
       settle(viewer);
