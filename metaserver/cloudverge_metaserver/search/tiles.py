@@ -55,15 +55,15 @@ _FOLDERS: Final = f"""
 """  # noqa: S608
 _FILES: Final = """
     select k.parent, k.name, i.ino, i.mode, i.size, i.mtime_ns, i.ctime_ns, coalesce(f.taken_s, f.changed_s) as at_s,
-        f.taken_s is not null or f.due_at is null as is_read
+        f.taken_s is not null or (f.due_at is null and not f.has_failed) as is_read
     from unnest($2::bigint[], $3::bytea[]) k(parent, name)
     cross join lateral (
         select ino from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
     ) d
     cross join lateral (select * from meta.inodes where space = $1 and ino = d.ino offset 0) i
     cross join lateral (
-        select taken_s, changed_s, due_at, stamp = meta.stamp_of($1, ino) as is_current from meta.file_facts
-        where space = $1 and ino = d.ino offset 0
+        select taken_s, changed_s, due_at, has_failed, stamp = meta.stamp_of($1, ino) as is_current
+        from meta.file_facts where space = $1 and ino = d.ino offset 0
     ) f where f.is_current and f.changed_s is not null
 """
 

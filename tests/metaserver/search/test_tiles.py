@@ -67,3 +67,5 @@ async def test_files_that_were_copied_together_are_no_live_photo_before_their_da
         await world.sql("update meta.file_facts set due_at = null where ino = $1", ino)
     read = await page(world)
     assert ([file.ino for file in read.files], read.videos[10].ino) == ([10], 11)
+    await world.sql("update meta.file_facts set has_failed = true")
+    assert (await page(world)).videos == {}
