@@ -18,7 +18,7 @@ from checks import Checks, run
 from storage import PROGRAMS, cluster
 
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.retention import POLICY, retention_of
 
 DAY_S = 86_400

@@ -31,7 +31,7 @@ from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Heartbeat, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
-from cloudverge_metaserver.upkeep.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
 from cloudverge_protocol.messages import Empty, FrameType, ReplicaState
 
 PROGRAMS = Path(sys.executable).parent

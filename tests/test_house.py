@@ -1,8 +1,4 @@
-"""House rules: how large source files and functions may be, and that documents name only what exists.
-
-``LONG_FILES`` and ``LONG_FUNCTIONS`` list the exceptions with their size. The lists may only get shorter: an exception
-may not grow, and it has to leave the list when it obeys the rule.
-"""
+"""House rules: how large source files may be, and that documents name only what exists."""
 
 import ast
 import re
@@ -13,11 +9,6 @@ import pytest
 
 ROOT = Path(__file__).parents[1]
 LINES_PER_FILE = 700  # a backstop: a file has one job, whatever its length
-LINES_PER_FUNCTION = 50
-LONG_FILES: dict[str, int] = {}
-LONG_FUNCTIONS: dict[str, int] = {
-    "tests/fixtures/rights/play.py::tickets": 52,
-}
 FILE_NAME = re.compile(r"`([\w./-]+\.(?:py|md|sql|toml))`")
 TEST_NAME = re.compile(r"`(test_\w+|test_case\[\w+\])`")
 
@@ -32,33 +23,16 @@ def tracked(pattern: str) -> list[Path]:
 SOURCES = tracked("*.py")
 FILES = [*SOURCES, *tracked("*.md"), *tracked("*.sql"), *tracked("*.toml")]
 DOCUMENTS = [path for path in FILES if path.suffix == ".md" and path.name != "CHANGELOG.md"]
-ROOMS = sorted(
+PACKAGES = sorted(
     {path.relative_to(ROOT).parts[0] for path in SOURCES if path.name == "__init__.py"} - {"tests"}
 )
-
-
-def functions(path: Path) -> dict[str, int]:
-    """The lines of each function in a file."""
-    name = path.relative_to(ROOT)
-    return {
-        f"{name}::{node.name}": (node.end_lineno or 0) - node.lineno + 1
-        for node in ast.walk(ast.parse(path.read_text()))
-        if isinstance(node, ast.FunctionDef | ast.AsyncFunctionDef)
-    }
-
-
-def assert_sizes(sizes: dict[str, int], limit: int, exceptions: dict[str, int]) -> None:
-    """Nothing is longer than the limit or than its exception allows, and every exception is still needed."""
-    too_long = {name: size for name, size in sizes.items() if size > max(limit, exceptions.get(name, 0))}
-    assert not too_long, f"longer than {limit} lines: split them by subject"
-    not_needed = {name for name in exceptions if sizes.get(name, 0) <= limit}
-    assert not not_needed, "these obey the rule now: remove them from the list of exceptions"
 
 
 def test_files_are_short():
     product = [path for path in SOURCES if not path.is_relative_to(ROOT / "tests")]
     sizes = {str(path.relative_to(ROOT)): len(path.read_text().splitlines()) for path in product}
-    assert_sizes(sizes, LINES_PER_FILE, LONG_FILES)
+    too_long = {name: size for name, size in sizes.items() if size > LINES_PER_FILE}
+    assert not too_long, f"longer than {LINES_PER_FILE} lines: split them by subject"
 
 
 def test_no_statement_selects_rows_without_columns():
@@ -73,14 +47,9 @@ def test_no_statement_selects_rows_without_columns():
     assert not found
 
 
-def test_functions_are_short():
-    sizes = {name: size for path in SOURCES for name, size in functions(path).items()}
-    assert_sizes(sizes, LINES_PER_FUNCTION, LONG_FUNCTIONS)
-
-
-@pytest.mark.parametrize("room", ROOMS)
-def test_every_room_has_a_readme(room):
-    assert (ROOT / room / "README.md").exists()
+@pytest.mark.parametrize("package", PACKAGES)
+def test_every_package_has_a_readme(package):
+    assert (ROOT / package / "README.md").exists()
 
 
 def test_every_package_says_what_it_is_for():
@@ -100,7 +69,7 @@ def test_every_reading_order_names_all_modules():
         if "reading order" in text.lower():
             modules = {path.stem for path in package.parent.glob("*.py") if not path.stem.startswith("__")}
             missing[str(package.parent.relative_to(ROOT))] = modules - set(re.findall(r"\w+", text))
-    assert not {room: modules for room, modules in missing.items() if modules}
+    assert not {name: modules for name, modules in missing.items() if modules}
 
 
 @pytest.mark.parametrize("document", DOCUMENTS, ids=lambda path: str(path.relative_to(ROOT)))

@@ -58,9 +58,9 @@ def test_the_shares_take_about_the_same_time():
         ("web/cloudverge_web/thumbnails.py", "tests/web/test_thumbnails.py"),
         ("web/cloudverge_web/thumbnailer.py", "tests/web/test_thumbnails.py"),
         ("chunkserver/cloudverge_chunkserver/fetching.py", "tests/faults/test_damage.py"),
-        ("client/cloudverge_client/sharing/recalls.py", "tests/simulation/test_world_claims.py"),
+        ("client/cloudverge_client/otherdevices/recalls.py", "tests/simulation/test_world_claims.py"),
         ("client/cloudverge_client/journal/sender.py", "tests/simulation/test_world_backlog.py"),
-        ("metaserver/cloudverge_metaserver/upkeep/purging.py", "tests/history/test_trash.py"),
+        ("metaserver/cloudverge_metaserver/upkeep/history/purging.py", "tests/history/test_trash.py"),
     ],
 )
 @pytest.mark.parametrize("share", [1, 2])

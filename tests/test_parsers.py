@@ -25,7 +25,7 @@ from cloudverge_client.journal import records
 from cloudverge_client.journal.segments import Journal
 from cloudverge_embedded.accesskeys import credentials_in
 from cloudverge_offsite import formats, keeping
-from cloudverge_offsite.vault import RecoveryKey, Vault
+from cloudverge_offsite.encryptedtarget import EncryptedTarget, RecoveryKey
 from cloudverge_protocol import codec, jsontext, messages, retention, sidecar, typed
 from cloudverge_protocol.bucketfile import parse_bucket_file
 from cloudverge_protocol.checksum import crc32c
@@ -116,7 +116,7 @@ def bucket_object(data):
 
 
 def vault_with(stored):
-    return Vault(Mock(location="target", get=lambda path: stored), KEY)
+    return EncryptedTarget(Mock(location="target", get=lambda path: stored), KEY)
 
 
 def backup_index(data):

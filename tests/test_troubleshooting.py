@@ -47,10 +47,12 @@ FEEDS = {
     "_away(session.contact, pending)": "mount/process/statusreport:_away",
     "await rollback_problem(connection)": "metaserver/database/witnesses:rollback_problem",
     "await failover_problem(connection)": "metaserver/database/failovers:failover_problem",
-    "await differing_problem(cluster.database)": "metaserver/upkeep/comparing:differing_problem",
+    "await differing_problem(cluster.database)": "metaserver/upkeep/checks/comparing:differing_problem",
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
     "history": "metaserver/database/earlylosses:history_problems,AT_RISK,STOPPED",
-    "await lost_files_problems(cluster.database, paths, claims)": "metaserver/upkeep/lostfiles:lost_files_problems",
+    "await lost_files_problems(cluster.database, paths, claims)": (
+        "metaserver/upkeep/repairs/lostfiles:lost_files_problems"
+    ),
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
     "*_servers_down(folder, report)": "host/datadisks:missing_in_words",
     **dict.fromkeys(["*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""),

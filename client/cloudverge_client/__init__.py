@@ -3,7 +3,7 @@
 Programs import ``connect``, ``open_space`` and the other names of ``__all__`` from here: see docs/API.md. They are
 loaded at their first use, because commands that need no engine import this package, too.
 
-Reading order, from the user to the servers: fsspec, api, space, history, sharing, pins, operations, journal,
+Reading order, from the user to the servers: fsspec, api, space, history, otherdevices, pins, operations, journal,
 metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``, ``waiting``, ``status``,
 ``localdisk``, ``pacing``, ``progress`` and ``scratch`` are for all. The invariants are in client/README.md.
 """

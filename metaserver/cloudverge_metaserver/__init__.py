@@ -1,1 +1,1 @@
-"""Manages names, attributes, leases and the location of file contents. Its README.md shows the rooms."""
+"""Manages names, attributes, leases and the location of file contents. Its README.md shows the packages."""

@@ -76,23 +76,26 @@ from cloudverge_metaserver.search import factindex
 from cloudverge_metaserver.search.backlog import Backlog
 from cloudverge_metaserver.search.queries import Queries
 from cloudverge_metaserver.settings import MetaSettings
-from cloudverge_metaserver.upkeep import bucketjob, comparing, copycount, inventory, lostchunks, lostfiles
-from cloudverge_metaserver.upkeep.bucketcalls import Calls
+from cloudverge_metaserver.upkeep import lostchunks
+from cloudverge_metaserver.upkeep.buckets import bucketjob
+from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls
+from cloudverge_metaserver.upkeep.checks import comparing, inventory
+from cloudverge_metaserver.upkeep.checks.consistency import Consistency
+from cloudverge_metaserver.upkeep.checks.fullread import FullRead
+from cloudverge_metaserver.upkeep.checks.inventory import Inventory
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
-from cloudverge_metaserver.upkeep.consistency import Consistency
-from cloudverge_metaserver.upkeep.damagereports import Suspicions
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_metaserver.upkeep.deletedspaces import Purger
-from cloudverge_metaserver.upkeep.filehealth import FileHealth
-from cloudverge_metaserver.upkeep.fullread import FullRead
-from cloudverge_metaserver.upkeep.inventory import Inventory
+from cloudverge_metaserver.upkeep.history.purging import Purging
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
 from cloudverge_metaserver.upkeep.oplogpruning import Pruner
 from cloudverge_metaserver.upkeep.orphans import Reaper
-from cloudverge_metaserver.upkeep.purging import Purging
-from cloudverge_metaserver.upkeep.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs import copycount, lostfiles
+from cloudverge_metaserver.upkeep.repairs.damagereports import Suspicions
+from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
-from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_metaserver.wakeups import Wakeups
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ServerId, SpaceId

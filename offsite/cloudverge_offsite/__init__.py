@@ -3,7 +3,7 @@
 Reading order:
 
 1. Pure: ``formats`` (what a target contains), ``keeping`` (which backups stay), ``comparing``
-2. The target: ``targets`` (a folder or S3), ``vault`` (encryption), ``config``, ``catalog``, ``progress``
+2. The target: ``targets`` (a folder or S3), ``encryptedtarget``, ``config``, ``catalog``, ``progress``
 3. A dump without PostgreSQL running: ``tables``, ``identities``, ``needs`` (the bytes that it refers to),
    ``namespace``
 4. Making backups: ``record``, ``clusterreader``, ``confirming``, ``wrongbackups``, ``backingup``, ``pruning``,

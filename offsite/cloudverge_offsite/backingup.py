@@ -33,6 +33,7 @@ from cloudverge_offsite.checking import read_back
 from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.config import Config, shares_a_disk, stored_key
 from cloudverge_offsite.confirming import confirm, doubtful_pieces, usable_pieces
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import PARTIAL_MAX, Head, Piece, Stored, cover
 from cloudverge_offsite.identities import has_no_digest
 from cloudverge_offsite.namespace import NAMED_MAX, files_with, partial_files, paths_of
@@ -42,7 +43,6 @@ from cloudverge_offsite.pruning import Pruning
 from cloudverge_offsite.record import HOLD_S, Record, opened
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.targets import S3, Limited, open_target
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ChunkId, SpaceId
 from cloudverge_protocol.messages import Hello, Place
@@ -71,16 +71,16 @@ class Outcome:
 class Writing:
     """The cluster's right to change its target. It has the lock while it exists."""
 
-    def __init__(self, record: Record, vault: Vault, catalog: Catalog) -> None:
-        self.record, self.vault, self.catalog = record, vault, catalog
+    def __init__(self, record: Record, encrypted: EncryptedTarget, catalog: Catalog) -> None:
+        self.record, self.encrypted, self.catalog = record, encrypted, catalog
 
     async def check(self) -> None:
         """Raise unless the target is there, and belongs to this cluster."""
-        own, location = await self.record.writer(), self.vault.location
+        own, location = await self.record.writer(), self.encrypted.location
         try:
-            known = await asyncio.to_thread(self.vault.writer)
+            known = await asyncio.to_thread(self.encrypted.writer)
         except Damaged as fault:
-            await asyncio.to_thread(self.vault.check_key)
+            await asyncio.to_thread(self.encrypted.check_key)
             raise ChunkFault(
                 Code.DAMAGED, f"{fault.message}: cv offsite set --take-over writes it again"
             ) from None
@@ -95,13 +95,15 @@ class Writing:
     async def leave_mark(self) -> None:
         """``check``, and make the target a witness of the cluster's present state."""
         await self.check()
-        await asyncio.to_thread(self.vault.renew_writer, await self.record.marked_writer())
+        await asyncio.to_thread(self.encrypted.renew_writer, await self.record.marked_writer())
 
     async def prune(self, rules: dict[str, int] | None, *, spare_contents: bool) -> list[Head]:
         """See ``Pruning``."""
         loop = asyncio.get_running_loop()
         pruning = Pruning(
-            self.vault, self.catalog, lambda: asyncio.run_coroutine_threadsafe(self.check(), loop).result()
+            self.encrypted,
+            self.catalog,
+            lambda: asyncio.run_coroutine_threadsafe(self.check(), loop).result(),
         )
         return await asyncio.to_thread(pruning.run, rules, spare_contents=spare_contents)
 
@@ -119,7 +121,9 @@ async def writing(folder: Folder, config: Config) -> AsyncIterator[Writing]:
         files.state.mkdir(mode=0o700, exist_ok=True)
         with closing(Catalog(files.catalog)) as catalog:
             yield Writing(
-                record, Vault(Limited(target, config.limit) if config.limit else target, key), catalog
+                record,
+                EncryptedTarget(Limited(target, config.limit) if config.limit else target, key),
+                catalog,
             )
 
 
@@ -142,7 +146,7 @@ class Backup:
             OffsiteFiles(folder),
         )
         self._writing, self._progress, self._yields = writer, progress, yields
-        self._record, self._vault, self._catalog = writer.record, writer.vault, writer.catalog
+        self._record, self._encrypted, self._catalog = writer.record, writer.encrypted, writer.catalog
         wanted_bytes = max(
             SMALLEST_OBJECT_BYTES, config.limit * BURST_S if config.limit else formats.OBJECT_BYTES
         )
@@ -221,13 +225,13 @@ class Backup:
             outcome.trouble = error.message
         if wrong and not outcome.trouble:
             outcome.trouble = (
-                f"older backups in {self._vault.location} have wrong or disputed contents ({len(wrong)}): "
+                f"older backups in {self._encrypted.location} have wrong or disputed contents ({len(wrong)}): "
                 "cv offsite list marks them. The new backup is complete, with the bytes that the cluster has"
             )
         if faults and not outcome.trouble:
             outcome.trouble = (
-                f"files in {self._vault.location} were missing or damaged ({len(faults)}). The new backup is complete "
-                "without them. Run cv offsite check --all, and replace that disk if it happens again"
+                f"files in {self._encrypted.location} were missing or damaged ({len(faults)}). The new backup is "
+                "complete without them. Run cv offsite check --all, and replace that disk if it happens again"
             )
         return outcome
 
@@ -246,35 +250,35 @@ class Backup:
 
     def _look_at_target(self, percent: float) -> list[str]:
         """Bring the catalog up to date, and read some objects back. Returns new faults."""
-        vault, catalog, faults = self._vault, self._catalog, list[str]()
-        catalog.compare(vault.objects())
-        heads = vault.heads()[0]
+        encrypted, catalog, faults = self._encrypted, self._catalog, list[str]()
+        catalog.compare(encrypted.objects())
+        heads = encrypted.heads()[0]
         self._doubted = {name for head in heads for name in head.disputed_objects}
         for head in reversed(heads):
             try:
                 for part in (
                     head.metadata,
-                    *(vault.pieces_in(each.name) for each in head.index),
+                    *(encrypted.pieces_in(each.name) for each in head.index),
                 ):
                     sizes = {each: catalog.listed_size(each.name) for each in part}
                     catalog.add(each for each, size in sizes.items() if size == each.size)
                     lost = ((each.name, size) for each, size in sizes.items() if size != each.size)
-                    faults += [vault.damage(name, is_missing=size is None).message for name, size in lost]
+                    faults += [encrypted.damage(name, is_missing=size is None).message for name, size in lost]
                 break
             except Damaged:
                 continue  # pruning reports it
-        _, damaged = read_back(vault, catalog, self._progress, everything=False, percent=percent)
-        return faults + [vault.damage(name).message for name in damaged]
+        _, damaged = read_back(encrypted, catalog, self._progress, everything=False, percent=percent)
+        return faults + [encrypted.damage(name).message for name in damaged]
 
     def _older_backups(self) -> tuple[list[Head], list[str]]:
         """Their heads with all that is known to be wrong, and a message about each that was not known before."""
-        known, refuted = self._vault.heads()[0], self._catalog.newly_refuted()
+        known, refuted = self._encrypted.heads()[0], self._catalog.newly_refuted()
         known = [wrongbackups.without_disputes(head, self._confirmed) for head in known]
         undecided = set(self._disputed).difference(*(each.disputed_objects for each in known))
         if wrongbackups.are_examined(known) and not refuted and not undecided:
             return known, []
         self._progress.begin("examining the older backups")
-        found = wrongbackups.find_wrong(self._vault, known, refuted, undecided)
+        found = wrongbackups.find_wrong(self._encrypted, known, refuted, undecided)
         return found, [
             wrongbackups.in_words(new) for old, new in zip(known, found, strict=True) if new != old
         ]
@@ -327,7 +331,7 @@ class Backup:
 
         async def compare() -> None:
             for need, piece in todo:
-                if fault := await confirm(self._vault, catalog, reader, need, piece):
+                if fault := await confirm(self._encrypted, catalog, reader, need, piece):
                     faults.append(fault)
                 self._progress.add(piece.size)
 
@@ -376,7 +380,7 @@ class Backup:
     def _put(self, data: bytes) -> Stored:
         if not (location := self._config.address.location).startswith(S3):
             check_room_for_backup(self._folder, Path(location), AT_ONCE * len(data))
-        return self._vault.put(data)
+        return self._encrypted.put(data)
 
     def _send_all(self, parts: Iterator[bytes]) -> tuple[Stored, ...]:
         stored = tuple(map(self._put, parts))
@@ -391,7 +395,7 @@ class Backup:
         older: list[Head],
         partial: list[tuple[int, int]],
     ) -> Head:
-        taken, at_s = await asyncio.to_thread(self._vault.names), info.taken_at_s
+        taken, at_s = await asyncio.to_thread(self._encrypted.names), info.taken_at_s
         while formats.head_name(at_s) in taken:
             at_s += 1
         last, clock_s = older[-1] if older else None, await self._record.clock_s()
@@ -409,7 +413,7 @@ class Backup:
             partial_files=tuple(partial),
         )  # fmt: skip
         await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
-        await asyncio.to_thread(self._vault.put_head, head)
+        await asyncio.to_thread(self._encrypted.put_head, head)
         self._catalog.note_reported()
         self._files.last_backup.touch()
         return replace(head, disputed_objects=tuple(self._disputed))

@@ -5,10 +5,10 @@ from dataclasses import dataclass, field
 
 from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import SAMPLE_PERCENT, Catalog
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Piece, Stored, cover
 from cloudverge_offsite.identities import Identity
 from cloudverge_offsite.progress import Progress
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import Digest
 
@@ -25,18 +25,23 @@ class Findings:
 
 
 def read_back(
-    vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool, percent: float = SAMPLE_PERCENT
+    encrypted: EncryptedTarget,
+    catalog: Catalog,
+    progress: Progress,
+    *,
+    everything: bool,
+    percent: float = SAMPLE_PERCENT,
 ) -> tuple[int, list[str]]:
     """Read objects, and note the damaged ones in the catalog. Returns how many were read, and these."""
     count, size, names = catalog.to_read(everything=everything, percent=percent)
     progress.begin("reading objects back", size)
-    damaged = [name for name in names if not _is_good(vault, catalog, name, progress)]
+    damaged = [name for name in names if not _is_good(encrypted, catalog, name, progress)]
     return count, damaged
 
 
-def _is_good(vault: Vault, catalog: Catalog, name: str, progress: Progress) -> bool:
+def _is_good(encrypted: EncryptedTarget, catalog: Catalog, name: str, progress: Progress) -> bool:
     try:
-        progress.add(len(vault.get(name)))
+        progress.add(len(encrypted.get(name)))
     except Damaged:
         catalog.note_read(name, is_good=False)
         return False
@@ -44,24 +49,26 @@ def _is_good(vault: Vault, catalog: Catalog, name: str, progress: Progress) -> b
     return True
 
 
-def check(vault: Vault, catalog: Catalog, progress: Progress, *, everything: bool) -> Findings:
+def check(encrypted: EncryptedTarget, catalog: Catalog, progress: Progress, *, everything: bool) -> Findings:
     """Read all heads and indexes, the newest metadata, and other objects: all, or a sample. The catalog is empty."""
-    heads, unreadable = vault.heads()
+    heads, unreadable = encrypted.heads()
     found = Findings(len(heads) + len(unreadable))
-    found.heads = heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(vault, heads, {})
+    found.heads = heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(encrypted, heads, {})
     found.faults = {fault.message: [name] for name, fault in unreadable.items()}
     for head in heads:
-        catalog.add(_objects_of(vault, head))
-    catalog.compare(vault.objects())
-    found.read, damaged = read_back(vault, catalog, progress, everything=everything)
+        catalog.add(_objects_of(encrypted, head))
+    catalog.compare(encrypted.objects())
+    found.read, damaged = read_back(encrypted, catalog, progress, everything=everything)
     found.damaged.update(damaged)
     for each in heads[-1].metadata if heads and not everything else ():
-        _is_good(vault, catalog, each.name, progress)
+        _is_good(encrypted, catalog, each.name, progress)
     for head in heads:
-        for each in _objects_of(vault, head, found):
+        for each in _objects_of(encrypted, head, found):
             size = catalog.listed_size(each.name)
             if size != each.size or catalog.is_damaged(each.name):
-                harmed = found.faults.setdefault(vault.damage(each.name, is_missing=size is None).message, [])
+                harmed = found.faults.setdefault(
+                    encrypted.damage(each.name, is_missing=size is None).message, []
+                )
                 is_replaced = isinstance(each, Piece) and _is_replaced(catalog, each)
                 if not is_replaced and head.name not in harmed:
                     harmed.append(head.name)
@@ -73,10 +80,10 @@ def _is_replaced(catalog: Catalog, lost: Piece) -> bool:
     return not cover(lost.ranges, filter(identity.admits, catalog.pieces(lost.chunk)))[1]
 
 
-def _objects_of(vault: Vault, head: Head, found: Findings | None = None) -> Iterator[Stored]:
+def _objects_of(encrypted: EncryptedTarget, head: Head, found: Findings | None = None) -> Iterator[Stored]:
     yield from head.metadata
     try:
-        yield from vault.index(head)
+        yield from encrypted.index(head)
     except Damaged as fault:
         if found is not None:
             found.faults[fault.message] = [head.name]

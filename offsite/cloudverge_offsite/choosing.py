@@ -12,10 +12,10 @@ from cloudverge_host.files import sync_path
 from cloudverge_mount.process.runningmounts import all_mounts, with_shares
 from cloudverge_offsite import formats
 from cloudverge_offsite.config import Config, save_config, shares_a_disk
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget, RecoveryKey
 from cloudverge_offsite.formats import Head, Writer
 from cloudverge_offsite.record import Record
 from cloudverge_offsite.targets import S3, open_target
-from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol.errors import Code, Refused, file_error
 
 
@@ -37,18 +37,18 @@ async def set_target(
         check_outside(folder, Path(location), "a backup")
     if not target.is_empty() and (target.get(formats.WRITER) is not None or any(target.list(formats.HEADS))):
         key = asking.key_of(location)
-        vault = Vault(target, key)
-        vault.check_key()
-        heads, _ = vault.heads()
-        await _check_writer(vault, heads, record, take_over=take_over)
+        encrypted = EncryptedTarget(target, key)
+        encrypted.check_key()
+        heads, _ = encrypted.heads()
+        await _check_writer(encrypted, heads, record, take_over=take_over)
         asking.confirm(heads)
     else:
         _check_new(old, new, is_empty=target.is_empty())
         key = asking.new_key()
-        vault = Vault(target, key)
+        encrypted = EncryptedTarget(target, key)
         if is_folder:
             _create(Path(location))
-    vault.put_writer(await record.marked_writer())
+    encrypted.put_writer(await record.marked_writer())
     save_config(folder, new, key)
     if old is None or old.address.location != location:
         OffsiteFiles(folder).last_backup.unlink(missing_ok=True)
@@ -82,23 +82,25 @@ def _check_new(old: Config | None, new: Config, *, is_empty: bool) -> None:
         )
 
 
-async def _check_writer(vault: Vault, heads: list[Head], record: Record, *, take_over: bool) -> None:
+async def _check_writer(
+    encrypted: EncryptedTarget, heads: list[Head], record: Record, *, take_over: bool
+) -> None:
     own = await record.writer()
     try:
-        known = vault.writer()
+        known = encrypted.writer()
     except Damaged:
         known = Writer(heads[-1].cluster if heads else "", "")
     if known.cluster != own.cluster:  # pruning would delete what may be the only copy of its files
         raise Refused(
             Code.EXISTS,
-            f"{vault.location} has the backups of another cluster: choose another target. To get that cluster back, "
-            f"run cv restore-backup {shlex.quote(vault.location)} --dir NEW_FOLDER",
+            f"{encrypted.location} has the backups of another cluster: choose another target. To get that cluster "
+            f"back, run cv restore-backup {shlex.quote(encrypted.location)} --dir NEW_FOLDER",
         )
     await record.check_mark(known.mark)
     if not known.is_same(own) and not take_over:
         raise Refused(
             Code.BUSY,
-            f"{vault.location} belongs to another copy of this cluster, or to its state before a restore. If no "
+            f"{encrypted.location} belongs to another copy of this cluster, or to its state before a restore. If no "
             "other copy is in use, add --take-over: that copy can then make no more backups there",
         )
 

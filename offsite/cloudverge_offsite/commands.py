@@ -28,19 +28,19 @@ from cloudverge_offsite.backingup import back_up, writing
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.choosing import Asking, check_outside, set_target
 from cloudverge_offsite.config import Config, load_config, needed_config, read_key, stored_key
+from cloudverge_offsite.encryptedtarget import EncryptedTarget, RecoveryKey
 from cloudverge_offsite.flags import (
     KeyFile,
     address_for,
+    encrypted_at,
     key_for,
     say_some,
-    vault_at,
     when,
 )
 from cloudverge_offsite.formats import HEADS, Head
 from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.record import State, opened
 from cloudverge_offsite.targets import S3, open_target
-from cloudverge_offsite.vault import RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.typed import parse_percent
 
@@ -219,9 +219,11 @@ def list_(
     cluster = chosen_folder(folder)
     if not target:
         _say_state(cluster)
-    vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
-    heads, faults = vault.heads()
-    _show_mark(cluster, vault)
+    encrypted = encrypted_at(
+        cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file
+    )
+    heads, faults = encrypted.heads()
+    _show_mark(cluster, encrypted)
     rows = [
         {
             "name": head.name,
@@ -249,7 +251,7 @@ def list_(
             heads,
             columns,
             as_json=False,
-            none=f"{vault.location} has no backup yet: cv offsite run makes one",
+            none=f"{encrypted.location} has no backup yet: cv offsite run makes one",
         )
     if faults:
         say_some([fault.message for fault in faults.values()])
@@ -298,10 +300,12 @@ def check(
 ) -> None:
     """Check that the target has all that its backups need. With TARGET, this needs no cluster."""
     cluster = chosen_folder(folder)
-    vault = vault_at(cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file)
-    _show_mark(cluster, vault)
+    encrypted = encrypted_at(
+        cluster, address_for(cluster, target, endpoint, region, credentials_file), key_file
+    )
+    _show_mark(cluster, encrypted)
     with Progress() as progress, closing(Catalog()) as catalog:
-        found = checking.check(vault, catalog, progress, everything=everything)
+        found = checking.check(encrypted, catalog, progress, everything=everything)
     if found.damaged and os.access(OffsiteFiles(cluster).state, os.W_OK):
         with closing(Catalog(OffsiteFiles(cluster).catalog)) as own:  # the next run sends them again
             for name in found.damaged:
@@ -314,9 +318,9 @@ def check(
     )
     if harmed := {name for names in found.faults.values() for name in names}:
         trouble = f"a check has found damage in {len(harmed)} of {count_in_words(found.backups, 'backup')}"
-        _tell_cluster(cluster, vault.location, trouble)
+        _tell_cluster(cluster, encrypted.location, trouble)
         raise ChunkFault(Code.DAMAGED, f"{trouble}: cv offsite run sends again what the cluster still has")
-    _check_whole(vault.location, found.heads)
+    _check_whole(encrypted.location, found.heads)
     read = "all objects" if everything else f"{count_in_words(found.read, 'object')}; --all reads every one"
     result = "nothing is lost" if found.faults else "no damage found"
     typer.echo(f"{result} in {count_in_words(found.backups, 'backup')}: the check has read {read}")
@@ -350,18 +354,18 @@ def _check_whole(location: str, heads: list[Head]) -> None:
         )
 
 
-def _show_mark(cluster: Folder, vault: Vault) -> None:
+def _show_mark(cluster: Folder, encrypted: EncryptedTarget) -> None:
     """Let the cluster notice a rollback by the mark in this target, and say so."""
 
     async def show_it() -> None:
         async with opened(cluster, locked=False) as record:
             try:
-                await record.check_mark(vault.writer().mark)
+                await record.check_mark(encrypted.writer().mark)
             except Refused as rollback:
                 say(rollback.message)
 
     with suppress(CloudVergeError, OSError):  # it need not exist, run, or belong to this user
-        if needed_config(cluster).address.location == vault.location:
+        if needed_config(cluster).address.location == encrypted.location:
             asyncio.run(show_it())
 
 

@@ -12,9 +12,9 @@ from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import read_optional, write_atomically
 from cloudverge_offsite.catalog import SAMPLE_PERCENT
+from cloudverge_offsite.encryptedtarget import RecoveryKey
 from cloudverge_offsite.keeping import DEFAULT
 from cloudverge_offsite.targets import S3, Address
-from cloudverge_offsite.vault import RecoveryKey
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
 

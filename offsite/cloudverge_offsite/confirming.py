@@ -10,9 +10,9 @@ from collections.abc import Iterable, Iterator
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.clusterreader import ClusterReader
 from cloudverge_offsite.comparing import Image, parts_differ, parts_of
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Piece
 from cloudverge_offsite.needs import Need
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.ranges import common, size_of, without
 
 
@@ -38,10 +38,12 @@ def doubtful_pieces(catalog: Catalog, needs: Iterable[Need]) -> Iterator[tuple[N
                 yield need, piece
 
 
-async def confirm(vault: Vault, catalog: Catalog, reader: ClusterReader, need: Need, piece: Piece) -> str:
+async def confirm(
+    encrypted: EncryptedTarget, catalog: Catalog, reader: ClusterReader, need: Need, piece: Piece
+) -> str:
     """Compare one object, and note the result in the catalog. Returns a message if the object is damaged."""
     try:
-        stored = parts_of(piece.ranges, await asyncio.to_thread(vault.get, piece.name))
+        stored = parts_of(piece.ranges, await asyncio.to_thread(encrypted.get, piece.name))
     except Damaged as fault:
         catalog.note_read(piece.name, is_good=False)
         return fault.message

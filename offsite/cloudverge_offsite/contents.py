@@ -10,9 +10,9 @@ from typing import Final, Protocol, TypeVar
 from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
 from cloudverge_offsite.comparing import parts_differ, parts_of
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Piece, cover
 from cloudverge_offsite.identities import Identify, Identity
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.ranges import Ranges, without
 
 THREADS: Final = 3  # each has an object in memory, in up to three forms
@@ -39,21 +39,21 @@ class Source(Protocol):
 class BackupContents:
     """A ``Source``. If an object is lost, another backup may have the same bytes in another one."""
 
-    def __init__(self, vault: Vault, head: Head, identify: Identify) -> None:
-        self._vault, self._head, self._identify, self._catalog = vault, head, identify, Catalog()
+    def __init__(self, encrypted: EncryptedTarget, head: Head, identify: Identify) -> None:
+        self._encrypted, self._head, self._identify, self._catalog = encrypted, head, identify, Catalog()
         self._others = Catalog()  # the objects of the other backups
         self._has_others, self._lock = False, threading.Lock()
         self.faults: list[str] = []
-        self._heads = vault.heads()[0]
+        self._heads = encrypted.heads()[0]
         if not wrongbackups.are_examined(self._heads):
             names = [*(each.name for each in self._heads), head.name]
             until = self._heads[: names.index(head.name) + 1]
-            self._heads[: len(until)] = wrongbackups.find_wrong(vault, until, {}) if until[1:] else until
+            self._heads[: len(until)] = wrongbackups.find_wrong(encrypted, until, {}) if until[1:] else until
         head = next((each for each in self._heads if each.name == head.name), head)
         self._wrong = frozenset(head.wrong_objects)
         self.faults += [wrongbackups.in_words(head)] if self._wrong else []
         try:
-            self._catalog.add(vault.index(head))
+            self._catalog.add(encrypted.index(head))
         except Damaged as fault:
             self.faults.append(fault.message)
 
@@ -76,7 +76,7 @@ class BackupContents:
         while ranges and (pieces := cover(ranges, self._pieces(catalog, chunk, identity))[0]):
             for piece in pieces:
                 try:
-                    parts = parts_of(piece.ranges, self._vault.get(piece.name))
+                    parts = parts_of(piece.ranges, self._encrypted.get(piece.name))
                 except Damaged as fault:
                     for each in (self._catalog, self._others):
                         each.note_read(piece.name, is_good=False)
@@ -101,11 +101,13 @@ class BackupContents:
         with self._lock:
             heads = [] if self._has_others else self._heads
             for head in (
-                heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(self._vault, heads, {})
+                heads
+                if wrongbackups.are_examined(heads)
+                else wrongbackups.find_wrong(self._encrypted, heads, {})
             ):
                 if head.cluster == self._head.cluster and head.name != self._head.name:
                     with suppress(Damaged):
-                        self._others.add(wrongbackups.right_pieces(self._vault, head))
+                        self._others.add(wrongbackups.right_pieces(self._encrypted, head))
             self._has_others = True
 
 

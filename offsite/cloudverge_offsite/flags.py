@@ -14,9 +14,9 @@ from cloudverge_cli.commands.tables import say
 from cloudverge_client.words.units import parse_past, show_when
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_offsite.config import address_of, load_config, needed_config, read_key, stored_key
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget, RecoveryKey
 from cloudverge_offsite.formats import Head, head_name
 from cloudverge_offsite.targets import Address, Target, open_target
-from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, Refused
 
 SHOWN: Final = 50
@@ -44,13 +44,13 @@ def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKe
         # Even without a key, this tells of a missing target before the user types one.
         own = stored_key(folder) or RecoveryKey()
         with suppress(Denied):
-            Vault(target, own).check_key()
+            EncryptedTarget(target, own).check_key()
             return own
-        Vault(target, own).names()  # S3 may have denied the access
+        EncryptedTarget(target, own).names()  # S3 may have denied the access
         if not sys.stdin.isatty():
             raise Refused(Code.INVALID, f"{target.location} needs its recovery key: add --key-file FILE")
         key = RecoveryKey(typer.prompt("Recovery key", err=True))
-    Vault(target, key).check_key()
+    EncryptedTarget(target, key).check_key()
     return key
 
 
@@ -63,15 +63,15 @@ def address_for(folder: Folder, target: str, endpoint: str, region: str, credent
     return address_of(location, endpoint, region, credentials, known.address if known else None)
 
 
-def vault_at(folder: Folder, address: Address, key_file: Path | None) -> Vault:
+def encrypted_at(folder: Folder, address: Address, key_file: Path | None) -> EncryptedTarget:
     """A target whose key is right."""
     target = open_target(address)
-    return Vault(target, key_for(folder, target, key_file))
+    return EncryptedTarget(target, key_for(folder, target, key_file))
 
 
-def chosen_head(vault: Vault, at: str) -> Head:
+def chosen_head(encrypted: EncryptedTarget, at: str) -> Head:
     """The backup that the user means. Unless it is named, it must be complete."""
-    heads, faults = vault.heads()
+    heads, faults = encrypted.heads()
     names = [head.name for head in heads]
     names += [
         name for name in faults if name == at or name > max(names[-1:], default="")
@@ -83,7 +83,7 @@ def chosen_head(vault: Vault, at: str) -> Head:
         names += sorted(name for name in faults if max(names[-1:], default="") < name <= last)
     if not names:
         until = f" until {at}" if at else ""
-        raise Refused(Code.NOT_FOUND, f"{vault.location} has no backup{until}: see cv offsite list")
+        raise Refused(Code.NOT_FOUND, f"{encrypted.location} has no backup{until}: see cv offsite list")
     name = at if at in names else names[-1]
     if name in faults:
         raise unusable(name, faults[name])

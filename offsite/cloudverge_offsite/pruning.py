@@ -10,8 +10,8 @@ from typing import Final
 from cloudverge_host.caps import cap
 from cloudverge_offsite import formats, keeping
 from cloudverge_offsite.catalog import Catalog
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Stored
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_protocol.errors import ChunkFault, Code
 
 AT_ONCE: Final = cap(50, tiny=2)  # deletions after one check of the writer
@@ -20,29 +20,31 @@ AT_ONCE: Final = cap(50, tiny=2)  # deletions after one check of the writer
 class Pruning:
     """``check_writer`` raises if this cluster may not change the target any more."""
 
-    def __init__(self, vault: Vault, catalog: Catalog, check_writer: Callable[[], None]) -> None:
-        self._vault, self._catalog, self._check_writer = vault, catalog, check_writer
+    def __init__(
+        self, encrypted: EncryptedTarget, catalog: Catalog, check_writer: Callable[[], None]
+    ) -> None:
+        self._encrypted, self._catalog, self._check_writer = encrypted, catalog, check_writer
 
     def run(self, rules: Mapping[str, int] | None, *, spare_contents: bool) -> list[Head]:
         """Returns the deleted backups. Without rules, all stay. ``spare_contents``: for a run that will continue."""
-        vault = self._vault
-        heads, faults = vault.heads()
+        encrypted = self._encrypted
+        heads, faults = encrypted.heads()
         for name, fault in faults.items():
             raise self._stopped(name, fault)
         expired = keeping.expired(heads, rules) if rules else []
-        self._catalog.compare(vault.objects())
+        self._catalog.compare(encrypted.objects())
         kept = [head for head in heads if head not in expired]
         self._catalog.name_only(self._objects_of(kept, must_be_whole=bool(expired)))
         for head in expired:
             self._check_writer()
-            vault.target.delete(f"{formats.HEADS}/{head.name}")
-        vault.target.flush()
+            encrypted.target.delete(f"{formats.HEADS}/{head.name}")
+        encrypted.target.flush()
         unneeded = self._catalog.unneeded(spare_contents=spare_contents)
         while names := list(islice(unneeded, AT_ONCE)):
             self._check_writer()
             for name in names:
                 self._catalog.forget(name)
-                vault.target.delete(formats.path_of(name))
+                encrypted.target.delete(formats.path_of(name))
         return expired
 
     def _objects_of(self, heads: Sequence[Head], *, must_be_whole: bool) -> Iterator[Stored]:
@@ -52,7 +54,7 @@ class Pruning:
             for each in self._named([newest]):
                 size = self._catalog.listed_size(each.name)
                 if size != each.size or self._catalog.is_damaged(each.name):
-                    fault = self._vault.damage(each.name, is_missing=size is None)
+                    fault = self._encrypted.damage(each.name, is_missing=size is None)
                     raise ChunkFault(
                         Code.DAMAGED,
                         f"no old backup was deleted, because the newest one needs an object that is lost: "
@@ -64,7 +66,7 @@ class Pruning:
         for head in heads:
             try:
                 yield from (*head.metadata, *head.index)
-                yield from self._vault.index(head)
+                yield from self._encrypted.index(head)
             except Damaged as fault:
                 raise self._stopped(head.name, fault) from None
 
@@ -72,5 +74,5 @@ class Pruning:
         return ChunkFault(
             Code.DAMAGED,
             f"no old backup was deleted, because it is not known what the backup {name} needs: {fault.message}. Put "
-            f"that file back, or give this backup up by deleting {self._vault.location}/{formats.HEADS}/{name}",
+            f"that file back, or give this backup up by deleting {self._encrypted.location}/{formats.HEADS}/{name}",
         )

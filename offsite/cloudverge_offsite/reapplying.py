@@ -16,10 +16,10 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.counters import note_counters
+from cloudverge_offsite.encryptedtarget import EncryptedTarget
 from cloudverge_offsite.handovers import handover_steps
 from cloudverge_offsite.revocations import Revocations, Step
 from cloudverge_offsite.rights import Rights, rights_in
-from cloudverge_offsite.vault import Vault
 from cloudverge_offsite.waysin import steps_for
 from cloudverge_offsite.witnesses import Search
 from cloudverge_protocol.errors import Code, Unavailable
@@ -91,13 +91,13 @@ _ACCESS: Final = {
 class Reapplying:
     """``lines``: what to tell the operator after ``adjust``. ``is_wanted``: False only lists who has access."""
 
-    def __init__(self, folder: Folder, vault: Vault | None, *, is_wanted: bool) -> None:
-        self._folder, self._vault, self._is_wanted = folder, vault, is_wanted
+    def __init__(self, folder: Folder, encrypted: EncryptedTarget | None, *, is_wanted: bool) -> None:
+        self._folder, self._encrypted, self._is_wanted = folder, encrypted, is_wanted
         self.lines: list[str] = []
 
     def adjust(self, backup: Path, dsn: str) -> None:
         """Change the restored database, in one transaction."""
-        restored, search = asyncio.run(_restored(dsn)), Search(self._folder, backup, self._vault)
+        restored, search = asyncio.run(_restored(dsn)), Search(self._folder, backup, self._encrypted)
         if not restored.tables["auth.audit_heads"]:
             return  # no right had ever been given
         if self._is_wanted:

@@ -23,14 +23,15 @@ from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
 from cloudverge_offsite.chunkfiles import DiskContents
 from cloudverge_offsite.contents import BackupContents, Source
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.flags import (
     At,
     KeyFile,
     address_for,
     chosen_head,
+    encrypted_at,
     say_some,
     unusable,
-    vault_at,
 )
 from cloudverge_offsite.formats import Head
 from cloudverge_offsite.identities import Identify, Identities
@@ -39,7 +40,6 @@ from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.reapplying import Reapplying
 from cloudverge_offsite.restoring import Restore
 from cloudverge_offsite.tables import Dump
-from cloudverge_offsite.vault import Damaged, Vault
 from cloudverge_offsite.wrongbackups import dispute_in_words
 from cloudverge_protocol.errors import ChunkFault, Code, Refused
 from cloudverge_protocol.plurals import items_in_words
@@ -127,18 +127,18 @@ def restore_backup(
         backup = expanded(saved).absolute()
         return commands.report_restore(cluster, backup, replace(backup, None, restore_metadata))
     address = address_for(cluster, saved, endpoint, region, credentials_file)
-    vault = vault_at(cluster, address, key_file)
-    head = chosen_head(vault, at)
+    encrypted = encrypted_at(cluster, address, key_file)
+    head = chosen_head(encrypted, at)
     again = shlex.join([address.location, "--at", head.name, *(["--no-contents"] if no_contents else [])])
     with (
-        _metadata(vault, head) as backup,
+        _metadata(encrypted, head) as backup,
         _identified(backup) as identify,
-        closing(BackupContents(vault, head, identify)) as contents,
+        closing(BackupContents(encrypted, head, identify)) as contents,
     ):
         _say_former_disks(cluster, load_info(backup).disks, disks or ())
         complete_at_s = head.taken_at_s if head.is_complete else None
         restore = Restore(None if no_contents else contents, disks or (), again, complete_at_s)
-        old = replace(backup, vault, restore.run)
+        old = replace(backup, encrypted, restore.run)
         say_some([*contents.faults, *map(_replaced_in_words, restore.replaced)])
         say(
             "off-site backups are paused: if this cluster replaces the old one, run cv offsite set --take-over"
@@ -176,14 +176,14 @@ def _replace(
     cluster: Folder,
     listen: str | None,
     backup: Path,
-    vault: Vault | None,
+    encrypted: EncryptedTarget | None,
     restore: Callable[..., Path | None],
     *,
     yes: bool,
     old_rights: bool,
 ) -> Path | None:
     """``replace_cluster``, with the revocations since the backup."""
-    rights = Reapplying(cluster, vault, is_wanted=not old_rights)
+    rights = Reapplying(cluster, encrypted, is_wanted=not old_rights)
     restore = partial(restore, adjust=partial(rights.adjust, backup))
     old = commands.replace_cluster(cluster, backup, listen, yes, restore)
     for line in rights.lines:
@@ -222,10 +222,10 @@ def export(
         source: Source
         if _is_offsite(saved):
             cluster = Folder(default_root())
-            vault = vault_at(
+            encrypted = encrypted_at(
                 cluster, address_for(cluster, saved, endpoint, region, credentials_file), key_file
             )
-            backup = stack.enter_context(_metadata(vault, head := chosen_head(vault, at)))
+            backup = stack.enter_context(_metadata(encrypted, head := chosen_head(encrypted, at)))
         else:
             _refuse_options(saved, at=at, key_file=key_file, endpoint=endpoint)
             load_info(backup := expanded(saved).absolute())
@@ -237,7 +237,7 @@ def export(
         if from_disks := bool(chunks or buckets) or not _is_offsite(saved):
             source = _own_storage(backup, info.cluster, chunks or (), buckets or (), identify)
         else:
-            source = stack.enter_context(closing(BackupContents(vault, head, identify)))
+            source = stack.enter_context(closing(BackupContents(encrypted, head, identify)))
         selection = exporting.Selection(space, os.fsencode(path), os.fsencode(snapshot))
         with Progress() as progress:
             done = exporting.export(Dump(backup / DUMP), source, selection, to, progress)
@@ -294,11 +294,11 @@ def _identified(backup: Path) -> Iterator[Identify]:
 
 
 @contextmanager
-def _metadata(vault: Vault, head: Head) -> Iterator[Path]:
+def _metadata(encrypted: EncryptedTarget, head: Head) -> Iterator[Path]:
     """The metadata backup in an off-site backup, for the time of the block."""
     with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
         try:
-            vault.unpack_metadata(head, Path(folder))
+            encrypted.unpack_metadata(head, Path(folder))
         except Damaged as fault:
             raise unusable(head.name, fault) from None
         yield Path(folder)

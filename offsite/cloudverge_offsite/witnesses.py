@@ -22,10 +22,10 @@ from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, rea
 from cloudverge_embedded.settings import LOOPBACK, Settings
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_offsite.counters import counters_in
+from cloudverge_offsite.encryptedtarget import EncryptedTarget
 from cloudverge_offsite.revocations import Witness
 from cloudverge_offsite.rights import Rights, rights_in, rights_of
 from cloudverge_offsite.tables import Dump
-from cloudverge_offsite.vault import Vault
 from cloudverge_protocol.errors import CloudVergeError
 
 REPLACED: Final = "the replaced database"
@@ -41,8 +41,8 @@ class Search:
     ``counters``: the highest values in the databases that were read.
     """
 
-    def __init__(self, folder: Folder, backup: Path, vault: Vault | None) -> None:
-        self._folder, self._backup, self._vault, self._info = folder, backup, vault, load_info(backup)
+    def __init__(self, folder: Folder, backup: Path, encrypted: EncryptedTarget | None) -> None:
+        self._folder, self._backup, self._encrypted, self._info = folder, backup, encrypted, load_info(backup)
         self.found: list[Witness] = []
         self.faults: list[str] = []
         self.is_complete = False
@@ -122,7 +122,7 @@ class Search:
         """The newest first: of the daily ones, and of those beside the restored one."""
         places = {self._folder.backups, *([place_of(self._folder, settings)] if settings else [])}
         times: dict[Path, float] = {}
-        for place in places if self._vault else {*places, self._backup.parent}:
+        for place in places if self._encrypted else {*places, self._backup.parent}:
             try:
                 times |= {
                     path: info.taken_at_s for path, info in backups_in(place, self._info.cluster).items()
@@ -134,7 +134,7 @@ class Search:
 
     def _newer_heads(self) -> Iterator[str]:
         try:
-            heads = self._vault.heads()[0] if self._vault else []
+            heads = self._encrypted.heads()[0] if self._encrypted else []
         except _FAULTS as error:
             self.faults.append(f"the newer off-site backups cannot be listed: {error}")
             return
@@ -147,9 +147,9 @@ class Search:
         yield from (head.name for head in reversed(newer))
 
     def _sent(self, name: str, source: str) -> Rights:
-        assert self._vault is not None
+        assert self._encrypted is not None
         with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
-            self._vault.unpack_metadata(self._vault.head(name), Path(folder))
+            self._encrypted.unpack_metadata(self._encrypted.head(name), Path(folder))
             return _saved(Path(folder), source)
 
 

@@ -17,10 +17,10 @@ from msgspec.structs import replace
 
 from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Piece
 from cloudverge_offsite.identities import Identities, has_no_digest
 from cloudverge_offsite.tables import Dump, scratch_database
-from cloudverge_offsite.vault import Damaged, Vault
 
 _SCHEMA: Final = "create table first (name text primary key, born integer) without rowid;"
 
@@ -31,7 +31,10 @@ def are_examined(heads: Sequence[Head]) -> bool:
 
 
 def find_wrong(
-    vault: Vault, heads: Sequence[Head], refuted: Mapping[str, int], undecided: Collection[str] = ()
+    encrypted: EncryptedTarget,
+    heads: Sequence[Head],
+    refuted: Mapping[str, int],
+    undecided: Collection[str] = (),
 ) -> list[Head]:
     """The same heads, the oldest first, with their wrong and disputed objects. It reads the metadata of each.
 
@@ -43,7 +46,7 @@ def find_wrong(
         for head in heads:
             wrong, disputed = set(head.wrong_objects), set(head.disputed_objects)
             with suppress(Damaged):  # a check reports it
-                for piece, is_proven in _pieces_with_births(vault, head):
+                for piece, is_proven in _pieces_with_births(encrypted, head):
                     first.execute("insert or ignore into first values (?, ?)", (piece.name, piece.born_us))
                     (born_us,) = first.execute(
                         "select born from first where name = ?", (piece.name,)
@@ -69,10 +72,10 @@ def without_disputes(head: Head, confirmed: Collection[str]) -> Head:
     )
 
 
-def right_pieces(vault: Vault, head: Head) -> Iterator[Piece]:
+def right_pieces(encrypted: EncryptedTarget, head: Head) -> Iterator[Piece]:
     """The pieces of a backup, each with the ``born_us`` of its chunk, without doubtful ones. Raises Damaged."""
     wrong = {*head.wrong_objects, *head.disputed_objects}
-    return (piece for piece, _ in _pieces_with_births(vault, head) if piece.name not in wrong)
+    return (piece for piece, _ in _pieces_with_births(encrypted, head) if piece.name not in wrong)
 
 
 def in_words(head: Head) -> str:
@@ -94,13 +97,13 @@ def dispute_in_words(head: Head) -> str:
     )
 
 
-def _pieces_with_births(vault: Vault, head: Head) -> Iterator[tuple[Piece, bool]]:
+def _pieces_with_births(encrypted: EncryptedTarget, head: Head) -> Iterator[tuple[Piece, bool]]:
     """True: the index itself has the birth, so the run has read these bytes from that chunk."""
-    if all(piece.born_us for piece in vault.index(head)):
-        yield from ((piece, True) for piece in vault.index(head))
+    if all(piece.born_us for piece in encrypted.index(head)):
+        yield from ((piece, True) for piece in encrypted.index(head))
         return
-    with _identities(vault, head) as identities:
-        for piece in vault.index(head):
+    with _identities(encrypted, head) as identities:
+        for piece in encrypted.index(head):
             if piece.born_us:
                 yield piece, True
             elif (identity := identities.get(piece.chunk)) is not None:
@@ -108,9 +111,9 @@ def _pieces_with_births(vault: Vault, head: Head) -> Iterator[tuple[Piece, bool]
 
 
 @contextmanager
-def _identities(vault: Vault, head: Head) -> Iterator[Identities]:
+def _identities(encrypted: EncryptedTarget, head: Head) -> Iterator[Identities]:
     with tempfile.TemporaryDirectory(prefix="cloudverge-") as folder:
-        vault.unpack_metadata(head, Path(folder))
+        encrypted.unpack_metadata(head, Path(folder))
         identities = Identities(Dump(Path(folder) / DUMP))
     with closing(identities):
         yield identities

@@ -32,7 +32,7 @@ MOVED: Final = {
     ),
     **_modules(
         "cloudverge_mount.operations",
-        "cloudverge_client.sharing",
+        "cloudverge_client.otherdevices",
         "conflictcopies foreignchanges foreignevents recalls remotechanges sharedlocks",
     ),
     **_modules("cloudverge_mount.operations", "cloudverge_client.space", "startup vfs"),
@@ -64,6 +64,29 @@ MOVED: Final = {
     "cloudverge_embedded.atomicfile": "cloudverge_host.files",
     "cloudverge_embedded.folder": "cloudverge_host.clusterfolder",
     "cloudverge_embedded.locks": "cloudverge_host.locks",
+    "cloudverge_client.sharing": "cloudverge_client.otherdevices",
+    "cloudverge_offsite.vault": "cloudverge_offsite.encryptedtarget",
+    **_modules(
+        "cloudverge_metaserver.upkeep",
+        "cloudverge_metaserver.upkeep.repairs",
+        "repairplan repair openchunks repairwaits salvageplan salvage spreading "
+        "damagereports movedcopies filehealth lostfiles serverremoval copycount",
+    ),
+    **_modules(
+        "cloudverge_metaserver.upkeep",
+        "cloudverge_metaserver.upkeep.history",
+        "thinning purging purgereach roomplan stepcheck exclusive freeable roomsteps makingroom quotashare",
+    ),
+    **_modules(
+        "cloudverge_metaserver.upkeep",
+        "cloudverge_metaserver.upkeep.buckets",
+        "bucketplan bucketcalls moving returning bucketjob bucketmarks bucketlisting bucketchanges",
+    ),
+    **_modules(
+        "cloudverge_metaserver.upkeep",
+        "cloudverge_metaserver.upkeep.checks",
+        "inventory comparing consistency fullread",
+    ),
     "cloudverge_offsite.ranges": "cloudverge_protocol.ranges",
     "cloudverge_wire.sending": "cloudverge_wire.peer",
     **_modules("cloudverge_web", "cloudverge_client.api", "files treeversions upload"),

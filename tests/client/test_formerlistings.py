@@ -1,7 +1,7 @@
 """The new names of a folder are found by comparing it with its former listing."""
 
-from cloudverge_client.sharing.foreignevents import Place
-from cloudverge_client.sharing.formerlistings import FormerListing, FormerListings
+from cloudverge_client.otherdevices.foreignevents import Place
+from cloudverge_client.otherdevices.formerlistings import FormerListing, FormerListings
 
 
 def test_names_that_this_device_has_made_meanwhile_are_not_new():

@@ -4,8 +4,8 @@ import stat
 
 from msgspec.structs import replace
 
-from cloudverge_client.sharing.foreignevents import Kind, Place, difference
-from cloudverge_client.sharing.ownchanges import WRITTEN, OwnChanges, attributes_set_by
+from cloudverge_client.otherdevices.foreignevents import Kind, Place, difference
+from cloudverge_client.otherdevices.ownchanges import WRITTEN, OwnChanges, attributes_set_by
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import Setattr
 

@@ -7,7 +7,7 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_metaserver.upkeep.thinning import TABLES
+from cloudverge_metaserver.upkeep.history.thinning import TABLES
 from tests.fixtures.cluster import Cluster, Mount, program, try_program
 from tests.fixtures.trees import contents, furnish
 from tests.history.conftest import ask, space_of, time_between

@@ -14,7 +14,7 @@ import httpx
 import msgspec
 import pytest
 
-from cloudverge_metaserver.upkeep.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.messages import (
     ChunkGrant,

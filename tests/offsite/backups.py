@@ -9,9 +9,9 @@ import sys
 from pathlib import Path
 
 from cloudverge_offsite.config import read_key
+from cloudverge_offsite.encryptedtarget import EncryptedTarget
 from cloudverge_offsite.formats import path_of
 from cloudverge_offsite.targets import Directory
-from cloudverge_offsite.vault import Vault
 from tests.fixtures.cluster import is_running, kill_process, program, try_program, wait_until
 from tests.life.tree import scan
 
@@ -90,12 +90,12 @@ class Site:
         return done
 
     @property
-    def vault(self):
-        return Vault(Directory(self.target), read_key(self.key))
+    def encrypted(self):
+        return EncryptedTarget(Directory(self.target), read_key(self.key))
 
     def objects(self):
         """The files with the contents of the newest backup, by chunk and offset."""
-        pieces = self.vault.index(self.vault.heads()[0][-1])
+        pieces = self.encrypted.index(self.encrypted.heads()[0][-1])
         return [
             self.target / path_of(each.name)
             for each in sorted(pieces, key=lambda each: (each.chunk, each.ranges))

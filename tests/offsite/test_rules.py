@@ -13,10 +13,10 @@ from cloudverge_embedded.accesskeys import read_credentials
 from cloudverge_metaserver.database.rows import pack_extents
 from cloudverge_offsite import keeping, namespace, targets
 from cloudverge_offsite.config import read_key
+from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget, RecoveryKey
 from cloudverge_offsite.filling import choose
 from cloudverge_offsite.flags import chosen_head
 from cloudverge_offsite.formats import PARTIAL_MAX, Head, Piece, cover, head_name
-from cloudverge_offsite.vault import Damaged, RecoveryKey, Vault
 from cloudverge_protocol import ranges
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.extents import Extent
@@ -168,9 +168,9 @@ def test_a_recovery_key_may_be_typed_in_groups_and_in_lower_case(tmp_path):
 def test_whoever_knows_only_the_public_key_cannot_make_a_backup(tmp_path):
     key, forger = RecoveryKey(), RecoveryKey()
     forger.encrypt = key.encrypt
-    Vault(targets.Directory(tmp_path), forger).put_head(head(0))
+    EncryptedTarget(targets.Directory(tmp_path), forger).put_head(head(0))
     with pytest.raises(Damaged):
-        Vault(targets.Directory(tmp_path), key).head(head_name(0))
+        EncryptedTarget(targets.Directory(tmp_path), key).head(head_name(0))
 
 
 def test_a_header_that_is_longer_than_any_of_ours_is_damage_and_is_not_parsed(monkeypatch):
@@ -217,21 +217,21 @@ def test_a_wrong_date_deletes_no_backup_that_the_right_one_keeps(leap_s, wrong_d
 
 
 def test_the_last_backup_is_the_newest_whatever_the_dates_say(tmp_path):
-    vault = Vault(targets.Directory(tmp_path), RecoveryKey())
+    encrypted = EncryptedTarget(targets.Directory(tmp_path), RecoveryKey())
     earlier_release = head(3e9)
     for each in (earlier_release, *one_after_the_other([2.5e9, 1.7e9])):
-        vault.put_head(each)
-    heads = vault.heads()[0]
-    assert chosen_head(vault, "").taken_at_s == 1.7e9
+        encrypted.put_head(each)
+    heads = encrypted.heads()[0]
+    assert chosen_head(encrypted, "").taken_at_s == 1.7e9
     assert [each.taken_at_s for each in keeping.expired(heads, {"last": 1})] == [3e9, 2.5e9]
 
 
 def test_a_backup_of_an_earlier_release_with_a_future_date_is_not_taken_for_the_newest(tmp_path):
-    vault = Vault(targets.Directory(tmp_path), RecoveryKey())
+    encrypted = EncryptedTarget(targets.Directory(tmp_path), RecoveryKey())
     for at_s in (time.time(), time.time() + 365 * DAY_S):
-        vault.put_head(head(at_s))
+        encrypted.put_head(head(at_s))
     with pytest.raises(Refused, match="in the future"):
-        chosen_head(vault, "")
+        chosen_head(encrypted, "")
 
 
 def test_a_list_of_files_with_lacking_bytes_says_how_many_it_does_not_name(monkeypatch):

@@ -5,9 +5,9 @@ from contextlib import closing
 import pytest
 
 from cloudverge_offsite.contents import BackupContents
+from cloudverge_offsite.encryptedtarget import Damaged
 from cloudverge_offsite.formats import Head, Piece
 from cloudverge_offsite.identities import Identity
-from cloudverge_offsite.vault import Damaged
 from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.messages import Digest
 

@@ -12,8 +12,8 @@ import pytest
 
 from cloudverge_embedded.backup.daily import offsite_is_due
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_offsite.encryptedtarget import RecoveryKey
 from cloudverge_offsite.formats import path_of
-from cloudverge_offsite.vault import RecoveryKey
 from tests.fixtures.cluster import Cluster, detach, program, try_program, wait_until
 from tests.life.tree import expect_equal
 from tests.offsite.backups import MIB, WITHIN_S, Site, save, tree_of
@@ -127,14 +127,14 @@ def test_runs_find_damage_by_themselves(site):
 def test_an_unreadable_backup_stops_pruning_and_is_not_restored(site):
     site.set("--keep", "last=2,daily=0,weekly=0,monthly=0")
     names = [site.run()["name"] for _ in range(2)]
-    flip(site.target / path_of(site.vault.head(names[1]).index[0].name))
+    flip(site.target / path_of(site.encrypted.head(names[1]).index[0].name))
     assert f"what the backup {names[1]} needs" in site.refusal("run")
-    assert site.vault.names()[:2] == names
+    assert site.encrypted.names()[:2] == names
     shutil.copy(site.target / "backups" / names[0], site.target / "backups" / names[1])
     assert "cannot be used" in site.try_export("--at", names[1])[1].stderr
     (site.target / "backups" / names[1]).unlink()
     site.run()
-    assert names[0] not in site.vault.names()
+    assert names[0] not in site.encrypted.names()
     assert "no damage found in 2 backups" in site.offsite("check", "--all")
 
 
@@ -166,7 +166,7 @@ PHASES = (
     ("cloudverge_offsite.keeping:expired", 1),
     ("cloudverge_offsite.catalog:Catalog.unneeded", 2),  # the heads are deleted
     ("cloudverge_offsite.catalog:Catalog.forget", 2),
-    ("cloudverge_offsite.vault:Vault.put_head", 1),  # all contents are sent
+    ("cloudverge_offsite.encryptedtarget:EncryptedTarget.put_head", 1),  # all contents are sent
 )
 
 
@@ -178,14 +178,14 @@ def test_after_a_kill_in_any_phase_each_listed_backup_is_whole_and_the_next_run_
         save(mount / "changing", os.urandom(17 * MIB))
         newest = tree_of(mount.path)
         site.killed(place, call, "offsite", "run", "--dir", site.cluster.home)
-        for name in site.vault.names():
+        for name in site.encrypted.names():
             expect_equal(
                 site.export(mount.user, "--at", name), trees.setdefault(name, newest), f"after {place}"
             )
     assert site.run()["sent_bytes"] < MIB, "it continues"
     expect_equal(site.export(mount.user), newest, "the last backup")
-    (head,) = site.vault.heads()[0]
-    needed = {each.name for each in (*head.metadata, *head.index, *site.vault.index(head))}
+    (head,) = site.encrypted.heads()[0]
+    needed = {each.name for each in (*head.metadata, *head.index, *site.encrypted.index(head))}
     assert {path.name for path in (site.target / "data").glob("*/*")} == needed
     (mount / "changing").unlink()
 
@@ -240,7 +240,7 @@ def test_a_place_that_would_be_lost_or_is_used_otherwise_is_refused(site, mount,
         assert words in site.refusal("set", target)
     foreign = Site(site.cluster)
     foreign.target.mkdir()
-    foreign.vault.put_writer(type(site.vault.writer())("0" * 32, "history"))
+    foreign.encrypted.put_writer(type(site.encrypted.writer())("0" * 32, "history"))
     assert "another cluster" in site.refusal("set", foreign.target, "--take-over")
 
 

@@ -11,7 +11,7 @@ from pathlib import Path
 import pytest
 import trio
 
-from cloudverge_client.sharing.foreignevents import Place, State, events_between
+from cloudverge_client.otherdevices.foreignevents import Place, State, events_between
 from cloudverge_mount.kernel.bindings import make_mount
 from cloudverge_mount.kernel.replayanswers import SIMULATED
 from cloudverge_mount.process import eventcalls

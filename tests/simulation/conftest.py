@@ -4,7 +4,7 @@ import pytest
 
 from cloudverge_client.journal import outbox, rebuild, recovery, sender
 from cloudverge_client.metadata import manyrows, stalerows
-from cloudverge_client.sharing import remotechanges
+from cloudverge_client.otherdevices import remotechanges
 
 TINY = (
     (outbox, "ITEMS_MAX", 4),

@@ -2,7 +2,7 @@
 
 *Covered*: no other mount can have changed what they meet, so they may be sent.
 *Doubtful*: some were accepted without a lease, while the servers were away or in an earlier session. Nothing is sent
-until the leases are there and the operations are fitted to the changes of others (``sharing/securing``).
+until the leases are there and the operations are fitted to the changes of others (``otherdevices/securing``).
 """
 
 from collections.abc import Awaitable, Callable, Iterator

@@ -77,7 +77,7 @@ class LeaseGuard:
         (self.check_writable if self._leases.known.is_by_parts else self.check_readable)(folder)
 
     def name_unit(self, folder: int, name: bytes) -> int:
-        """The unit of one name, which a mount keeps while a rename waits (``sharing/lentfolders``)."""
+        """The unit of one name, which a mount keeps while a rename waits (``otherdevices/lentfolders``)."""
         place = b"%d/%s" % (self._root if folder == ROOT_INODE else folder, name)
         return NAME_UNITS | int.from_bytes(hashlib.blake2b(place, digest_size=7).digest())
 

@@ -29,8 +29,8 @@ from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.openfiles import WAITED
+from cloudverge_client.otherdevices.conflictcopies import label_now
 from cloudverge_client.servers.sessioninfo import Rights
-from cloudverge_client.sharing.conflictcopies import label_now
 from cloudverge_client.space import offlinestart
 from cloudverge_client.space.startingroom import DATABASE, StartingRoom
 from cloudverge_client.space.unsent import has_unsent

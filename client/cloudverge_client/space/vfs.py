@@ -58,24 +58,24 @@ from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.operations.xattrs import Xattrs
+from cloudverge_client.otherdevices.changedopenfiles import ChangedOpenFiles
+from cloudverge_client.otherdevices.conflictcopies import ConflictCopies
+from cloudverge_client.otherdevices.foreignchanges import ForeignChanges
+from cloudverge_client.otherdevices.kernelfiles import KernelFiles
+from cloudverge_client.otherdevices.lentfolders import LentFolders
+from cloudverge_client.otherdevices.mergefacts import MergeFacts
+from cloudverge_client.otherdevices.realsnapshots import RealSnapshots
+from cloudverge_client.otherdevices.recalls import KernelCaches, Recalls
+from cloudverge_client.otherdevices.reconciling import Reconciling
+from cloudverge_client.otherdevices.remotechanges import RemoteChanges
+from cloudverge_client.otherdevices.securing import Securing
+from cloudverge_client.otherdevices.sharedlocks import LockSource, SharedLocks
+from cloudverge_client.otherdevices.successors import Successors, TranslatedCaches
 from cloudverge_client.pins.listings import Listings
 from cloudverge_client.pins.walking import Walker
 from cloudverge_client.servers.leases import Leases, LeaseSource
 from cloudverge_client.servers.sessioninfo import Standing
 from cloudverge_client.servers.soleuse import SoleUse
-from cloudverge_client.sharing.changedopenfiles import ChangedOpenFiles
-from cloudverge_client.sharing.conflictcopies import ConflictCopies
-from cloudverge_client.sharing.foreignchanges import ForeignChanges
-from cloudverge_client.sharing.kernelfiles import KernelFiles
-from cloudverge_client.sharing.lentfolders import LentFolders
-from cloudverge_client.sharing.mergefacts import MergeFacts
-from cloudverge_client.sharing.realsnapshots import RealSnapshots
-from cloudverge_client.sharing.recalls import KernelCaches, Recalls
-from cloudverge_client.sharing.reconciling import Reconciling
-from cloudverge_client.sharing.remotechanges import RemoteChanges
-from cloudverge_client.sharing.securing import Securing
-from cloudverge_client.sharing.sharedlocks import LockSource, SharedLocks
-from cloudverge_client.sharing.successors import Successors, TranslatedCaches
 from cloudverge_client.status import MountStatus, ProblemKind, listed, problems
 from cloudverge_client.tasks import Task
 from cloudverge_client.waiting import Rounds

@@ -9,7 +9,7 @@ from cloudverge_metaserver.api.bodies import Bytes64, RemoveBody
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.chunks.buckets import Bucket, State, all_buckets
 from cloudverge_metaserver.database.witnesses import rollback_problem
-from cloudverge_metaserver.upkeep.bucketchanges import BucketChanges
+from cloudverge_metaserver.upkeep.buckets.bucketchanges import BucketChanges
 from cloudverge_protocol.bucketfile import NAME_PATTERN
 from cloudverge_wire.openapi import problems
 

@@ -23,7 +23,7 @@ from cloudverge_metaserver.database.earlylosses import Outlook, Reason, outlook,
 from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
-from cloudverge_metaserver.upkeep.consistency import Consistency
+from cloudverge_metaserver.upkeep.checks.consistency import Consistency
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.databasedisk import DatabaseDisk

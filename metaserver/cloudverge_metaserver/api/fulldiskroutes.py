@@ -8,7 +8,7 @@ from fastapi import APIRouter
 
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.earlylosses import keeps_history, set_keeps_history
-from cloudverge_metaserver.upkeep.roomsteps import allow_retry, failed_steps
+from cloudverge_metaserver.upkeep.history.roomsteps import allow_retry, failed_steps
 
 _log = structlog.get_logger("cloudverge.metaserver")
 

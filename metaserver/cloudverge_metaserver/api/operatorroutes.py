@@ -24,10 +24,10 @@ from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.copybodies import AllCopiesOut, CopiesBody, SpaceCopiesOut
 from cloudverge_metaserver.api.fulldiskroutes import add_full_disk_routes
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.upkeep.consistency import Progress
-from cloudverge_metaserver.upkeep.copycount import list_copies, set_copies
-from cloudverge_metaserver.upkeep.repairwaits import explain
-from cloudverge_metaserver.upkeep.serverremoval import Removal
+from cloudverge_metaserver.upkeep.checks.consistency import Progress
+from cloudverge_metaserver.upkeep.repairs.copycount import list_copies, set_copies
+from cloudverge_metaserver.upkeep.repairs.repairwaits import explain
+from cloudverge_metaserver.upkeep.repairs.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.servertokens import OwnServer

@@ -22,11 +22,11 @@ from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import LISTED_MAX, TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import FOUND_MAX, PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
-from cloudverge_metaserver.upkeep.comparing import differing_problem
-from cloudverge_metaserver.upkeep.filehealth import FileHealth, HealthOut
+from cloudverge_metaserver.upkeep.checks.comparing import differing_problem
 from cloudverge_metaserver.upkeep.holdnotices import hold_notices, old_holds
-from cloudverge_metaserver.upkeep.lostfiles import lost_files_problems, partial_chunks_of
-from cloudverge_metaserver.upkeep.repairwaits import explain
+from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth, HealthOut
+from cloudverge_metaserver.upkeep.repairs.lostfiles import lost_files_problems, partial_chunks_of
+from cloudverge_metaserver.upkeep.repairs.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_wire.openapi import problems

@@ -35,7 +35,7 @@ from cloudverge_metaserver.namespace.paths import Paths
 from cloudverge_metaserver.publiclinks.gateway import LinkGateway, absent_page
 from cloudverge_metaserver.search.backlog import Backlog
 from cloudverge_metaserver.search.queries import Queries
-from cloudverge_metaserver.upkeep.filehealth import FileHealth
+from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.servertokens import WEB, OwnServer, own_server_of
 from cloudverge_wire.bodylimit import LimitBody

@@ -1,14 +1,14 @@
-"""Background jobs: repair, deletion, and clean-up after sessions, spaces and revoked rights.
+"""Background jobs. The modules here free what nothing needs any more, and the packages hold the other jobs.
 
-Reading order: ``jobs`` (runs the others; seals abandoned chunks); ``repairplan`` (decides, pure), ``repair`` (acts),
-``openchunks``, ``repairwaits`` (``cv repairs``), ``salvageplan``, ``salvage`` and ``lostfiles`` (lost blocks),
-``spreading``, ``damagereports``, ``inventory``, ``movedcopies``, ``comparing``; ``deadchunks``, ``lostchunks``,
-``cleaning``, ``allextents``, ``backups``;
-``thinning``, ``purging`` with ``purgereach``;
-``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``, ``makingroom`` (full disks);
-``quotashare``; ``orphans``, ``holdnotices``, ``deletedspaces``, ``oplogpruning``, ``revokedtickets``;
-``serverremoval``, ``copycount``; ``filehealth`` (``cv doctor``), ``consistency`` and ``fullread`` (``cv fsck``).
+Reading order:
 
-Buckets: ``bucketplan`` (decides, pure), ``bucketcalls``, ``moving``, ``returning``, ``bucketjob`` (runs these two),
-``bucketmarks``, ``bucketlisting``, ``bucketchanges`` (``cv bucket``).
+- ``jobs`` runs all jobs, and seals abandoned chunks;
+- unused contents: ``allextents``, ``backups``, ``deadchunks``, ``lostchunks``, ``cleaning``;
+- what sessions, spaces and rights leave behind: ``orphans``, ``holdnotices``, ``deletedspaces``, ``oplogpruning``,
+  ``revokedtickets``;
+- the packages ``repairs``, ``history``, ``buckets`` and ``checks``.
 """
+
+from cloudverge_protocol.moved import keep_released_names
+
+keep_released_names()

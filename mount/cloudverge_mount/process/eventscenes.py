@@ -18,7 +18,7 @@ from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place
+from cloudverge_client.otherdevices.foreignevents import Event, Kind, Place
 from cloudverge_mount.process.eventcalls import NOWHERE
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode

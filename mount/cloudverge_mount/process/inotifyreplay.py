@@ -22,7 +22,7 @@ from typing import Any, Final
 import structlog
 import trio
 
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place
+from cloudverge_client.otherdevices.foreignevents import Event, Kind, Place
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_mount.kernel.mount import KernelMount
 from cloudverge_mount.kernel.replayanswers import SIMULATED, ReplayAnswers

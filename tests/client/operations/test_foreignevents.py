@@ -6,8 +6,8 @@ import pytest
 import trio.testing
 from msgspec.structs import replace
 
-from cloudverge_client.sharing.foreignchanges import PAGE
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place, difference, events_between
+from cloudverge_client.otherdevices.foreignchanges import PAGE
+from cloudverge_client.otherdevices.foreignevents import Event, Kind, Place, difference, events_between
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.touched import Touched
 from tests.fixtures.openfiles import ROOT

@@ -9,9 +9,9 @@ from cloudverge_client.journal import recovery
 from cloudverge_client.journal.subscribers import Subscriber
 from cloudverge_client.metadata import stalerows
 from cloudverge_client.metadata.database import Replica
-from cloudverge_client.sharing import foreignchanges, remotechanges
-from cloudverge_client.sharing.changedopenfiles import ChangedOpenFiles
-from cloudverge_client.sharing.foreignevents import Kind
+from cloudverge_client.otherdevices import foreignchanges, remotechanges
+from cloudverge_client.otherdevices.changedopenfiles import ChangedOpenFiles
+from cloudverge_client.otherdevices.foreignevents import Kind
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import Feed
 from cloudverge_protocol.operations import Entry, Rename, Truncate, Unlink

@@ -4,9 +4,9 @@ import stat
 
 from msgspec.structs import replace
 
-from cloudverge_client.sharing import postponedwrites
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place
-from cloudverge_client.sharing.postponedwrites import PostponedWrites
+from cloudverge_client.otherdevices import postponedwrites
+from cloudverge_client.otherdevices.foreignevents import Event, Kind, Place
+from cloudverge_client.otherdevices.postponedwrites import PostponedWrites
 from cloudverge_protocol.inodes import Inode, Upload
 
 FILE = Inode(10, stat.S_IFREG | 0o644, 0, 0, 1, 9, 0, 0, 0, 0, parent=1)

@@ -277,7 +277,7 @@ async def test_a_mount_with_many_folders_can_get_the_leases_for_its_offline_chan
         return AcquireReply(request.term, change=tuple((unit, 9) for unit in request.change), version=9)
 
     meta.acquire = acquire
-    monkeypatch.setattr("cloudverge_client.sharing.recalls.HELD_MAX", 0)
+    monkeypatch.setattr("cloudverge_client.otherdevices.recalls.HELD_MAX", 0)
     vfs, leases = await shared(mounts, meta)
     leases.begin_term(1)
     leases.known.granted_to_change(unused, 1)
@@ -339,7 +339,7 @@ async def test_a_mount_keeps_the_folder_of_more_unsent_files_than_a_message_can_
 ) -> None:
     vfs, meta = await mounts.start(), BusyMetaserver()
     folder, other = [(await vfs.mkdir(1, name, 0o755, ROOT)).ino for name in (b"folder", b"other")]
-    monkeypatch.setattr("cloudverge_client.sharing.recalls.KEPT_MAX", 3)
+    monkeypatch.setattr("cloudverge_client.otherdevices.recalls.KEPT_MAX", 3)
     vfs, leases = await shared(mounts, meta)
     mounts.rights.confined = False
     for unit in (WHOLE_SPACE,) if has_all else (folder, other):

@@ -5,7 +5,7 @@ import shutil
 
 import pytest
 
-from cloudverge_client.sharing import remotechanges
+from cloudverge_client.otherdevices import remotechanges
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import REGION_BYTES
 from cloudverge_protocol.operations import Entry, Rename, Setattr, Truncate

@@ -8,9 +8,9 @@ import pytest
 import trio
 import trio.testing
 
+from cloudverge_client.otherdevices.sharedlocks import SharedLocks
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.heldleases import HeldLeases
-from cloudverge_client.sharing.sharedlocks import SharedLocks
 from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.leasing.spacelocks import SpaceLocks
 from cloudverge_protocol.errors import Code, Refused, Unavailable

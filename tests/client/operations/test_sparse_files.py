@@ -7,7 +7,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.metadata.manyrows import LOAD_MAX
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_client.sharing import conflictcopies
+from cloudverge_client.otherdevices import conflictcopies
 from cloudverge_client.space.lastcopies import _extents_on_servers
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import REGION_BYTES

@@ -11,9 +11,9 @@ from hypothesis import strategies as st
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.database.past import enter
-from cloudverge_metaserver.upkeep.consistency import Consistency, Progress
-from cloudverge_metaserver.upkeep.exclusive import Selection
-from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
+from cloudverge_metaserver.upkeep.checks.consistency import Consistency, Progress
+from cloudverge_metaserver.upkeep.history.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_protocol import rules
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.memoryset import MemorySet

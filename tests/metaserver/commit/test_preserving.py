@@ -8,7 +8,7 @@ from msgspec.structs import replace
 
 from cloudverge_metaserver.commit import preserving as limits
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.messages import Versions
 from cloudverge_protocol.operations import Rename, Setattr, Truncate, Unlink, preserving

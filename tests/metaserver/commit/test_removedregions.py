@@ -6,8 +6,8 @@ from cloudverge_metaserver.commit import load
 from cloudverge_metaserver.database.keptstates import by_chunk
 from cloudverge_metaserver.database.rows import pack_extents
 from cloudverge_metaserver.namespace.versions import PastFiles
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_metaserver.upkeep.orphans import Reaper
-from cloudverge_metaserver.upkeep.thinning import Thinning
 from cloudverge_protocol.ids import REGION_BYTES
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Versions

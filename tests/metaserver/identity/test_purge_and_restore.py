@@ -11,8 +11,8 @@ from msgspec.structs import replace
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import by_chunk
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep import purgereach
-from cloudverge_metaserver.upkeep.purging import Purging
+from cloudverge_metaserver.upkeep.history import purgereach
+from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.messages import Purge, Trash, Versions
 from cloudverge_protocol.messages.past import START

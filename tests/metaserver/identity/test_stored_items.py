@@ -12,10 +12,10 @@ from cloudverge_metaserver.commit.recentrows import KeptSpaces
 from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.namespace.itemholders import ItemHolders, SharedFile
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep import purgereach
-from cloudverge_metaserver.upkeep.exclusive import Selection
-from cloudverge_metaserver.upkeep.purging import Purging
-from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.upkeep.history import purgereach
+from cloudverge_metaserver.upkeep.history.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.purging import Purging
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.messages import Purge, Trash, Versions, past
 from cloudverge_protocol.moments import moment_of, present

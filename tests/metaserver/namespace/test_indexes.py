@@ -8,7 +8,7 @@ from cloudverge_metaserver.access import subtree
 from cloudverge_metaserver.commit import load, restored
 from cloudverge_metaserver.database import past
 from cloudverge_metaserver.namespace import deletedtrees, listings, singlerows, trashentries, versions
-from cloudverge_metaserver.upkeep import purgereach, thinning
+from cloudverge_metaserver.upkeep.history import purgereach, thinning
 
 pytestmark = pytest.mark.anyio
 COUNT = 5000

@@ -10,8 +10,8 @@ from cloudverge_metaserver.database.places import DEPTH_MAX
 from cloudverge_metaserver.namespace import finding
 from cloudverge_metaserver.namespace.finding import Finding
 from cloudverge_metaserver.namespace.paths import Paths
-from cloudverge_metaserver.upkeep import filehealth
-from cloudverge_metaserver.upkeep.filehealth import FileHealth
+from cloudverge_metaserver.upkeep.repairs import filehealth
+from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 pytestmark = pytest.mark.anyio

@@ -9,8 +9,8 @@ from msgspec.structs import replace
 from cloudverge_metaserver.database import places
 from cloudverge_metaserver.namespace import deletedtrees, trashentries, versions
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep import purgereach
-from cloudverge_metaserver.upkeep.purging import Purging
+from cloudverge_metaserver.upkeep.history import purgereach
+from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_protocol.messages import Purge, Trash, Versions
 from cloudverge_protocol.messages.past import START
 from cloudverge_protocol.operations import Link, Rename, Rmdir, Setattr, Truncate, Unlink

@@ -7,7 +7,7 @@ from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.namespace.changedby import DeviceChanges
 from cloudverge_metaserver.namespace.past import History
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep.purging import Purging
+from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.messages import (
     ChangedBy,

@@ -5,7 +5,7 @@ import stat
 import pytest
 
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep.purging import Purging
+from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_protocol.messages import Load, Purge, Trash, Tree, Versions
 from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Link, Reap, Rename, Rmdir, Setattr, Setxattr, Truncate, Unlink

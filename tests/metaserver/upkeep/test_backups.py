@@ -6,7 +6,7 @@ from cloudverge_embedded.backup.holds import holds_in
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
-from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.messages import Empty
 from cloudverge_protocol.operations import ChunkDone, Unlink
 from tests.metaserver.upkeep.test_repair import seal

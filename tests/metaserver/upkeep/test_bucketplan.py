@@ -4,7 +4,7 @@ import pytest
 
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.servers import ServerRow
-from cloudverge_metaserver.upkeep.bucketplan import lacks_bytes, pressure_on
+from cloudverge_metaserver.upkeep.buckets.bucketplan import lacks_bytes, pressure_on
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_protocol.messages import ReplicaState
 

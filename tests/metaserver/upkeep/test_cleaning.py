@@ -8,7 +8,7 @@ from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.upkeep import allextents, cleaning
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
-from cloudverge_metaserver.upkeep.exclusive import find_exclusive
+from cloudverge_metaserver.upkeep.history.exclusive import find_exclusive
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.inodes import Extent

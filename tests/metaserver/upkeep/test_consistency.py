@@ -5,8 +5,8 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.audit.reader import AuditLog
 from cloudverge_metaserver.audit.recorder import Auditor
-from cloudverge_metaserver.upkeep.consistency import Consistency, Finding, Progress
-from cloudverge_metaserver.upkeep.inventory import Inventory
+from cloudverge_metaserver.upkeep.checks.consistency import Consistency, Finding, Progress
+from cloudverge_metaserver.upkeep.checks.inventory import Inventory
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.operations import Link, Unlink
 

@@ -12,10 +12,10 @@ from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.restoring import URGENT_WAIT_MAX_S, WAIT_MAX_S, RunningRestores
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.purging import Purging
+from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_metaserver.upkeep.orphans import Reaper
-from cloudverge_metaserver.upkeep.purging import Purging
-from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
 from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.ids import PAGE_BYTES
 from cloudverge_protocol.messages import Purge, Retention, Snapshot, Trash, Versions

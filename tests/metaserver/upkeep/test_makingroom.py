@@ -10,7 +10,7 @@ from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.earlylosses import AT_RISK, history_problems
 from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.allextents import REGIONS_AT_ONCE
-from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
+from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_protocol.messages import Snapshot, Trash, Tree
 from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import ChunkDone, CloneRange, Rmdir, Unlink

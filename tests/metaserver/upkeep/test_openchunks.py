@@ -6,10 +6,10 @@ import pytest
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
-from cloudverge_metaserver.upkeep.damagereports import Suspicions
-from cloudverge_metaserver.upkeep.repair import Repairer
-from cloudverge_metaserver.upkeep.repairwaits import explain
-from cloudverge_metaserver.upkeep.serverremoval import Removal
+from cloudverge_metaserver.upkeep.repairs.damagereports import Suspicions
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs.repairwaits import explain
+from cloudverge_metaserver.upkeep.repairs.serverremoval import Removal
 from cloudverge_protocol.errors import ChunkFault, Code
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.messages import FrameType, ReplicaVerified

@@ -5,10 +5,10 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.durability import ReplicaState as ReplicaStatus
-from cloudverge_metaserver.upkeep import repair, spreading
-from cloudverge_metaserver.upkeep.repair import Repairer
-from cloudverge_metaserver.upkeep.repairplan import RepairPlan, SealedChunk
-from cloudverge_metaserver.upkeep.serverremoval import Removal
+from cloudverge_metaserver.upkeep.repairs import repair, spreading
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs.repairplan import RepairPlan, SealedChunk
+from cloudverge_metaserver.upkeep.repairs.serverremoval import Removal
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified
 

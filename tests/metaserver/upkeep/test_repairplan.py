@@ -7,7 +7,7 @@ from hypothesis import strategies as st
 
 from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.placement import ServerState
-from cloudverge_metaserver.upkeep.repairplan import SealedChunk, by_urgency, is_idle, plan_repair
+from cloudverge_metaserver.upkeep.repairs.repairplan import SealedChunk, by_urgency, is_idle, plan_repair
 
 GOOD, UNTOLD, BAD, STALE = ReplicaState.GOOD, ReplicaState.UNTOLD, ReplicaState.BAD, ReplicaState.STALE
 GIB = 1 << 30

@@ -15,12 +15,12 @@ from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks import servers
 from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.database.earlylosses import STOPPED, Reason, set_keeps_history
-from cloudverge_metaserver.upkeep import makingroom, roomplan, roomsteps, thinning
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL, Cleaning
-from cloudverge_metaserver.upkeep.exclusive import Selection
-from cloudverge_metaserver.upkeep.roomsteps import allow_retry
-from cloudverge_metaserver.upkeep.thinning import Thinning
+from cloudverge_metaserver.upkeep.history import makingroom, roomplan, roomsteps, thinning
+from cloudverge_metaserver.upkeep.history.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.roomsteps import allow_retry
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.messages import Empty
 from cloudverge_protocol.operations import Unlink

@@ -10,7 +10,7 @@ import pytest
 from cloudverge_metaserver.access.freespace import Room, shares
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.shortage import Disk, Shortage, disks_of, shortage_of
-from cloudverge_metaserver.upkeep.roomplan import (
+from cloudverge_metaserver.upkeep.history.roomplan import (
     REPORTED_AFTER_S,
     WAIT_MAX_S,
     Freeable,

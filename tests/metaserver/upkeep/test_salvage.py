@@ -5,9 +5,13 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.seal import Sealer
-from cloudverge_metaserver.upkeep.lostfiles import LostFiles, count_lost_in_history, files_with_lost_blocks
-from cloudverge_metaserver.upkeep.repair import Repairer
-from cloudverge_metaserver.upkeep.serverremoval import Removal
+from cloudverge_metaserver.upkeep.repairs.lostfiles import (
+    LostFiles,
+    count_lost_in_history,
+    files_with_lost_blocks,
+)
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs.serverremoval import Removal
 from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import BLOCK_BYTES, ROOT_INODE
 from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified

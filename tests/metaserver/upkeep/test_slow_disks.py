@@ -4,8 +4,8 @@ from unittest.mock import AsyncMock, Mock
 
 import pytest
 
-from cloudverge_metaserver.upkeep.filehealth import FileHealth
-from cloudverge_metaserver.upkeep.inventory import Inventory
+from cloudverge_metaserver.upkeep.checks.inventory import Inventory
+from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.messages import Place
 
@@ -37,7 +37,7 @@ def rows():
 
 
 async def test_the_inventory_compares_all_replicas(links, answered, monkeypatch):
-    monkeypatch.setattr("cloudverge_metaserver.upkeep.inventory.confirms", lambda *_: True)
+    monkeypatch.setattr("cloudverge_metaserver.upkeep.checks.inventory.confirms", lambda *_: True)
     connection = AsyncMock()
     connection.__aenter__.return_value.fetch.return_value = rows()
     await Inventory(Mock(connection=lambda: connection), links, Mock()).run()
@@ -45,7 +45,7 @@ async def test_the_inventory_compares_all_replicas(links, answered, monkeypatch)
 
 
 async def test_the_check_of_files_does_not_call_the_server_absent(links, answered, monkeypatch):
-    monkeypatch.setattr("cloudverge_metaserver.upkeep.filehealth._copy", Mock())
+    monkeypatch.setattr("cloudverge_metaserver.upkeep.repairs.filehealth._copy", Mock())
     away = set()
     await FileHealth(Mock(), links, Mock(), Mock(), Mock())._ask(Place(1, "disk", 1), rows(), away)
     assert (answered, away) == (list(range(CHUNKS)), set())

@@ -5,10 +5,10 @@ import pytest
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.chunks.servers import Heartbeat, Registration
-from cloudverge_metaserver.upkeep import copycount, spreading
-from cloudverge_metaserver.upkeep.copycount import CopyCount, set_copies
 from cloudverge_metaserver.upkeep.jobs import Abandoned
-from cloudverge_metaserver.upkeep.repair import Repairer
+from cloudverge_metaserver.upkeep.repairs import copycount, spreading
+from cloudverge_metaserver.upkeep.repairs.copycount import CopyCount, set_copies
+from cloudverge_metaserver.upkeep.repairs.repair import Repairer
 from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified
 from tests.metaserver.upkeep.test_repair import LENGTH, seal

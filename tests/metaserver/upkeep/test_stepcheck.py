@@ -4,7 +4,7 @@ import random
 
 import pytest
 
-from cloudverge_metaserver.upkeep.stepcheck import (
+from cloudverge_metaserver.upkeep.history.stepcheck import (
     Gauge,
     Need,
     Pool,

@@ -4,8 +4,8 @@ import pytest
 
 from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
-from cloudverge_metaserver.upkeep.purging import Purging
-from cloudverge_metaserver.upkeep.thinning import TABLES, Thinning
+from cloudverge_metaserver.upkeep.history.purging import Purging
+from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_protocol.ids import CHUNK_BYTES, ServerId
 from cloudverge_protocol.messages import Purge, Retention, Snapshot
 from cloudverge_protocol.operations import Unlink

@@ -6,7 +6,7 @@ import stat
 
 from msgspec.structs import replace
 
-from cloudverge_client.sharing.foreignevents import Event, Kind, Place
+from cloudverge_client.otherdevices.foreignevents import Event, Kind, Place
 from cloudverge_mount.process.eventcalls import inodes_in
 from cloudverge_mount.process.eventscenes import scene
 from cloudverge_protocol.inodes import Inode

@@ -105,7 +105,7 @@ async def the_kept_files_of_two_folders_leave_room_for_a_new_folder(world):
     await laptop.sync()
     laptop.link.bytes_per_s = 100e3
     with (
-        patch.multiple("cloudverge_client.sharing.recalls", UNITS_MAX=100, KEPT_MAX=80, HELD_MAX=40),
+        patch.multiple("cloudverge_client.otherdevices.recalls", UNITS_MAX=100, KEPT_MAX=80, HELD_MAX=40),
         patch.multiple("cloudverge_client.servers.leases", UNITS_MAX=100, CROWDED=90),
     ):
         for folder in folders:
@@ -296,7 +296,7 @@ async def a_guest_sees_each_save_of_a_third_device_beside_an_upload(world):
 async def a_guest_reads_a_file_of_a_device_that_keeps_whole_folders(world):
     laptop, *_ = await world.start()
     guest = await world.add_device("guest", "documents")
-    with patch("cloudverge_client.sharing.recalls.KEPT_MAX", 20):
+    with patch("cloudverge_client.otherdevices.recalls.KEPT_MAX", 20):
         await _copy_photos(laptop)
         for number in range(10):
             await laptop.write(f"videos/a/video{number}", VIDEO[number:1_100_000])

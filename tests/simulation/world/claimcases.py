@@ -8,7 +8,7 @@ from unittest.mock import patch
 import trio
 
 from cloudverge_client.journal.subscribers import Subscriber
-from cloudverge_client.sharing.recalls import HELD_MAX, RECENT
+from cloudverge_client.otherdevices.recalls import HELD_MAX, RECENT
 from tests.simulation.world.cases import VIDEO
 from tests.simulation.world.clock import now
 
@@ -187,7 +187,7 @@ async def a_mount_with_many_unsent_files_keeps_one_that_it_is_moving_to_another_
     for folder in ("videos/a", "videos/b"):
         await laptop.mkdir(folder)
     await laptop.write(LOG, b"1111", syncs=True)
-    with patch("cloudverge_client.sharing.recalls.KEPT_MAX", 2):
+    with patch("cloudverge_client.otherdevices.recalls.KEPT_MAX", 2):
         async with desktop.open(LOG, os.O_RDWR) as theirs:
             await desktop.listdir("videos/a")
             laptop.link.bytes_per_s = 100e3

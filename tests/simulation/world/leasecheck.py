@@ -3,7 +3,7 @@
 The oracle sees such a fault only if another device then writes the same bytes in time, which few seeds arrange.
 """
 
-from cloudverge_client.sharing.recalls import Recalls
+from cloudverge_client.otherdevices.recalls import Recalls
 
 
 def install(report):

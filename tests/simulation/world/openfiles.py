@@ -176,5 +176,5 @@ async def moving_files(world):
         "grow" in extras or "KEPT_MAX" in limits
     ):  # a file is being uploaded, or a folder is kept for its files
         errnos.append(errno.EBUSY)
-    with patch.multiple("cloudverge_client.sharing.recalls", **limits):
+    with patch.multiple("cloudverge_client.otherdevices.recalls", **limits):
         await _play(world, extras, restarts, errnos)

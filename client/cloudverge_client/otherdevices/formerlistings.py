@@ -1,0 +1,42 @@
+"""Finds the new names in folders when the metaserver cannot tell what has changed. Pure.
+
+That happens to a guest whenever something is moved into its folder from outside.
+"""
+
+from collections.abc import Collection, Iterable
+from typing import NamedTuple
+
+from cloudverge_client.otherdevices.foreignevents import Place
+from cloudverge_client.otherdevices.ownchanges import OWN_MAX
+
+
+class FormerListing(NamedTuple):
+    """``names`` is None if the folder was not known as a whole."""
+
+    mtime_ns: int
+    names: frozenset[bytes] | None
+
+
+class FormerListings:
+    """The folders as they were, until their new names have been told or nobody turns out to watch them."""
+
+    def __init__(self) -> None:
+        self.folders: dict[int, FormerListing] = {}
+        self._own: set[Place] = set()
+
+    def note_own(self, names: Iterable[tuple[int, bytes]]) -> None:
+        """The kernel has told of these changes, because a program on this device has made them."""
+        if len(self._own) < OWN_MAX:
+            self._own.update(Place(*each) for each in names if each[0] in self.folders)
+
+    def new_in(self, folder: int, names: set[bytes]) -> list[Place] | None:
+        """Those of the present ``names`` that other devices have added; None if that is not known."""
+        former = self.folders[folder].names
+        if former is None:
+            return None
+        return sorted({Place(folder, name) for name in names - former} - self._own)
+
+    def keep_only(self, folders: Collection[object]) -> None:
+        """Forget all other folders."""
+        self.folders = {folder: each for folder, each in self.folders.items() if folder in folders}
+        self._own = {place for place in self._own if place.folder in self.folders}

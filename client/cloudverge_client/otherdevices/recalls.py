@@ -1,0 +1,529 @@
+"""Answers the metaserver when another mount needs some units: commits the changes in them, and returns the leases.
+
+The answer waits for servers and for time only, never for a request of the kernel or for a lease of another mount.
+Otherwise two mounts could wait for each other for ever. An operation gets a limited time to use a new lease.
+
+The mount returns the units that the other mount needs, and all that it does not use at the moment. First it commits
+while programs go on. Then it holds back new changes in these units for a moment, and commits the rest. A file that
+takes longer, because the line is slow or a program writes faster than it, is *kept*. So is a file that is open for
+writing when its folder is returned. Other mounts read an open one as it is committed, and wait for a closed one.
+
+After a time without the servers, uncommitted changes may lack leases. If the mount cannot get these soon, it returns
+the units without committing. The changes are then fitted to those of the other mount, like others that were made
+offline (``RemoteChanges``). Otherwise two mounts that were offline could wait for each other's leases for ever.
+"""
+
+from collections import defaultdict
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
+from functools import partial
+from typing import Any, Final, NamedTuple, Protocol
+
+import structlog
+import trio
+
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.journal.order import Held, with_earlier
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.sender import Shipper
+from cloudverge_client.journal.unsavedattributes import Pending
+from cloudverge_client.operations.appends import Appends
+from cloudverge_client.operations.barriers import Barriers
+from cloudverge_client.operations.leaseguard import LeaseGuard
+from cloudverge_client.operations.openfiles import Handles
+from cloudverge_client.otherdevices.lentfolders import LentFolders
+from cloudverge_client.otherdevices.remotechanges import RemoteChanges
+from cloudverge_client.otherdevices.sharedlocks import SharedLocks
+from cloudverge_client.servers.leases import GIVE_UP, LET_READ, STOP_READING, Leases
+from cloudverge_client.servers.soleuse import Leaving
+from cloudverge_client.waiting import RetryPolicy, Rounds
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
+from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
+from cloudverge_protocol.operations import Rename
+
+COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
+STORE_RETRY: Final = RetryPolicy(0.2)
+TURN_S: Final = 0.05  # a mount may use a new lease for this time
+IDLE_S: Final = 0.002  # but not longer than it has something to do
+PREPARE_S: Final = 0.5  # an operation may load rows for this time before it uses a new lease
+RECONCILE_S: Final = 3.0  # the same for a lent folder, which takes more round trips
+REST_AFTER_S: Final = 60.0  # without a request, if other devices use the space
+ALONE_AFTER_S: Final = REST_AFTER_S + 10  # without a recall
+LOOK_EVERY_S: Final = 1.0
+HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
+KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
+RECENT: Final = 200  # entries whose folders count as used
+COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
+COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
+TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
+QUICK_BYTES: Final = (
+    256 << 10
+)  # the most bytes of saves by rename that the names or folders of a recall advance
+LOG_CHANGES: Final = 2  # of a late file that is opened for each line; one can be a further save
+UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
+
+KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # see ``Vfs.names_in``
+_log = structlog.get_logger()
+
+
+class _Late(NamedTuple):
+    """A file that an answer could not commit, its time at the last answer, and how many answers found it changed."""
+
+    pending: Pending
+    mtime_ns: int | None
+    changes: int = 0
+
+
+class KernelCaches(Protocol):
+    """The kernel's caches of this mount."""
+
+    def drop_misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None: ...
+
+    def drop(
+        self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None] = ...
+    ) -> None: ...
+    def drop_long_lived(self, names: Iterable[tuple[int, bytes]]) -> None: ...
+    def shorten(self, known: KnownNames) -> None: ...
+    async def shortened(self) -> None: ...
+    def lengthen(self, *, others_rest: bool = False) -> None: ...
+    def watch(self, foreign: Collection[int]) -> None: ...
+    async def forget(self, units: Collection[int]) -> None: ...
+
+
+class Recalls:
+    """Implements ``LeaseHolder``. ``known`` gives what the kernel may have cached."""
+
+    def __init__(
+        self,
+        ledger: Ledger,
+        guard: LeaseGuard,
+        barriers: Barriers,
+        content: FileData,
+        handles: Handles,
+        shipper: Shipper,
+        appends: Appends,
+        leases: Leases,
+        locks: SharedLocks,
+        changes: RemoteChanges,
+        known: KnownNames,
+        lent: LentFolders,
+    ) -> None:
+        self.lent = lent
+        self._changes = changes
+        self._ledger, self._guard, self._barriers, self._content = ledger, guard, barriers, content
+        self._handles, self._shipper, self._appends = handles, shipper, appends
+        self._leases, self.locks, self._known = leases, locks, known
+        self._turn = trio.Lock()
+        self._committed_moves = 0
+        self._asked_at = trio.current_time()  # by another mount, or this one has asked for the whole space
+        self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
+        self._late: dict[int, _Late] = {}
+        self.kernel: KernelCaches | None = None
+
+    def use_kernel(self, kernel: KernelCaches | None) -> None:
+        """The space is mounted, and these are the kernel's caches; None: it is not mounted any more."""
+        self.kernel = kernel
+        if kernel is not None:
+            kernel.watch(self._leases.known.foreign)
+
+    async def run(self) -> None:
+        """Return leases that no program uses, so that a sleeping device delays no other one."""
+        async for _ in Rounds(LOOK_EVERY_S, has_work=lambda: len(self._leases.known.held) > HELD_MAX // 2):
+            leases = self._leases
+            if leases.others and leases.is_idle(REST_AFTER_S):
+                await self._shorten()
+                await self._return(Leaving(set(), is_all=True), rests=True)
+            elif len(leases.known.held) > HELD_MAX:
+                await self._return(Leaving(set[int](leases.known.held) - self._used()))
+            elif self._may_be_alone():
+                self._asked_at = trio.current_time()
+                await self._try(partial(leases.acquire, (), (ROOT_INODE,)))
+
+    def _may_be_alone(self) -> bool:
+        """Whether the others seem to rest. Any request then gets the whole space, and the kernel may cache for long."""
+        leases = self._leases
+        if self.kernel is None or leases.has_all or leases.session.contact.is_away:
+            return False
+        if not leases.known.reads or leases.is_idle(REST_AFTER_S):
+            return False
+        return trio.current_time() > self._asked_at + ALONE_AFTER_S
+
+    async def rest(self) -> None:
+        """Return all rights now. Then no other device waits for this process, even if it is killed."""
+        leases = self._leases
+        if leases.known.held and not leases.has_all:
+            # Units that were made or kept here have newer versions than this mount knows. Any grant tells the newest.
+            await self._try(partial(leases.acquire, (), (next(iter(leases.known.held)),)))
+        if leases.known.held or leases.known.reads:
+            await self._return(Leaving(set(), is_all=True), rests=True)
+
+    async def _return(self, leaving: Leaving, *, rests: bool = False) -> None:
+        """Return units without a recall."""
+        ledger = self._ledger
+        async with self._turn:
+            if ledger.cover.is_doubtful and (len(ledger.outbox) or len(ledger.holding) or ledger.pendings):
+                return  # the commit would wait for leases, and no grant counts until it ends
+            try:
+                kept = await self._commit(leaving, {WHOLE_SPACE} if rests else set())
+                if leaving.is_all and not await self.locks.report():
+                    return
+                if rests and kept == set():
+                    await self._leases.rest(lambda: self._forget((WHOLE_SPACE,)))
+                elif kept is not None and not rests:
+                    # Only the answer to a recall can keep a file or a name without its folder.
+                    needed = kept.union(*map(self._guard.unit_known, kept))
+                    needed.update(*map(self.lent.units_met, self._waiting(leaving)))
+                    await self._leases.release(leaving.units - needed)
+            finally:
+                self._leases.resume()
+
+    async def answer(self, recall: Recall) -> None:
+        """Answer one recall."""
+        async with self._turn:
+            try:
+                await self._answer(recall)
+            except Exception:
+                _log.exception("a recall was not answered", kind=recall.kind)
+                await self._leases.report(recall.number, (), kept=recall.units)
+            finally:
+                self._leases.resume()
+
+    async def _answer(self, recall: Recall) -> None:
+        if self._leases.session.confined and any(map(self._may_share_folder, recall.units)):
+            self._leases.known.is_by_parts = True
+        if recall.kind == STOP_READING:
+            return await self._stop_reading(recall)
+        if self._ledger.cover.is_doubtful:
+            with trio.move_on_after(COMMIT_WITHIN_S):
+                await self._try(self._ledger.cover.secure)
+        leases, asked = self._leases, set[int](recall.units)
+        await self._use_turn()
+        await self._shorten()
+        # A file without a lease of its own here is committed only with its folder.
+        above = {unit for ino in asked - leases.known.held.keys() for unit in self._guard.unit_known(ino)}
+        used = set() if WHOLE_SPACE in asked else self._used() - asked - above
+        unused = set[int](leases.known.held) - used - {WHOLE_SPACE}
+        leaving = Leaving(used, is_all=True) if leases.has_all else Leaving(asked | unused)
+        kept: set[int] | None = None
+        if not self._ledger.cover.is_doubtful:
+            kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
+        if kept is not None and len(kept | used) >= UNITS_MAX:
+            kept = None
+        if self._ledger.cover.is_doubtful:  # perhaps only since then
+            kept = set()
+        if kept is None:
+            return await leases.report(recall.number, (), kept=asked)
+        self._refused &= leases.known.held.keys()
+        if recall.kind == GIVE_UP:
+            self._refused |= kept if WHOLE_SPACE in asked else kept & asked
+        if not leases.has_all and asked | unused <= kept <= leases.known.held.keys():
+            return leases.keep(recall)
+        if leaving.is_all:
+            kept |= leaving.units
+        if leases.has_all and not await self.locks.report():
+            return await leases.report(recall.number, (), kept=asked)
+        if not self._ledger.cover.is_doubtful:  # a file may have moved to a folder that was not committed
+            kept |= {ino for ino in asked if self._stays(ino, leaving)}
+        held = leases.give_back(recall, unused - kept, kept)
+        if recall.kind != LET_READ:
+            await self._forget(asked - kept)
+        await leases.report(recall.number, {*asked, *unused, WHOLE_SPACE}, kept=held)
+
+    def _may_share_folder(self, unit: int) -> bool:
+        """Whether a guest would take this unit for a part of its folder. It knows the folders of its new files."""
+        row = self._ledger.entries.row(unit) if 0 < unit < NAME_UNITS else None
+        return row is not None and not row.is_dir and bool(row.parent)
+
+    async def _stop_reading(self, recall: Recall) -> None:
+        """Another mount is about to change units without a lease.
+
+        One of them can be a file in a folder that this mount holds, and may have changed. From now on, such a file is a
+        unit of its own here, too.
+        """
+        leases, asked = self._leases, set[int](recall.units)
+        await self._shorten()
+        await self._ledger.cover.prepared(PREPARE_S)
+        if (moves := self._guard.folder_moves) > self._committed_moves and not self._ledger.cover.is_doubtful:
+            with self._ledger.cover.committing():
+                are_entries = await self._try(partial(self._barriers.entered, self._guard.waiting_moves()))
+                if await self._try(self._shipper.barrier) and are_entries:
+                    self._committed_moves = moves
+        await self._appends.finish(asked.__contains__)
+        ours = {ino for ino in asked if ino not in leases.known.held and self._may_have_changed(ino)}
+        leases.give_back(recall, (), ())
+        if ours and not self._ledger.cover.is_doubtful:
+            with self._ledger.cover.committing():
+                await self._store_all(Leaving(ours))
+        await self._forget(asked)
+        leases.confirm(recall)
+
+    def _may_have_changed(self, ino: int) -> bool:
+        """Whether this mount holds an inode or its folder."""
+        units = {ino, *self._guard.unit_known(ino)} if ino < NAME_UNITS else ()
+        return any(self._leases.known.may_change(InodeId(unit)) for unit in units)
+
+    def is_quick(self, recall: Recall) -> bool:
+        """See ``LeaseHolder``."""
+        if recall.kind != STOP_READING or WHOLE_SPACE in recall.units or self._leases.has_all:
+            return False
+        is_held = any(
+            self._may_have_changed(unit) or unit in self._leases.known.held for unit in recall.units
+        )
+        return not is_held and self._guard.folder_moves <= self._committed_moves
+
+    async def _store_all(self, leaving: Leaving) -> None:
+        """Commit all changes of units that no operation can change any more."""
+        while True:
+            await self._store(leaving, set(), set())
+            is_left = self._dirty(leaving) or self._waiting(leaving)
+            if not is_left and await self._try(self._shipper.barrier):
+                return
+            await STORE_RETRY.pause()
+
+    async def _use_turn(self) -> None:
+        """Let waiting operations use a lease that has just arrived, so that each mount gets some work done."""
+        has_lent = any(held.is_lent for held in self._ledger.holding.held.values())
+        await self._ledger.cover.prepared(RECONCILE_S if has_lent else PREPARE_S)
+        await self._leases.turn_ended(TURN_S, IDLE_S)
+
+    async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
+        """See ``LeaseHolder``."""
+        with self._ledger.cover.preparing():
+            await self._changes.until(seq, changes)
+
+    async def restore_locks(self) -> None:
+        """See ``LeaseHolder``."""
+        await self.locks.restore()
+
+    def opened(self) -> tuple[InodeId, ...]:
+        """See ``LeaseHolder``."""
+        return self._handles.report()
+
+    def space_changed(self, seq: int, changes: Sequence[Change]) -> None:
+        """See ``LeaseHolder``."""
+        if not self._leases.has_all:
+            self._changes.seq_is(seq, changes)
+
+    def others_changed(self) -> None:
+        """See ``LeaseHolder``."""
+        leases = self._leases
+        if self.kernel is None:
+            return
+        if not (leases.others or leases.session.confined):  # a guest is not told of others
+            self.kernel.lengthen()
+        elif not leases.has_all:
+            self.kernel.shorten(self._known)
+        elif not self._turn.locked():
+            self.kernel.lengthen(others_rest=bool(leases.others) or leases.session.confined)
+
+    async def _shorten(self) -> None:
+        self._asked_at = trio.current_time()
+        if self.kernel is not None:
+            self.kernel.shorten(self._known)
+            await self.kernel.shortened()
+
+    async def _forget(self, units: Collection[int]) -> None:
+        if self.kernel is None:
+            return
+        folders = set(units)
+        for unit in units:  # the kernel knows a file by a name in its folder
+            node = self._ledger.rows.node(unit)
+            if node is not None and node.row is not None:
+                folders.add(node.row.parent)
+        self.kernel.shorten(self._known)
+        await self.kernel.forget(folders)
+
+    # --- what is in use ----------------------------------------------------------------------------------
+
+    def _used(self) -> set[int]:
+        """The units with changes that are not committed."""
+        inos = list(self._ledger.pendings)[-RECENT:]
+        for item in self._ledger.outbox.last(RECENT):
+            op = entry_of(item).op
+            inos += [getattr(op, field) for field in ("parent", "new_parent") if hasattr(op, field)]
+        return {unit for ino in inos for unit in self._guard.unit_known(ino)} | self._kept_before()
+
+    def _kept_before(self) -> set[int]:
+        """The units that earlier answers had to keep. Further answers do not try again to commit them."""
+        lent = (self.lent.units_met(held) for held in self._ledger.holding.held.values() if held.is_lent)
+        return set(self._ledger.pendings).union(*lent).intersection(self._leases.known.held)
+
+    def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
+        """The files that programs are writing, and whose folder is returned, except those that are asked for."""
+        written = self._handles.written() - (set() if lets_read else asked)
+        return {ino for ino in written if self._meets((ino,), leaving) and self._holds(ino)}
+
+    def _holds(self, ino: int) -> bool:
+        """An open file may belong to another mount by now, although this one still holds its folder."""
+        return all(self._leases.known.may_change(InodeId(unit)) for unit in self._guard.unit_known(ino))
+
+    def _stays(self, ino: int, leaving: Leaving) -> bool:
+        """Whether programs can go on changing this inode while these units are returned."""
+        return bool(self._guard.unit_known(ino)) and self._holds(ino) and not self._meets((ino,), leaving)
+
+    # --- committing --------------------------------------------------------------------------------------
+
+    async def _commit(self, leaving: Leaving, asked: set[int], *, lets_read: bool = False) -> set[int] | None:
+        """Commit the changes of these units; afterwards, no new ones can begin.
+
+        Returns the parts of them that the mount must keep, or None if nothing could be committed.
+        """
+        with self._ledger.cover.committing():
+            self._leases.pause(Leaving(set()))
+            kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
+            wanted = self._singled_out(asked, lets_read=lets_read)
+            self._advance(asked, wanted)
+            # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
+            is_patient = not lets_read and not asked.isdisjoint(self._refused)
+            self._count_changes()
+            logs = self._logs(wanted) if is_patient else set()
+            self._appends.pause(logs)  # beyond this answer: readers do not wait for one that takes long
+            # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
+            late = self._backlog() - logs
+            store = self._store_patiently if is_patient else self._store
+            with trio.move_on_after(COMMIT_WITHIN_S):
+                if self._ledger.pendings or len(self._ledger.holding):
+                    await store(leaving, kept, self._slow_files() | late)
+            await self._appends.finish(lambda ino: ino not in kept and self._meets((ino,), leaving))
+            self._leases.pause(leaving)
+            with trio.move_on_after(COMMIT_WITHIN_S):
+                await store(leaving, kept, self._slow_files() | late)
+            awaited = set[int]().union(*map(self.lent.lend, self._waiting(leaving)))
+            dirty = self._dirty(leaving)
+            self._appends.resume(lambda ino: ino not in dirty and self._meets((ino,), leaving))
+            self._note_late(dirty - kept)
+            kept |= dirty | awaited
+            if len(kept | self._kept_before()) > KEPT_MAX:
+                # A folder covers its files, except those that were asked for, or whose move to it is not committed.
+                folders = (self._guard.unit_known(unit) or {unit} for unit in kept - awaited)
+                kept = awaited.union(kept & asked, *folders)
+            if await self._try(self._shipper.send_marks):
+                return kept
+        return None
+
+    def _singled_out(self, asked: set[int], *, lets_read: bool) -> set[int]:
+        """The dirty files that a program on another device waits for.
+
+        A recall of all of them names none. It comes from a guest's first request, or from an older guest.
+        """
+        dirty = self._ledger.pendings.keys()
+        wanted = asked & dirty
+        is_all = lets_read and len(wanted) > 1 and wanted >= dirty & self._leases.known.held.keys()
+        return set() if is_all or len(wanted) > AWAITED_MAX else wanted
+
+    def _advance(self, asked: set[int], wanted: set[int]) -> None:
+        """Move the uploads that another mount needs to the front.
+
+        A reader of an existing name may ask only for its folder. New names count only one by one, or a walk through a
+        tree would put all of it first.
+        """
+        listed = self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked)
+        named = self._quick_saves(lambda op: self._guard.name_unit(op.new_parent, op.new_name) in asked)
+        for ino in (*listed, *named):
+            self._content.hurry_save(InodeId(ino))
+        for ino in wanted:
+            self._content.hurry(InodeId(ino))
+
+    def _quick_saves(self, is_asked: Callable[[Rename], bool]) -> set[int]:
+        """The files whose bytes must arrive before these renames do, if they have few in all."""
+        waiting = self._ledger.holding.held.values()
+        renames = (held for held in waiting if isinstance(held.op, Rename) and is_asked(held.op))
+        files = {ino for held in with_earlier(renames) for ino in held.sources}
+        return files if self._dirty_bytes(files) <= QUICK_BYTES else set()
+
+    def _still_late(self) -> dict[int, _Late]:
+        """The files that an earlier answer could not commit, and that have been dirty ever since."""
+        pendings = self._ledger.pendings
+        return {ino: late for ino, late in self._late.items() if pendings.get(ino) is late.pending}
+
+    def _note_late(self, files: Iterable[int]) -> None:
+        pendings = self._ledger.pendings
+        self._late = {ino: _Late(pendings[ino], pendings[ino].mtime_ns) for ino in files} | self._still_late()
+
+    def _count_changes(self) -> None:
+        for ino, (pending, mtime_ns, changes) in self._still_late().items():
+            if pending.mtime_ns != mtime_ns:
+                self._late[ino] = _Late(pending, pending.mtime_ns, changes + 1)
+
+    def _logs(self, files: set[int]) -> set[int]:
+        """The tiny files among these that programs keep writing, perhaps with an open for each line."""
+        again = {ino for ino, late in self._still_late().items() if late.changes >= LOG_CHANGES}
+        return self._tiny(files & (again | self._handles.written()))
+
+    def _backlog(self) -> set[int]:
+        """The late files. If small ones are among them, the other files of a large copy would be late, too."""
+        late, folders = set(self._still_late()), defaultdict[int, set[int]](set)
+        if not late or late <= self._slow_files():
+            return late
+        new = self._ledger.pendings.keys() - late
+        for row in filter(None, map(self._ledger.entries.row, new - self._tiny(new))):
+            folders[row.parent].add(row.ino)
+        return late.union(*filter(self._is_copy, folders.values()))
+
+    def _is_copy(self, files: Collection[int]) -> bool:
+        return len(files) > COPY_FILES and self._dirty_bytes(files) > COPY_BYTES
+
+    def _dirty_bytes(self, files: Iterable[int]) -> int:
+        return sum(self._content.dirty_size(InodeId(ino))[0] for ino in files)
+
+    def _tiny(self, files: Iterable[int]) -> set[int]:
+        return {ino for ino in files if self._content.dirty_size(InodeId(ino))[0] <= TINY_BYTES}
+
+    def _slow_files(self) -> set[int]:
+        """The files whose upload takes too long to wait for."""
+        most = self._content.upload_bytes_per_s * COMMIT_WITHIN_S
+        return {ino for ino in self._ledger.pendings if self._content.dirty_size(InodeId(ino))[0] > most}
+
+    async def _store_patiently(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
+        """``_store``, and the slow files, too, until other work waits: recalls are answered one at a time."""
+
+        def can_wait(recall: Recall) -> bool:
+            return recall.kind == GIVE_UP and self._refused.issuperset(recall.units)
+
+        async def give_way() -> None:
+            await self._leases.other_work_waits(can_wait)
+            nursery.cancel_scope.cancel()
+
+        await self._store(leaving, kept, slow)
+        async with trio.open_nursery() as nursery:
+            nursery.start_soon(give_way)
+            await self._store(leaving, kept, set())
+            nursery.cancel_scope.cancel()
+
+    async def _store(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
+        """Make the changes of these units durable, and commit them, but not those that need ``slow`` files."""
+        files = self._dirty(leaving) - kept - slow
+        if len(files) > UPLOADS_MAX:
+            await self._try(self._content.upload_all)
+        else:
+            async with trio.open_nursery() as nursery:
+                for ino in files:
+                    nursery.start_soon(
+                        self._try, partial(self._content.upload, InodeId(ino), may_give_up=True)
+                    )
+        behind = self._ledger.holding.behind(slow)
+        if waiting := [held for held in self._waiting(leaving) if held not in behind]:
+            await self._try(partial(self._barriers.entered, waiting, waits_for_leases=False))
+        await self._try(self._shipper.send_marks)
+
+    def _dirty(self, leaving: Leaving) -> set[int]:
+        """The files with dirty bytes in these units."""
+        return {ino for ino in self._ledger.pendings if self._meets((ino,), leaving)}
+
+    def _waiting(self, leaving: Leaving) -> list[Held]:
+        """The waiting operations in these units."""
+        waiting = self._ledger.holding.held.values()
+        return [held for held in waiting if any(unit in leaving for unit in self.lent.units_met(held))]
+
+    def _meets(self, inos: Iterable[int], leaving: Leaving) -> bool:
+        return any(unit in leaving for ino in inos for unit in self._guard.unit_known(ino))
+
+    async def _try(self, store: Callable[[], Awaitable[Any]]) -> bool:
+        try:
+            await store()
+        except CloudVergeError as error:
+            _log.info("a request for the sharing of the space has failed", reason=error.message)
+            return False
+        return True

@@ -1,0 +1,9 @@
+"""Removes earlier states of files: when they are old, when an owner purges them, and when a disk or a quota is full.
+
+Reading order:
+
+- by age: ``thinning``; by an owner's wish: ``purgereach`` (finds), ``purging`` (removes);
+- for a full disk: ``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``,
+  ``makingroom``;
+- for a full quota: ``quotashare``.
+"""

@@ -1,0 +1,154 @@
+"""Measures how much disk space the deletion of history, or the end of the holds of daily backups, would free.
+
+Bytes do not count if a manual backup keeps them anyway, or if their chunk has no copy on a disk with little room.
+History counts with its ``exclusive`` pages, and holds with the pages that cleaning has found. The other sizes are
+estimates from the counters of the chunks, which can be far too high.
+"""
+
+import time
+from collections.abc import Sequence
+from typing import Final, NamedTuple
+
+from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.upkeep.backups import keeps, needed_since
+from cloudverge_metaserver.upkeep.cleaning import FULL
+from cloudverge_metaserver.upkeep.history.exclusive import (
+    COPIES,
+    MAY_BE_FREED,
+    UNSEARCHED,
+    end_of_pause,
+    find_exclusive,
+)
+from cloudverge_metaserver.upkeep.history.roomplan import Freeable
+from cloudverge_protocol.ids import ServerId, SpaceId
+
+_LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
+_NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
+# The exclusive pages of a space do not change unless these numbers do.
+_HISTORIES: Final = f"""
+    select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes), sum(c.found_bytes),
+        array(select number from meta.snapshots n where n.space = c.space order by 1)
+    from meta.chunks c where {MAY_BE_FREED} group by c.space
+"""  # noqa: S608  # our own texts
+# The counters stand in until the pages of a chunk are found, and where an earlier release has not recorded its work.
+# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
+# The row without a name has the sum, in which each chunk counts once.
+_HELD: Final = f"""
+    with unused as (
+        select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,
+            case when c.live_bytes = 0 then c.idle_since else u.last_found_at end as counted_at,
+            coalesce(
+                case when c.live_bytes = 0 then c.sealed_length when u.found_at is not null then c.found_bytes end
+                    - c.freed_bytes,
+                case when c.live_bytes > 0 and u.found_at is not null then c.found_bytes end,
+                coalesce(case when u.found_at is null then c.kept_bytes end, c.sealed_length) - c.live_bytes
+            ) as size
+        from meta.chunks c cross join lateral (
+            select min(found_at) as found_at, max(found_at) as last_found_at
+            from meta.unused_pages p where p.chunk = c.chunk
+        ) u
+        where c.state in (2, 3) and c.pinned_by is null and (c.live_bytes < c.sealed_length or u.found_at is not null)
+    ), held as (
+        select c.*, c.size * {COPIES} as on_disks from unused c
+        where c.size > 0 and (c.counted_at is not null or c.size * 8 > c.sealed_length)
+            and {needed_since("c.unused_at", "b.automatic")} and not {needed_since("c.unused_at", "not b.automatic")}
+    )
+    select null as name, null as taken_at, coalesce(sum(on_disks), 0)::bigint as size, coalesce(sum(on_disks) filter (
+        where c.counted_at is not null and not {needed_since("c.counted_at", "not b.automatic")}
+    ), 0)::bigint as counted from held c
+    union all
+    select b.name, b.taken_at, sum(c.on_disks)::bigint, 0 from held c join meta.backups b on {keeps("c.unused_at")}
+    group by b.name order by taken_at nulls first
+"""  # noqa: S608
+# Cleaning may fail on damaged replicas, and skips chunks that are in a bucket or have a differing copy.
+_CLEANABLE_COPIES: Final = f"""(
+    select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = 2 and r.server + 0 = any($1::bigint[])
+        and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> 1)
+        and not {HAS_DIFFERING_COPY}
+)"""  # noqa: S608
+# The two steps of ``deadchunks`` (dead chunks, doomed replicas), and of ``cleaning`` (pages to find, pages to free).
+_RELEASED: Final = f"""
+    select coalesce(sum(size), 0)::bigint from (
+        select c.sealed_length * {COPIES} as size from meta.chunks c
+        where c.state in (2, 3) and c.live_bytes = 0 and c.pinned_by is null and not {needed_since("c.idle_since")}
+        union all
+        select c.sealed_length from meta.replicas r join meta.chunks c on c.chunk = r.chunk
+        where r.state = 6 and r.server + 0 = any($1::bigint[])
+        union all
+        select sum(({UNSEARCHED}) * {_CLEANABLE_COPIES}) from meta.chunks c
+        where c.state = 2 and c.pinned_by is null and c.live_bytes > 0
+            and {UNSEARCHED} > {FULL.share_of_chunk} * c.sealed_length and not {needed_since("now()")}
+        group by c.space having sum({UNSEARCHED}) > {FULL.unused_bytes}
+        union all
+        select {_NOT_PRESENT} * {_CLEANABLE_COPIES} from meta.chunks c
+        where c.state = 2 and exists (
+            select from meta.unused_pages u
+            where u.chunk = c.chunk and u.waits_for is null and not {needed_since("u.found_at")}
+        )
+    ) released
+"""  # noqa: S608
+
+
+async def released_bytes(connection: Connection, servers: Sequence[ServerId]) -> int:
+    """The contents on these servers that nothing keeps any more, and that the background jobs have yet to free."""
+    return int(await connection.fetchval(_RELEASED, servers))
+
+
+async def held_bytes(connection: Connection, servers: Sequence[ServerId]) -> int:
+    """The deleted contents on these servers that only daily backups still keep."""
+    return int((await connection.fetch(_HELD, servers))[0]["size"])
+
+
+class _Measured(NamedTuple):
+    counters: list[object]
+    size_bytes: int
+    counted_bytes: int
+    rest_bytes: int
+    pause_until_s: float
+
+
+class Measuring:
+    """``servers``: those on the disks with little room."""
+
+    def __init__(self, database: Database) -> None:
+        self._database = database
+        self._known: dict[SpaceId, _Measured] = {}  # because measuring reads all extents of a space
+
+    async def everything(self, servers: Sequence[ServerId], *, with_history: bool) -> Freeable:
+        """The holds of daily backups, what is released already, and the history of all spaces if it may go."""
+        async with self._database.snapshot() as connection:
+            released = await released_bytes(connection, servers)
+            total, *holds = await connection.fetch(_HELD, servers)
+            spaces = await connection.fetch(_HISTORIES, servers) if with_history else []
+            history = {
+                space: await self._history(connection, servers, space, counters)
+                for space, *counters in spaces
+            }
+        self._known = {space: known for space, known in self._known.items() if space in history}
+        return Freeable(
+            total["size"],
+            {row["name"]: row["size"] for row in holds},
+            {space: each.size_bytes for space, each in history.items()},
+            released,
+            total["counted"] + sum(each.counted_bytes for each in history.values()),
+            sum(each.rest_bytes for each in history.values()),
+        )
+
+    def forget(self, space: SpaceId) -> None:
+        """Measure this space again the next time, without a pause."""
+        self._known.pop(space, None)
+
+    async def _history(
+        self, connection: Connection, servers: Sequence[ServerId], space: SpaceId, counters: list[object]
+    ) -> _Measured:
+        known, began_s = self._known.get(space), time.monotonic()
+        if known is None or (known.counters != counters and began_s >= known.pause_until_s):
+            found = await find_exclusive(connection, servers, space)
+            pause_until_s = end_of_pause(began_s, time.monotonic())
+            known = _Measured(
+                counters, found.size_bytes, found.counted_bytes, found.rest_bytes, pause_until_s
+            )
+            self._known[space] = known
+        return known

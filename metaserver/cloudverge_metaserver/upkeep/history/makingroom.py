@@ -1,0 +1,183 @@
+"""Warns when the disks have little room, and then frees what ``roomplan`` chooses (I33). ``thinning`` runs it.
+
+Each deletion is a step that ``roomsteps`` stores, and the next one follows only if the disks have gained its space.
+While history must stay, daily backups still give up what users have purged, or a full disk could not be freed (I23).
+"""
+
+import math
+import time
+from collections import Counter
+from collections.abc import Awaitable, Callable, Sequence
+from typing import Final
+
+import structlog
+
+from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.shortage import Shortage
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import (
+    Loss,
+    Outlook,
+    Reason,
+    keeps_history,
+    record_loss,
+    set_outlook,
+)
+from cloudverge_metaserver.database.keptstates import cluster_time_s
+from cloudverge_metaserver.upkeep.history.exclusive import Selection, find_exclusive, select_oldest
+from cloudverge_metaserver.upkeep.history.freeable import Measuring
+from cloudverge_metaserver.upkeep.history.roomplan import Plan, Wait, plan_room
+from cloudverge_metaserver.upkeep.history.roomsteps import Baseline, RoomSteps, expect_holds, expect_pages
+from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ChunkId, ServerId, SpaceId
+from cloudverge_protocol.retention import DAY_S
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+STEPS_MAX: Final = 20  # in one space and pass; one is enough unless very many files must go
+
+_END_HOLD: Final = """
+    update meta.backups set keeps_until = clock_timestamp()
+    where name = $1 and automatic and keeps_until > clock_timestamp() returning extract(epoch from taken_at)::float8
+"""
+
+
+class MakingRoom:
+    """``delete`` deletes a part of a space's history, and returns False if that must wait."""
+
+    def __init__(
+        self, database: Database, servers: Servers, delete: Callable[[SpaceId, Selection], Awaitable[bool]]
+    ) -> None:
+        self._database, self._servers, self._delete = database, servers, delete
+        self._measuring = Measuring(database)
+        # One for each group of servers in ``Shortage.to_measure``.
+        self._measuring_alone: dict[tuple[ServerId, ...], Measuring] = {}
+        self._steps = RoomSteps(database, servers)
+        self._wait = Wait()
+        self._proven_bytes = 0
+        self.is_deleting_at_once = False
+
+    async def run(self) -> bool:
+        """Take one step; returns whether anything was deleted, because then more may be needed."""
+        now_s = time.monotonic()
+        is_due, whole = await self._servers.must_give_way(), await self._servers.shortage()
+        checked = await self._steps.check(whole)
+        is_lacking = whole is not None and whole.lacking_bytes > 0
+        self._proven_bytes = (checked.proven_bytes or self._proven_bytes) if is_lacking else 0
+        async with self._database.connection() as connection:
+            is_kept = await keeps_history(connection)
+        with_history = not is_kept and not checked.is_stopped
+        shortage, barely = await self._curable(whole, with_history=with_history)
+        if shortage is None:
+            # Space that is being freed can make the shortage curable, before the servers have reported all of it.
+            self._wait = Wait(now_s, now_s) if whole and self._wait.lasts(now_s) else Wait()
+            plan = Plan()
+        else:
+            freeable = await self._measuring.everything(shortage.servers, with_history=with_history)
+            self._wait = self._wait.after_seeing(freeable.released_bytes, shortage.lacking_bytes, now_s)
+            plan = plan_room(shortage, freeable, self._proven_bytes)
+        if checked.is_stopped and is_lacking:
+            await set_outlook(self._database, Outlook.STOPPED)
+        else:
+            await set_outlook(
+                self._database, Outlook.AT_RISK if plan.warns and with_history else Outlook.SAFE
+            )
+        is_allowed = checked.may_end_holds if plan.hold else checked.may_delete
+        if shortage is None or not is_due or not is_allowed or self._wait.lasts(now_s):
+            return False
+        if not await self._take_step(shortage.servers, barely, plan):
+            return False
+        self._wait, self._proven_bytes = Wait(), 0
+        return True
+
+    async def _take_step(self, servers: Sequence[ServerId], barely: Sequence[ServerId], plan: Plan) -> bool:
+        if plan.hold:
+            return await self._end_hold(servers, plan.hold)
+        if not plan.spaces:
+            return False
+        if barely:
+            return await self._delete_at_once(barely, plan.spaces)
+        # No space loses its last day while another one has older history to give.
+        return await self._delete_history(servers, plan.spaces, plan.wanted_bytes, (DAY_S, -math.inf))
+
+    async def _curable(
+        self, whole: Shortage | None, *, with_history: bool
+    ) -> tuple[Shortage | None, list[ServerId]]:
+        """The shortage that deleting can end, and the servers whose history must go at once for that."""
+        self._measuring_alone = {
+            servers: self._measuring_alone.get(servers) or Measuring(self._database)
+            for servers in (whole.to_measure if whole else ())
+        }
+        if whole is None:
+            return None, []
+        at_once, in_steps = {}, {}
+        for servers, measuring in self._measuring_alone.items():
+            found = await measuring.everything(servers, with_history=with_history)
+            at_once[servers] = found.sure_bytes(in_steps=False)
+            in_steps[servers] = found.sure_bytes(in_steps=True)
+        shortage, stepwise = whole.where_freeing_helps(at_once), whole.where_freeing_helps(in_steps)
+        if shortage is None or (stepwise and stepwise.copy_counts == shortage.copy_counts):
+            return stepwise, []
+        if shortage.free_bytes >= CHUNK_BYTES:  # with a draining server, writers need none of the full ones
+            return shortage, []
+        return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))
+
+    async def _end_hold(self, servers: Sequence[ServerId], name: str) -> bool:
+        async with self._database.transaction() as connection:
+            baseline = await self._steps.baseline(connection, servers)
+            taken_s = await connection.fetchval(_END_HOLD, name)
+            if taken_s is None:
+                return False
+            await record_loss(connection, None, Reason.DISKS, Loss(holds=1, until_s=taken_s))
+            await expect_holds(connection, baseline)
+        _log.warning("a backup keeps no deleted contents any more, because the disks are full", backup=name)
+        return True
+
+    async def _delete_at_once(self, servers: Sequence[ServerId], spaces: Sequence[SpaceId]) -> bool:
+        """Cleaning waits meanwhile: a pass in the middle would leave a rest that is too small for the next pass."""
+        self.is_deleting_at_once = True
+        try:
+            return await self._delete_history(servers, spaces, ID_MAX, (-math.inf,))
+        finally:
+            self.is_deleting_at_once = False
+
+    async def _delete_history(
+        self, servers: Sequence[ServerId], spaces: Sequence[SpaceId], wanted: int, ages_s: Sequence[float]
+    ) -> bool:
+        async with self._database.connection() as connection:
+            baseline = await self._steps.baseline(connection, servers)
+        has_deleted, freed = False, Counter[ChunkId]()
+        for age_s in ages_s:
+            for space in spaces:
+                for _ in range(STEPS_MAX):
+                    chosen = await self._select(servers, space, wanted, age_s)
+                    if not chosen.size_bytes or not await self._delete_checked(
+                        space, chosen, baseline, freed
+                    ):
+                        break
+                    for measuring in (self._measuring, *self._measuring_alone.values()):
+                        measuring.forget(space)
+                    freed.update(chosen.freed)
+                    wanted, has_deleted = wanted - chosen.freed_bytes, True
+                    if wanted <= 0:
+                        return True
+        return has_deleted
+
+    async def _delete_checked(
+        self, space: SpaceId, chosen: Selection, baseline: Baseline, so_far: Counter[ChunkId]
+    ) -> bool:
+        """The step is stored first, so that no crash leaves a deletion that is never compared with the disk."""
+        async with self._database.transaction() as connection:
+            await expect_pages(connection, baseline, so_far + Counter(chosen.freed))
+        if await self._delete(space, chosen):
+            return True
+        async with self._database.transaction() as connection:
+            await expect_pages(connection, baseline, so_far)
+        return False
+
+    async def _select(
+        self, servers: Sequence[ServerId], space: SpaceId, wanted_bytes: int, age_s: float
+    ) -> Selection:
+        async with self._database.snapshot() as connection:
+            before_s = await cluster_time_s(connection) - age_s
+            exclusive = await find_exclusive(connection, servers, space)
+            return await select_oldest(connection, exclusive, wanted_bytes, before_s)

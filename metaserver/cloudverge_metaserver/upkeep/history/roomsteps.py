@@ -1,0 +1,209 @@
+"""Stores the steps of ``makingroom``, and compares them with what the servers report. ``stepcheck`` decides.
+
+The steps are in the database, so that neither a restart nor another metaserver deletes more history (I36).
+"""
+
+import math
+import time
+from collections import Counter
+from collections.abc import Mapping, Sequence
+from typing import Final, NamedTuple
+
+import structlog
+
+from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.chunks.shortage import Shortage
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import end_stop_warning
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.upkeep.history.freeable import held_bytes, released_bytes
+from cloudverge_metaserver.upkeep.history.roomplan import Wait
+from cloudverge_metaserver.upkeep.history.stepcheck import (
+    Gauge,
+    Need,
+    Pool,
+    Reading,
+    State,
+    Step,
+    judge,
+    pools_of,
+    reading_of,
+    with_new_steps,
+)
+from cloudverge_protocol.ids import ChunkId, ServerId
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+SHOWN_AFTER_S: Final = 90.0  # btrfs and ZFS show freed space only after their next commits
+
+# Servers of earlier releases report the free space only without the reserve, or only without their open chunks.
+_GAUGES: Final = """
+    select server, disk, disk_free_bytes - open_bytes > free_bytes, capacity_bytes,
+        coalesce(available_bytes, greatest(disk_free_bytes, free_bytes + open_bytes)), stored_bytes, freed_bytes
+    from meta.servers where removed_at is null and bucket is null
+"""
+_STEPS: Final = """
+    select servers, is_limited, expected_bytes, usable_bytes, freed_bytes, held_bytes, stored_bytes, state, retries,
+        is_doubtful
+    from meta.room_steps order by servers
+"""
+_STORE: Final = """
+    insert into meta.room_steps values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10) on conflict (servers) do update set
+        is_limited = $2, expected_bytes = $3, usable_bytes = $4, freed_bytes = $5, held_bytes = $6, stored_bytes = $7,
+        state = $8, retries = $9, is_doubtful = $10
+"""
+# The operator may have deleted the row meanwhile, so this must not insert it again.
+_JUDGED: Final = """
+    update meta.room_steps set usable_bytes = $2, freed_bytes = $3, held_bytes = $4, stored_bytes = $5, state = $6,
+        retries = $7, is_doubtful = $8
+    where servers = $1
+"""
+_FORGET: Final = "delete from meta.room_steps where servers = $1"
+_FORGET_FAILED: Final = "delete from meta.room_steps where state <> 'waiting'"
+# The row without a server has the chunks that are only in a bucket.
+_BY_SERVER: Final = """
+    select r.server, sum(k.size)::bigint from unnest($1::bigint[], $2::bigint[]) k(chunk, size)
+    left join meta.replicas r on r.chunk = k.chunk and r.state <> 6 group by r.server
+"""
+
+
+class Checked(NamedTuple):
+    """What the stored steps allow. ``proven_bytes``: the size of those that have just made room."""
+
+    may_delete: bool = True
+    may_end_holds: bool = True
+    is_stopped: bool = False
+    proven_bytes: int = 0
+
+
+class Baseline(NamedTuple):
+    """The stored steps, and the pools with little room, just before a deletion."""
+
+    steps: list[Step]
+    readings: Mapping[Pool, Reading]
+
+
+class RoomSteps:
+    """Only the metaserver that runs the job ``thin`` may use this."""
+
+    def __init__(self, database: Database, servers: Servers) -> None:
+        self._database, self._servers = database, servers
+        # A restart begins these waits anew. That delays only the report, because a waiting step allows no deletion.
+        self._waits: dict[Step, Wait] = {}
+
+    async def check(self, shortage: Shortage | None) -> Checked:
+        """Compare each step with its pool. This is needed without a shortage, too: a good step ends the shortage."""
+        blocking, may_end_holds, proven = [], True, 0
+        async with self._database.connection() as connection:
+            steps = [step for step in await _steps(connection) if step.state != State.ALLOWS_NEXT]
+            gauges = await self._gauges(connection) if steps else []
+            self._waits = {step: wait for step, wait in self._waits.items() if step in steps}
+            for step in steps:
+                need = step.need_in(shortage)
+                is_awaited = step.state == State.WAITING and step.is_measurable
+                needs_held = is_awaited or (need != Need.NONE and step.state != State.GAINED)
+                held = (  # measuring this reads all chunks
+                    await held_bytes(connection, step.pool.servers) if needs_held else step.before.held_bytes
+                )
+                after = await self._judge(connection, step, gauges, held, need)
+                if after is not None and (step.state, after.state) == (State.WAITING, State.GAINED):
+                    proven += step.expected_bytes
+                elif after is not None and need != Need.NONE and not after.allows_next:
+                    blocking.append(after)
+                    may_end_holds &= after.lets_holds_end(held, need)
+        is_stopped = any(step.state != State.WAITING for step in blocking)
+        return Checked(not blocking, may_end_holds, is_stopped, proven)
+
+    async def baseline(self, connection: Connection, servers: Sequence[ServerId]) -> Baseline:
+        """Call this before a deletion for these servers."""
+        gauges, readings = await self._gauges(connection), {}
+        for pool in pools_of(gauges):
+            if {*pool.servers} & {*servers} and (
+                reading := reading_of(pool, gauges, await held_bytes(connection, pool.servers))
+            ):
+                readings[pool] = reading
+        return Baseline(await _steps(connection), readings)
+
+    async def _judge(
+        self, connection: Connection, step: Step, gauges: Sequence[Gauge], held: int, need: Need
+    ) -> Step | None:
+        servers = step.pool.servers
+        after: Step | None = step._replace(state=State.ALLOWS_NEXT)
+        # The readings of a pool cannot be compared any more once the operator has removed one of its servers.
+        if {*servers} <= {each.server for each in gauges}:
+            if (now := reading_of(step.pool, gauges, held)) is None:
+                self._waits.pop(step, None)  # they free their pages when they return
+                return step
+            is_overdue = step.state == State.WAITING and await self._is_overdue(connection, step)
+            after = judge(step, now, need, is_overdue=is_overdue)
+        if after is None:
+            await connection.execute(_FORGET, servers)
+        elif after != step:
+            await connection.execute(
+                _JUDGED, servers, *after.before, after.state, after.retries, after.is_doubtful
+            )
+            if after.state == State.FAILED != step.state:
+                _log.warning("deleting history has made no room", servers=servers, size=step.expected_bytes)
+        return after
+
+    async def _is_overdue(self, connection: Connection, step: Step) -> bool:
+        released, now_s = await released_bytes(connection, step.pool.servers), time.monotonic()
+        wait = self._waits.get(step, Wait(now_s, math.inf, SHOWN_AFTER_S))
+        self._waits[step] = wait = wait.after_seeing(released, step.expected_bytes, now_s)
+        return not wait.lasts(now_s)
+
+    async def _gauges(self, connection: Connection) -> list[Gauge]:
+        silent = {row.state.server for row in await self._servers.snapshot(connection) if row.state.silent}
+        return [Gauge._make((*row, row["server"] in silent)) for row in await connection.fetch(_GAUGES)]
+
+
+async def expect_pages(connection: Connection, baseline: Baseline, freed: Mapping[ChunkId, int]) -> None:
+    """Store the step that frees so many bytes of each chunk. A later call with the same baseline replaces it."""
+    rows = await connection.fetch(_BY_SERVER, list(freed), list(freed.values()))
+    sizes = Counter({server: size for server, size in rows})
+    # A full bucket that has lost contents takes as much from the disks, but it is not known from which.
+    share = sizes[None] // max(1, len(baseline.readings))
+    new = [
+        Step(pool, share + sum(sizes[each] for each in pool.servers), reading)
+        for pool, reading in baseline.readings.items()
+    ]
+    await _store(connection, with_new_steps(baseline.steps, new))
+
+
+async def expect_holds(connection: Connection, baseline: Baseline) -> None:
+    """Store the step that has ended holds since the baseline was taken."""
+    new = []
+    for pool, reading in baseline.readings.items():
+        held = await held_bytes(connection, pool.servers)
+        new.append(Step(pool, reading.held_bytes - held, reading._replace(held_bytes=held)))
+    await _store(connection, with_new_steps(baseline.steps, new))
+
+
+async def allow_retry(connection: Connection) -> None:
+    """Forget the steps that have failed. This is the operator's decision."""
+    await connection.execute(_FORGET_FAILED)
+    await end_stop_warning(connection)
+
+
+async def failed_steps(connection: Connection) -> list[Step]:
+    """Those that have made no room, whether or not their disks lack room now."""
+    return [step for step in await _steps(connection) if step.state in (State.FAILED, State.DISTURBED)]
+
+
+async def _steps(connection: Connection) -> list[Step]:
+    return [
+        Step(Pool(tuple(servers), is_limited), expected, Reading(*before), State(state), retries, is_doubtful)
+        for servers, is_limited, expected, *before, state, retries, is_doubtful in await connection.fetch(
+            _STEPS
+        )
+    ]
+
+
+async def _store(connection: Connection, steps: Sequence[Step]) -> None:
+    old = await _steps(connection)
+    for step in {*old} - {*steps}:
+        await connection.execute(_FORGET, step.pool.servers)
+    for step in {*steps} - {*old}:
+        await connection.execute(
+            _STORE, *step.pool, step.expected_bytes, *step.before, step.state, step.retries, step.is_doubtful
+        )

@@ -1,0 +1,297 @@
+"""Removes old history: moments that the policy of a space does not keep any more, and the rows that only they needed.
+
+First the moments are removed, and the gap between their kept neighbours is noted (``meta.past_gaps``). Then the rows
+that were true only in this gap are deleted, a few thousand at a time. Deleted files are in the trash, and their last
+rows stay until the time for it is over.
+
+``quotashare`` selects what goes early when history takes too much of a quota, and ``makingroom`` when the disks lack
+room. All that is removed early is recorded (``database.earlylosses``).
+"""
+
+import asyncio
+from functools import partial
+from typing import Final
+
+import asyncpg
+import structlog
+
+from cloudverge_metaserver.chunks.servers import Servers
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy
+from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
+from cloudverge_metaserver.database.keptstates import (
+    by_chunk,
+    cluster_time_s,
+    follow_policy,
+    moments_of,
+)
+from cloudverge_metaserver.database.past import SUCCESSOR
+from cloudverge_metaserver.database.restoring import RunningRestores
+from cloudverge_metaserver.database.rows import Connection
+from cloudverge_metaserver.upkeep.history.exclusive import Selection
+from cloudverge_metaserver.upkeep.history.makingroom import MakingRoom
+from cloudverge_metaserver.upkeep.history.quotashare import QuotaShare
+from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_protocol.retention import Moment, Retention, expired, gaps, retention_of
+
+_log = structlog.get_logger("cloudverge.metaserver")
+
+EVERY_S: Final = 600.0  # for each space
+AT_ONCE: Final = 2_000  # rows in one transaction
+PIECES_AT_ONCE: Final = 100_000  # extents in them
+TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
+
+_SPACES: Final = """
+    select space, retention, extract(epoch from changed_at)::float8 as changed_s from meta.spaces s
+    where space > $1 and (exists (select from meta.moments where space = s.space)
+        or exists (select from meta.past_gaps where space = s.space)
+        or exists (select from meta.past_dentries where space = s.space)
+        or exists (select from meta.past_inodes where space = s.space)
+        or exists (select from meta.past_extents where space = s.space)
+        or exists (select from meta.past_xattrs where space = s.space))
+    order by space limit 1000
+"""
+_STORE_ENDS: Final = """
+    update meta.moments m set lasted = e.lasted from (
+        select number, lead(at) over (order by seq) - at as lasted from meta.moments where space = $1
+    ) e where m.space = $1 and m.number = e.number and m.lasted is null and e.lasted is not null
+"""
+_FORGET: Final = "delete from meta.moments where space = $1 and number = any($2::bigint[])"
+_NOTE: Final = """
+    insert into meta.past_gaps select $1, * from unnest($2::bigint[], $3::bigint[]) on conflict do nothing
+"""
+# Rows that the last moment needs must be kept when they are replaced, also if only snapshots are left.
+# If the newest one is gone, nothing has the old files of the present, so the next change records a moment.
+_LAST: Final = """
+    update meta.spaces set moment_seq = coalesce(
+        (select max(seq) from meta.moments where space = $1), case when moment_due < 'infinity' then 0 else -1 end
+    ), moment_due = case
+        when moment_due = 'infinity' or exists (select from meta.moments m where m.space = $1 and m.seq = moment_seq)
+        then moment_due else least(moment_due, clock_timestamp())
+    end where space = $1 returning seq
+"""
+_SWITCHED: Final = """
+    select space from meta.spaces where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')
+"""
+_GAPS: Final = "select low, high from meta.past_gaps where space = $1 order by low"
+_CLOSED: Final = "delete from meta.past_gaps where space = $1 and low = $2 and high = $3"
+_WINDOW: Final = """
+    select until from meta.past_{0} where space + 0 = $1 and until > $2 and until <= $3 order by until offset $4 limit 1
+"""
+_REMOVE: Final = """
+    delete from meta.past_{table} where ctid = any(array(
+        select id from (
+            select id, sum(size) over (order by id) - size as before from (
+                select ctid as id, {size} as size from meta.past_{table} p where {which} limit {most}
+            ) found
+        ) counted where before < {pieces}
+    )) returning {packed}
+"""
+_IN_GAP: Final = "space + 0 = $1 and until > $2 and until <= $3 and version > $4 and not deleted"
+_OLD: Final = "space + 0 = $1 and deleted and ended_at < to_timestamp($2::float8)"
+_NEEDED: Final = (
+    "exists (select from meta.moments m where m.space = $1 and m.seq >= p.version and m.seq < p.until)"
+)
+_OUT: Final = """
+    update meta.past_{table} set deleted = false where ctid = any(array(
+        select ctid from meta.past_{table} p where deleted and {which} limit {most}
+    ))
+"""
+_FREE: Final = """
+    update meta.chunks c set live_bytes = c.live_bytes - k.freed, past_bytes = c.past_bytes - k.freed,
+        kept_bytes = c.kept_bytes + k.freed,
+        idle_since = clock_timestamp()
+    from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
+"""
+_OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
+# Brief saves that were no deletions, because the next save has continued their item: see ``commit.history``.
+_SUPERSEDED: Final = f"""
+    select ino from meta.past_dentries d where space + 0 = $1 and is_brief and deleted and exists (
+        select from {SUCCESSOR.format("d")} n where n.generation = d.generation offset 0
+    ) limit {AT_ONCE}
+"""  # noqa: S608
+_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS}) or exists ({_SUPERSEDED})"
+_NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
+_NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
+# The rows of the files $2 in the trash. Their names in deleted folders stay, so that users learn what is missing.
+_OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
+    "dentries": f"""{_NAMES} and not exists (
+        select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
+    )"""
+}
+
+
+class Thinning:
+    """Runs one pass at a time. ``policy``: for spaces without one of their own."""
+
+    def __init__(self, database: Database, servers: Servers, policy: str) -> None:
+        self._database, self._policy = database, policy
+        self._room = MakingRoom(database, servers, partial(self.delete_early, Reason.DISKS))
+        self._quota = QuotaShare(database)
+        # Two waits, because a pass in which nothing has expired must not restart the wait for room.
+        self._expiry_waits, self._room_waits = RunningRestores(), RunningRestores()
+        self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
+
+    async def run(self) -> bool:
+        """Remove what is due; returns whether there may be more soon."""
+        async with self._database.connection() as connection:
+            policy = await cluster_policy(connection, self._policy)
+            switched = await connection.fetch(_SWITCHED, policy)
+        for (space,) in switched:
+            async with self._database.on_space(space) as connection:
+                await follow_policy(connection, space, policy)
+        last = 0
+        while rows := await self._spaces(last):
+            for row in rows:
+                await self._thin(row["space"], retention_of(row["retention"] or policy), row["changed_s"])
+            last = rows[-1]["space"]
+        return await self._room.run()
+
+    def holds_up_cleaning(self) -> bool:
+        """Whether history is being deleted whose pages must be found in one pass."""
+        return self._room.is_deleting_at_once
+
+    async def _thin(self, space: SpaceId, kept: Retention, changed_s: float) -> None:
+        now_s, done_s = await self._now_s(), self._done_at_s.get(space, 0.0)
+        await self._room_waits.notice_end(self._database, space)
+        is_turn = now_s >= done_s + EVERY_S
+        if is_turn:
+            self._quota.forget_snapshots(space)
+        is_large = (is_turn or changed_s >= done_s) and await self._quota.may_be_exceeded(space)
+        # What has expired goes first, because that may make enough room.
+        if not (is_turn or is_large) or not await self.forget(space, kept, now_s, is_urgent=is_large):
+            return
+        excess = await self._quota.excess(space) if is_large else None
+        if excess is not None:
+            await self.delete_early(Reason.QUOTA, space, excess)
+        self._done_at_s[space] = now_s if excess is None else 0.0  # the history may still be too large
+
+    async def _now_s(self) -> float:
+        async with self._database.connection() as connection:
+            return await cluster_time_s(connection)
+
+    async def _spaces(self, last: int) -> list[asyncpg.Record]:
+        async with self._database.connection() as connection:
+            return await connection.fetch(_SPACES, last)
+
+    async def delete_early(self, reason: Reason, space: SpaceId, chosen: Selection) -> bool:
+        """Remove these moments and trash entries, and nothing else. Returns False if that must wait for a restore."""
+        files = sorted(chosen.files)
+        async with self._database.on_space(space) as connection:
+            if await self._room_waits.hold(connection, space, is_urgent=True):
+                return False
+            moments = await moments_of(connection, space)
+            gone = {each.number for each in moments if each.number in chosen.moments and not each.is_named}
+            trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
+            await _report(connection, space, reason, Loss(len(gone), trash, until_s=chosen.until_s))
+            await _forget_moments(connection, space, moments, gone)
+        await self._end_files(space, files)
+        await self._close_gaps(space)
+        return True
+
+    async def _end_files(self, space: SpaceId, files: list[InodeId]) -> None:
+        for start in range(0, len(files), AT_ONCE):
+            for table in TABLES:
+                await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
+
+    async def forget(self, space: SpaceId, kept: Retention, now_s: float, *, is_urgent: bool = False) -> bool:
+        """Remove what ``kept`` does not keep. Returns False if the work must wait for a restore."""
+        if not await self._is_due(space, kept, now_s):
+            self._expiry_waits.stop_waiting(space)
+            return True
+        async with self._database.on_space(space) as connection:
+            if await self._expiry_waits.hold(connection, space, is_urgent=is_urgent):
+                return False
+            moments = await moments_of(connection, space)
+            await _forget_moments(connection, space, moments, expired(moments, now_s, kept))
+        await self.empty_trash(space, max(now_s - kept.trash_s, 0.0))
+        await self._end_superseded(space)
+        await self._close_gaps(space)
+        return True
+
+    async def _end_superseded(self, space: SpaceId) -> None:
+        while True:
+            async with self._database.connection() as connection:
+                files = [row["ino"] for row in await connection.fetch(_SUPERSEDED, space)]
+            if not files:
+                return
+            for table in reversed(TABLES):  # the names go last, because only they lead to the other rows
+                await self._end_trash(
+                    table, _NAMES if table == "dentries" else _OF_FILES[table], space, files
+                )
+
+    async def _close_gaps(self, space: SpaceId) -> None:
+        async with self._database.connection() as connection:
+            found = await connection.fetch(_GAPS, space)
+        for low_seq, high_seq in found:
+            await self._close(space, low_seq, high_seq)
+
+    async def _is_due(self, space: SpaceId, kept: Retention, now_s: float) -> bool:
+        """Looks without the lock of the space, because taking that is a write."""
+        async with self._database.connection() as connection:
+            return bool(
+                expired(await moments_of(connection, space), now_s, kept)
+                or await connection.fetchval(_HAS_ROWS_TO_REMOVE, space, max(now_s - kept.trash_s, 0.0))
+            )
+
+    async def _close(self, space: SpaceId, low: int, high: int) -> None:
+        """Delete the rows that were true only between these two moments."""
+        for table in TABLES:
+            at = low
+            while at < high:  # otherwise, each step would read all rows that stay
+                async with self._database.connection() as connection:
+                    end = await connection.fetchval(_WINDOW.format(table), space, at, high, AT_ONCE) or high
+                await remove(self._database, table, _IN_GAP, space, at, end, low)
+                at = end
+        async with self._database.on_space(space) as connection:
+            await connection.execute(_CLOSED, space, low, high)
+
+    async def empty_trash(self, space: SpaceId, before_s: float) -> None:
+        """Remove what was deleted before this time, except rows that a moment needs."""
+        for table in TABLES:
+            await self._end_trash(table, _OLD, space, before_s)
+
+    async def _end_trash(self, table: str, which: str, space: SpaceId, argument: object) -> None:
+        await take_out(self._database, table, f"{which} and {_NEEDED}", space, argument)
+        await remove(self._database, table, f"{which} and not {_NEEDED}", space, argument)
+
+
+async def _report(connection: Connection, space: SpaceId, reason: Reason, loss: Loss) -> None:
+    await record_loss(connection, space, reason, loss)
+    _log.warning("history is deleted early", space=space, reason=reason, states=loss.states, trash=loss.trash)
+
+
+async def _forget_moments(
+    connection: Connection, space: SpaceId, moments: list[Moment], gone: set[int]
+) -> None:
+    """Remove the moments ``gone``, and note the gaps. The caller has the lock of the space."""
+    if gone:
+        await connection.execute(_STORE_ENDS, space)
+        await connection.execute(_FORGET, space, list(gone))
+        seq = await connection.fetchval(_LAST, space)
+        low, high = zip(*gaps(moments, gone, seq), strict=True)
+        await connection.execute(_NOTE, space, low, high)
+
+
+async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
+    """Take these rows out of the trash. They stay in their moments. ``which``: as in ``remove``."""
+    query, done = _OUT.format(table=table, which=which, most=AT_ONCE), ""
+    while done != "UPDATE 0":
+        async with database.on_space(space) as connection:
+            done = await connection.execute(query, space, *arguments)
+
+
+async def remove(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
+    """Delete these rows of the past, and free the bytes that only they needed. ``which``: SQL, with ``space`` as $1."""
+    size, packed = ("pieces", "packed") if table == "extents" else ("0", "1")
+    query = _REMOVE.format(
+        table=table, which=which, size=size, packed=packed, most=AT_ONCE, pieces=PIECES_AT_ONCE
+    )
+    is_done = False
+    while not is_done:
+        async with database.on_space(space) as connection:
+            rows = await connection.fetch(query, space, *arguments)
+            if rows and table == "extents":
+                freed = await asyncio.to_thread(by_chunk, [row["packed"] for row in rows])
+                await connection.execute(_FREE, space, list(freed), list(freed.values()))
+        is_done = not rows
