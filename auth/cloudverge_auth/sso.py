@@ -5,6 +5,7 @@ provider. The state of a sign-in works once, and only together with a secret in 
 """
 
 import secrets
+from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
 from typing import TYPE_CHECKING, Final
 
@@ -16,13 +17,15 @@ from cloudverge_auth import audit, factors, loginrate, members, namereuse, signi
 from cloudverge_auth.accounts import Accounts
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.signins import Caller, SignIn
-from cloudverge_auth.ssosettings import Person, Settings, provider_of
+from cloudverge_auth.ssosettings import Person, Settings
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
 
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
+
+    from cloudverge_auth.oidc import Provider
 
 BACK: Final = "/sign-in/sso/back"  # on the page
 REFRESH_EVERY: Final = timedelta(hours=1)
@@ -43,6 +46,13 @@ class Flow(msgspec.Struct, frozen=True):
     verifier: str
     linker: int
     is_separate: bool
+
+
+def provider_of(settings: Settings) -> AbstractAsyncContextManager["Provider"]:
+    """See ``oidc.discover``. Clusters without a provider never pay for the import of its libraries."""
+    from cloudverge_auth.oidc import discover
+
+    return discover(settings)
 
 
 class Sso:

@@ -15,8 +15,8 @@ import structlog
 
 from cloudverge_auth import audit, epochs, members, signins, ssosettings
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR
-from cloudverge_auth.sso import REFRESH_EVERY
-from cloudverge_auth.ssosettings import Person, Settings, provider_of
+from cloudverge_auth.sso import REFRESH_EVERY, provider_of
+from cloudverge_auth.ssosettings import Person, Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction

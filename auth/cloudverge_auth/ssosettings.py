@@ -2,9 +2,8 @@
 
 import re
 from collections.abc import Mapping
-from contextlib import AbstractAsyncContextManager
 from datetime import UTC, datetime
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import asyncpg
 import msgspec
@@ -12,9 +11,6 @@ import msgspec
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import USER_NAME_CHARS, is_user, user_of
 from cloudverge_wire.database import connection
-
-if TYPE_CHECKING:
-    from cloudverge_auth.oidc import Provider
 
 GROUP_NAME: Final = r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,255}"
 MAX_GROUPS: Final = 5000  # of one user
@@ -119,10 +115,3 @@ async def needed(pool: asyncpg.Pool) -> Settings:
     if (settings := await load(pool)) is None:
         raise Refused(Code.NOT_FOUND, "single sign-on is off here: sign in with a password")
     return settings
-
-
-def provider_of(settings: Settings) -> AbstractAsyncContextManager["Provider"]:
-    """See ``oidc.discover``. Clusters without a provider never pay for the import of its libraries."""
-    from cloudverge_auth.oidc import discover
-
-    return discover(settings)

@@ -16,7 +16,7 @@ Reading order:
 5. ``database``, ``dsn``, ``arraytypes``,
    ``migrate``, ``clusterid``, ``marks``, ``clockleaps``, ``clusterclock``, ``databasedisk``: PostgreSQL
 6. ``process``, ``arguments``, ``apart``, ``logging``, ``listen``, ``localsocket``, ``accept``, ``jointoken``,
-   ``certificatenames``
+   ``certificatenames``, ``earlystart``
 7. ``publicurl``, ``relayed``: the one address
 8. ``serviceusers``, ``handover``, ``unprivileged``, ``reach``: how root starts a server as another user
 9. ``enrolment``: how a node on another machine gets and renews its certificate

@@ -10,17 +10,9 @@ import pkgutil
 import sys
 from contextlib import suppress
 from types import SimpleNamespace
-from typing import Final, NoReturn
+from typing import NoReturn
 
-_HOLD: Final = "CLOUDVERGE_HOLD"
-
-
-def wait_if_held() -> None:
-    """``cv up`` starts a server early, so that it loads its modules while those that it needs start. One byte on stdin
-    lets it go on; without one, the supervisor is gone.
-    """
-    if os.environ.pop(_HOLD, "") and not os.read(0, 1):
-        raise SystemExit(1)
+from cloudverge_wire.earlystart import HOLD, wait_if_held
 
 
 def parse_apart(kind: str) -> SimpleNamespace:
@@ -60,7 +52,7 @@ def _answer(kind: str, pipe: int) -> NoReturn:
 def _settings_or_exit_code(kind: str) -> object:
     from cloudverge_wire.arguments import parse
 
-    os.environ.pop(_HOLD, None)  # the parent waits instead
+    os.environ.pop(HOLD, None)  # the parent waits instead
     try:
         settings = parse(pkgutil.resolve_name(kind))
     except SystemExit as end:

@@ -18,7 +18,7 @@ from pydantic.fields import FieldInfo
 from pydantic_settings import BaseSettings, SettingsConfigDict, SettingsError
 
 from cloudverge_protocol.refusals import plain_complaint
-from cloudverge_wire.apart import wait_if_held
+from cloudverge_wire.earlystart import wait_if_held
 from cloudverge_wire.listen import TlsFiles
 
 

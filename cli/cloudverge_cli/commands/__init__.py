@@ -2,7 +2,7 @@
 
 Reading order:
 
-- mounting: commandline, cvmount, cvumount, occupants, mounthelper, liftedoptions, umounthelper, indexer;
+- mounting: commandline, mountrequest, cvmount, cvumount, occupants, mounthelper, liftedoptions, umounthelper, indexer;
 - starting with the machine: systemdunits, unitfolder, needrestart, autostart, adopt;
 - status: status, verdict (chooses the first line of ``cv status``), localcluster, syncing, conflicts, doctor, terminal;
 - what stays on this device: pins; earlier states: past, endedrights;

@@ -16,8 +16,8 @@ from typing import Final
 
 import trio
 
-from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.indexer import keep_indexer_out
+from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_cli.commands.prompts import at_terminal
 from cloudverge_cli.commands.status import status_of
 from cloudverge_cli.commands.terminal import quoted

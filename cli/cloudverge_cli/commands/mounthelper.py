@@ -16,9 +16,9 @@ import sys
 from pathlib import Path
 from typing import Final, NoReturn
 
-from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import run
 from cloudverge_cli.commands.liftedoptions import lifted_options
+from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_host.mounts import mounted_at
 from cloudverge_mount.kernel import device
 from cloudverge_mount.kernel.device import Cannot

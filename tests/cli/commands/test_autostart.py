@@ -9,8 +9,8 @@ from typer.testing import CliRunner
 
 from cloudverge_cli.commands import autostart, needrestart, unitfolder
 from cloudverge_cli.commands.autostart import units_of_mount
-from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import make_config
+from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_cli.commands.systemdunits import Unit
 from cloudverge_cli.commands.unitfolder import Units, kept_environment, unit_of_folder
 from cloudverge_mount.kernel.emptymountpoint import guarded, set_immutable

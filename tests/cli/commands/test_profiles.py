@@ -16,8 +16,8 @@ from msgspec.structs import replace
 
 from cloudverge_cli.catalog import installed_verbs
 from cloudverge_cli.commands import prompts
-from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import make_config, mount, sign_in_elsewhere
+from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_cli.commands.trust import fingerprint_of, same_fingerprint
 from cloudverge_client.account.clusteraddress import remote
 from cloudverge_client.account.credentials import Credentials

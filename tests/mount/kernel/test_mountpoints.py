@@ -6,9 +6,9 @@ from pathlib import Path
 
 import pytest
 
-from cloudverge_cli.commands.commandline import MountRequest
 from cloudverge_cli.commands.cvmount import make_config
 from cloudverge_cli.commands.mounthelper import parse_arguments, request_of, split_device
+from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_client.account.clusteraddress import load_cluster, remote, split_address, supervisor_runs
 from cloudverge_client.account.credentials import file_name
 from cloudverge_host.mounts import parse_mountinfo
