@@ -25,7 +25,6 @@ from cloudverge_protocol.errors import Code, Denied, Unavailable
 
 HELPER: Final = "mount.fuse.cloudverge"
 UMOUNT_HELPER: Final = "umount.fuse.cloudverge"
-SERVERS: Final = tuple(commandtree.SETTINGS)
 COMPLETIONS: Final = {
     "bash": "bash-completion/completions/{}",
     "zsh": "zsh/site-functions/_{}",

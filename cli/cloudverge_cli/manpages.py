@@ -7,7 +7,6 @@ from typing import Final
 from cloudverge_cli.commandtree import Rows, Topic
 
 _ITEM: Final = re.compile(r"^  (\S.*?)(?:  +(.*))?$((?:\n   +.*)*)", re.MULTILINE)
-HELP_WIDTH: Final = 200  # for ``manual_page``: wide enough to keep each meaning on the line of its term
 
 
 def troff(program: Topic, section: int, appendices: dict[str, Rows] | None = None) -> str:

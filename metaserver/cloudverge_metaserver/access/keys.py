@@ -14,10 +14,9 @@ from typing import Final
 import httpx
 import structlog
 
-from cloudverge_auth.keys import KeyRing, SigningKey
+from cloudverge_auth.keys import KeyRing
 from cloudverge_auth.tokens import Identity, VerifiedTokens, kid_of_token, verify_identity
 from cloudverge_metaserver.access.authserver import AuthKeys
-from cloudverge_metaserver.access.ownkeys import load_keys
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Unavailable
 from cloudverge_wire.listen import trust_for
@@ -125,9 +124,3 @@ class PublishedKeys:
         while True:
             await self.refresh()
             await asyncio.sleep(REFRESH_S if self.ring.keys else AT_MOST_EVERY_S)
-
-
-async def ensure_signing_key(database: Database) -> tuple[SigningKey, KeyRing]:
-    """The key that signs now, and the ring of all published ones."""
-    present = await load_keys(database)
-    return present.signer, present.ring
