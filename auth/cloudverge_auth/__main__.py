@@ -3,7 +3,7 @@
 from cloudverge_protocol.loading import load_server
 
 if __name__ == "__main__":
-    load_server("cloudverge_auth.__main__")  # it does the imports below
+    load_server("cloudverge_auth.__main__")  # this call performs the imports below
 
 import asyncio
 from collections.abc import AsyncIterator

@@ -1,14 +1,21 @@
 """Users: sign-up, login, change of a password, reset of a forgotten one.
 
-An unknown caller can only find out whether a name is taken, by trying to sign up with it while that is allowed. Login
-gives the same answer, after the same work, for a wrong password, an unknown user and a disabled one.
+Strangers must not learn which accounts exist. Login gives the same answer, after the same work, for a wrong password,
+an unknown user and a disabled one. A stranger can only find out whether a name is taken, by trying to sign up with it
+while that is allowed.
 
-A login may name a confirmed e-mail address that only one account has. "Too many attempts" depends only on the typed
-text, or it would tell which address belongs to which name. The limit that both have in common answers like a wrong
-password.
+A login may name a confirmed e-mail address instead of the user, if only one account has that address. The rate limits
+must not reveal whose address it is. So each attempt is counted twice (``loginrate``):
 
-Hashing takes time, so the user may change between the check of a password and its effect. Therefore the user's row is
-locked afterwards, and must still contain the hash that was checked.
+- For the typed text. Exceeding this limit gives "too many attempts".
+- For the account, whether its name or its address was typed. Exceeding this limit gives "wrong password".
+
+For example, a stranger uses up the attempts for "ann", and then tries "ann@example.org". The answer is "wrong
+password". The answer "too many attempts" would have shown that the address is Ann's.
+
+Hashing is slow, so a password is checked before any row is locked. The user's row is locked afterwards, and must still
+contain the hash that was checked. Otherwise a thief who sends Ann's old password just before she changes it would get a
+sign-in that outlasts her change.
 """
 
 import time
@@ -81,7 +88,9 @@ class Accounts:
         await loginrate.charge(self._pool, loginrate.sign_up_charges(given.address))
         invite = await policy.check_sign_up(self._pool, self.defaults, given.invite)
         hashed = await self._passwords.hash_new(given.password, given.user)
-        await namereuse.purge_due(self._pool, given.user)  # the sweep may be minutes away
+        # A deleted user whose time has passed may still have the name, because the periodic sweep runs only every ten
+        # minutes.
+        await namereuse.purge_due(self._pool, given.user)
         try:
             made = await self._create(given, hashed, invite)
         except asyncpg.UniqueViolationError:
@@ -91,7 +100,7 @@ class Accounts:
         return made
 
     async def create(self, caller: Caller, name: str, password: str) -> None:
-        """The same for an administrator, without a sign-in; raises Refused(EXISTS)."""
+        """Create a user on behalf of an administrator, without signing the user in; raises Refused(EXISTS)."""
         hashed = await self._passwords.hash_new(password, name)
         await namereuse.purge_due(self._pool, name)
         try:
@@ -140,7 +149,8 @@ class Accounts:
                 made = await signins.begin(connected, user, name, given.device)
                 made = msgspec.structs.replace(made, recovery_codes=codes)
         await loginrate.give_back(self._pool, *_charges(given.user, name, given.address))
-        # None: the password or its hash has changed, or the user was disabled. So check again.
+        # ``made`` is None if the password or its hash has changed meanwhile, or the user was disabled. Then check
+        # again.
         return made or await self.log_in(given)
 
     async def _check(self, given: Credentials) -> tuple[UserId, str, str]:
@@ -156,7 +166,10 @@ class Accounts:
         return UserId(row["id"]), name, known
 
     async def offer_totp(self, given: Credentials, host: str) -> Offer:
-        """The secret for a user who cannot sign in without one; raises Denied(UNAUTHORIZED, FORBIDDEN)."""
+        """Offer a secret for an authenticator app to a user who must set up a second factor before signing in.
+
+        Raises Denied(UNAUTHORIZED, FORBIDDEN).
+        """
         user, name, known = await self._check(given)
         async with transaction(self._pool) as connected:
             if not await connected.fetchval(_SAME, user, known):
@@ -171,7 +184,7 @@ class Accounts:
     async def change_password(self, caller: Caller, old: str, new: str, address: str) -> str:
         """Set a new password and end all other sign-ins of the caller; raises Denied(FORBIDDEN), Refused(BUSY).
 
-        Returns the e-mail address that the caller has lost by this, or "".
+        Returns the e-mail address that ``addresses.distrust`` has removed from the account, or "".
         """
         charges = _charges(caller.user_name, caller.user_name, address)
         may_try = await loginrate.charge(self._pool, *charges)
@@ -192,7 +205,8 @@ class Accounts:
                 await epochs.raise_spaces_of_caller(connected, caller.user)
                 await audit.record(connected, caller, ACCOUNTS, "password.change", caller.user_name)
                 return await addresses.distrust(connected, caller)
-        return await self.change_password(caller, old, new, address)  # changed meanwhile: check again
+        # The stored hash has changed since the check, or the user was disabled. So check again.
+        return await self.change_password(caller, old, new, address)
 
     async def reset_password(self, caller: Caller, name: str, new: str) -> str:
         """Set the password of another user, for an administrator. Ends all sign-ins of that user.
@@ -205,7 +219,8 @@ class Accounts:
             user, _ = await admin.lock(connected, caller, name)
             await admin.guard_administrator(connected, caller, user)
             await _set_password(connected, caller, user, hashed)
-            if user != caller.user:  # a thief or a leaver could undo this by mail
+            # A thief or a former employee who still reads the mailbox could reset the new password by mail.
+            if user != caller.user:
                 await addresses.clear(connected, user)
             await epochs.raise_spaces_of(connected, user)
             if had_sso := await connected.fetchval(_UNLINK, user):
@@ -220,12 +235,12 @@ class Accounts:
             return dict(await connected.fetchrow(_PREFERENCES, user) or {})
 
     async def set_language(self, user: UserId, chosen: str | None, of_browser: str | None) -> None:
-        """None leaves a value as it is."""
+        """Store the language that the user has chosen, and that of the browser. None leaves a value as it is."""
         async with connection(self._pool) as connected:
             await connected.execute(_SET_LANGUAGE, user, chosen, of_browser)
 
     async def set_display_name(self, caller: Caller, name: str) -> None:
-        """It need not be unique, so it never stands for a user in a right."""
+        """Set the caller's display name. Display names need not be unique, so rights never refer to them."""
         async with transaction(self._pool) as connected:
             if await connected.fetchval(_SET_NAME, caller.user, name):
                 await audit.record(connected, caller, ACCOUNTS, "user.name", f"{caller.user_name}: {name}")
@@ -241,7 +256,8 @@ async def _set_password(connected: "PoolConnectionProxy", caller: Caller, user: 
     await signins.end_others(connected, user, caller.family, "password")
 
 
-# A user name wins over an address.
+# The user name that the typed text $1 means: the text itself if such a user exists, else the name of the only account
+# with this e-mail address.
 _NAME = """
 select coalesce(
     (select name from users where name = $1),

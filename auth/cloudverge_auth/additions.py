@@ -1,10 +1,15 @@
-"""What a device has added or shared, also through the devices that it has added, and the end of it all.
+"""Lists and undoes what a stolen device has done to keep its access: its *additions*.
 
-The log of rights names the device of each change, and no line is ever removed. So it is the record, also for changes
-that earlier releases have made. The queries here read the first words of its details.
+Revoking a device is not enough. For example, a thief uses Ann's laptop to sign in his own phone as Ann, and uses the
+phone to share her folder Taxes with himself. ``find`` lists the phone and the share, and ``end_all`` ends both. The
+*lineage* of the laptop is the laptop itself and all devices that it has added, directly or through others.
 
-The caller's own sign-in always stays. But its device counts as added if it has had another sign-in: a thief can add a
-device under the name with which the user signs in later.
+The source is the log of rights (``audit``), which names the device of each change and never loses a line. So changes
+that earlier releases have made are found, too. The queries here parse the first words of each line's ``detail``.
+
+The caller's own sign-in is spared. But the caller's device belongs to the lineage if it was added by one of its devices
+and has had another sign-in. The reason: a thief can add a device called "desktop", and when Ann later signs in under
+that name, both have sign-ins on one device.
 """
 
 from collections import defaultdict
@@ -30,10 +35,11 @@ MAX_LISTED: Final = 1000  # of each query
 
 
 class Addition(msgspec.Struct, frozen=True):
-    """``kind``: device, sign-in, grant, token, link, member, group, email or invitation; account for what stays.
+    """One thing that a device has added, shared or changed.
 
-    ``name``: of the device, user, machine or group.
-    ``before``: the role of a member or group before the device raised it.
+    ``kind``: device, sign-in, grant, token, link, member, group, email or invitation; "account" for a change that is
+    only listed, and not undone. ``name``: of the device, user, machine or group. ``before``: the role of a member or
+    group before the device raised it.
     """
 
     kind: str
@@ -48,7 +54,7 @@ class Addition(msgspec.Struct, frozen=True):
 
 
 class Additions(msgspec.Struct, frozen=True):
-    """Those that still exist, the newest of each kind first."""
+    """The additions of a device that still exist, the newest of each kind first."""
 
     device: str
     additions: list[Addition]
@@ -56,7 +62,7 @@ class Additions(msgspec.Struct, frozen=True):
 
 
 async def find(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Additions:
-    """For one of the caller's devices, which may be revoked. Raises Refused(NOT_FOUND)."""
+    """List the additions of one of the caller's devices, also of a revoked one. Raises Refused(NOT_FOUND)."""
     async with connection(pool) as connected:
         lineage = await _lineage(connected, caller, device)
         name = await connected.fetchval("select name from devices where id = $1", device)
@@ -73,7 +79,8 @@ async def end_all(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addit
     async with transaction(pool) as connected:
         await signins.lock_caller(connected, caller)  # no device can be added meanwhile
         lineage = await _lineage(connected, caller, device)
-        await connected.execute(_LOCK_SPACES, caller.user)  # waits for the last changes of the thief
+        # Wait for changes that the thief is making in these spaces right now, so that they are found, too.
+        await connected.execute(_LOCK_SPACES, caller.user)
         await _end_grants(connected, caller, lineage)
         await devices.revoke_all(connected, caller, set(lineage) - {caller.device})
         if caller.device in lineage and await connected.fetch(_END_BESIDE, caller.device, caller.family):
@@ -147,8 +154,9 @@ _DEVICES = """
 select 'device' as kind, created_at as at, id, name from devices
 where id = any($1) and added_by = any($1) and revoked_at is null order by id desc
 """
-# A change counts, too: it may have removed a link's password. Those of a deleted space would come back with it.
-# What another user has given counts only while the device's user owns that space, and so may end it.
+# Selects the grants that the devices $1 have made or changed. A change counts because it may have removed a link's
+# password. Grants of a deleted space count because restoring the space would revive them. A grant that another user has
+# given counts only while the device's user owns that space, and so may end it.
 _IS_SHARED = """
 (g.ended_at is null or g.end_reason = 'space') and (g.until is null or g.until > clock_timestamp()) and g.id in (
     select substring(detail from '^([0-9]{1,18}):')::bigint from audit where device_id = any($1)
@@ -170,8 +178,9 @@ _END_GRANTS = f"""
 update grants g set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'revoked' where {_IS_SHARED}
 returning space_id, id
 """  # noqa: S608  # our own text
-# "bob as editor", "bob as editor, by invitation 7", "bob from reader to owner". Of the present membership, the first
-# line of these devices tells the role before them.
+# The members whom the devices $1 have added or promoted. The log's details look like "bob as editor", "bob as editor,
+# by invitation 7" or "bob from reader to owner". The role to return to is in the first line that these devices have
+# written since the member last joined.
 _MEMBERS = """
 with invited as (
     select i.id, i.space_id from invites i join audit a on a.device_id = any($1) and a.action = 'invite.make'
@@ -193,7 +202,8 @@ from first f join users u on u.name = f.name join spaces s on s.id = f.space_id 
 join members m on m.space_id = s.id and m.user_id = u.id and m.by_group = ''
 where strpos(' reader editor owner', m.role) > strpos(' reader editor owner', f.before) order by f.at desc
 """
-# "staff as editor", or "staff" for a removal.
+# The groups that the devices $1 have added or promoted. The log's details look like "staff as editor", or "staff" for a
+# removal.
 _GROUPS = """
 with lines as (
     select g.space_id, g.name, g.role, a.seq, a.at, a.device_id,
@@ -220,7 +230,8 @@ where (u.id is not null or i.id in (select id from unused_invites)) and i.id::te
     select split_part(detail, ':', 1) from audit where device_id = any($1) and action = 'invite.make'
 ) order by u.id is not null, i.id desc
 """
-# No rule can tell whether these were the user's own work, and undoing them could lock people out.
+# Changes that are only listed. No rule can tell whether the user or the thief made them, and undoing them could lock
+# people out.
 _ACCOUNTS = """
 select 'account' as kind, at, said || ' ' || detail as name,
     coalesce((select name from spaces where id = space_id and action <> 'space.delete'), '') as space_name
@@ -238,7 +249,8 @@ from audit join (values
 where device_id = any($1) and (action <> 'user.change' or detail ~ '(admin|disabled) (true|false)')
     and (action <> 'member.role' or detail ~ ' from owner to | to reader$') order by at desc
 """
-# The new owner may be the thief, or a colleague from long before the theft.
+# Changes by users whom the devices $1 have made owners. They are only listed, because such an owner may be the thief,
+# or a colleague who was promoted long before the theft.
 _BY_NEW_OWNERS = """
 with recursive lines as (
     select space_id, seq, at, user_name, action, detail, true as is_own from audit

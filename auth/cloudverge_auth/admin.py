@@ -39,9 +39,10 @@ class User(msgspec.Struct, frozen=True):
     created_at: datetime
     spaces: int
     restorable_until: datetime | None  # of a deleted user
-    suspended: bool = False  # by the sign-in provider
+    # The sign-in provider has refused the user, or has not confirmed the user for long.
+    suspended: bool = False
     display_name: str = ""
-    signed_in_at: datetime | None = None  # or when a device last renewed its sign-in
+    signed_in_at: datetime | None = None  # when a device last signed in, or renewed its sign-in
     email: str = ""  # if it is confirmed
 
 
@@ -67,7 +68,7 @@ async def list_users(pool: asyncpg.Pool) -> list[User]:
 
 
 async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Change) -> User:
-    """Raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    """Apply an administrator's change to a user; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
     async with transaction(pool) as connected:
         user, is_last = await lock(connected, caller, name)
         if is_last and (change.disabled or change.admin is False):
@@ -84,9 +85,10 @@ async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Cha
 
 
 async def guard_administrator(connected: "PoolConnectionProxy", caller: Caller, user: UserId) -> None:
-    """Before the caller opens a way into this locked account. Raises Denied(FORBIDDEN).
+    """Require a recent sign-in of the caller if ``user`` is an administrator. Raises Denied(FORBIDDEN).
 
-    Whoever signs in as an administrator is recent, and can remove all second factors. An old token must not get there.
+    Call it with the user's row locked, before a change that lets somebody sign in as this user, such as a new password.
+    Otherwise the thief of an old token could get a recent sign-in as an administrator, and remove all second factors.
     """
     if (await user_of(connected, user)).admin:
         signins.need_proof(caller)
@@ -107,10 +109,10 @@ async def lock(
     may_be_deleted: bool = False,
     also: str = "",
 ) -> tuple[UserId, bool]:
-    """Lock a user for a change by an administrator; also returns whether it is the last administrator.
+    """Lock a user for a change by an administrator; returns the user's id, and whether this is the last administrator.
 
-    All administrators are locked, too, so that two of them cannot remove each other. So is the user ``also``.
-    Raises Denied, Refused(NOT_FOUND, NOT_PERMITTED).
+    All administrators are locked, too, so that two of them cannot remove each other. ``also`` names one more user to
+    lock. Raises Denied, Refused(NOT_FOUND, NOT_PERMITTED).
     """
     locked = await connected.fetch(_LOCK, name, also)
     if not any(row["id"] == caller.user and row["able"] for row in locked):

@@ -50,7 +50,11 @@ _RULES: Final = RouteRules(
 
 
 def _refusal(rule: Rule, claims: object) -> Denied | None:
-    """The wrong kind of token counts as none. The claims of a server are its role."""
+    """The error for a caller who does not meet ``rule``; None if the caller does.
+
+    ``claims`` is a ``Caller`` for a user, and a ``Role`` for a server. The wrong kind of token is refused like a
+    missing one.
+    """
     if isinstance(claims, Role) and claims in rule.roles:
         return None
     if not isinstance(claims, Caller) or not rule.roles & (SIGNED_IN | Role.ADMIN):

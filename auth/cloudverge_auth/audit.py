@@ -39,7 +39,7 @@ class Actor(msgspec.Struct, frozen=True):
 
     @property
     def sign_in(self) -> int:
-        """The family of the token that asks for the change; 0: there is none."""
+        """The id of the sign-in (its *family*, see ``signins``) that asks for the change; 0: there is none."""
         return 0
 
 
@@ -79,7 +79,7 @@ async def record(
     Raises Refused(BUSY) if the user has added too many such lines, unless ``may_skip``. Raises Denied if the device
     has been revoked, or its sign-in has ended.
     """
-    # A request can wait long after its token was checked, for its body or its turn.
+    # Check the sign-in again. It may have been revoked while the request waited for its body, or behind other requests.
     is_own_end = action.startswith(("device.", "signin."))
     if actor.device and not is_own_end and await connected.fetchval(_IS_REVOKED, actor.device, actor.sign_in):
         raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
@@ -106,7 +106,8 @@ async def read(pool: asyncpg.Pool, space: SpaceId, before: int, limit: int) -> L
         head = await connected.fetchrow(_HEAD, space)
     intact = all(row["intact"] for row in rows)
     if before and rows and rows[0]["seq"] == before:
-        del rows[0]  # it proves that the next one is unchanged
+        # This line was read only because its hash proves that the newest line of the page is unchanged.
+        del rows[0]
     else:
         newest = (rows[0]["seq"], rows[0]["hash"]) if rows else None
         intact = intact and newest == (tuple(head) if head else None)
@@ -119,7 +120,7 @@ async def count_broken(pool: asyncpg.Pool) -> int:
         return int(await connected.fetchval(_BROKEN))
 
 
-# A change can end its own sign-in, at the time of its transaction.
+# A sign-in that this transaction has ended (ended_at = now()) does not count, or the change could not be logged.
 _IS_REVOKED = """
 select revoked_at is not null or exists (select from families where id = $2 and ended_at <> now())
 from devices where id = $1

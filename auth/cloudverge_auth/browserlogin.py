@@ -21,7 +21,10 @@ LETTERS: Final = "bcdfghjklmnpqrstvwxz"  # as in RFC 8628: no words, and no two 
 
 
 class Waiting(msgspec.Struct, frozen=True):
-    """A command that waits, under its code. ``key``: the hash of the token with which it asks."""
+    """A command that waits to be signed in. It is stored under its code.
+
+    ``key``: the hash of the token with which the command polls.
+    """
 
     device: str
     address: str
@@ -29,7 +32,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class Answer(msgspec.Struct, frozen=True):
-    """The state under that key. ``family``: the sign-in that has agreed; 0: none yet."""
+    """What a polling command finds under ``Waiting.key``. ``family``: the sign-in that has agreed; 0: none yet."""
 
     device: str
     family: int = 0
@@ -42,7 +45,7 @@ def _expired() -> Refused:
 
 
 async def begin(pool: asyncpg.Pool, device: str, address: str) -> tuple[str, str]:
-    """The token for the command, and the code for its user."""
+    """Begin a sign-in; returns the token with which the command polls, and the code that its user types."""
     await loginrate.charge(pool, loginrate.step_charges(address))
     token, code = secrets.token_urlsafe(32), "".join(secrets.choice(LETTERS) for _ in range(8))
     key = hash_of(token).hex()
@@ -67,7 +70,7 @@ async def find(pool: asyncpg.Pool, caller: Caller, code: str, *, agree: bool) ->
 
 
 async def poll(pool: asyncpg.Pool, token: str, spare_token: str = "") -> SignIn | None:
-    """The sign-in, once; None while nobody has agreed. Raises Refused(NOT_FOUND)."""
+    """Return the new sign-in to the command, only once; None while nobody has agreed. Raises Refused(NOT_FOUND)."""
     key = hash_of(token).hex()
     answer = await steps.look(pool, Answer, key)
     if answer is not None and not answer.family:

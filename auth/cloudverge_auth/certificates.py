@@ -23,7 +23,7 @@ from cloudverge_wire.certificatenames import general_name
 LIFE: Final = timedelta(days=365)
 CLOCK_SLACK: Final = timedelta(minutes=10)  # the clock of a new node may be slow
 MIN_RSA_BITS: Final = 2048
-MAX_NAME_CHARS: Final = 64  # of a common name, by its definition
+MAX_NAME_CHARS: Final = 64  # the limit of X.509 for a common name
 
 PublicKey = EllipticCurvePublicKey | Ed25519PublicKey | RSAPublicKey
 PrivateKey = EllipticCurvePrivateKey | Ed25519PrivateKey | RSAPrivateKey

@@ -24,7 +24,10 @@ _log = structlog.get_logger("cloudverge.auth")
 
 
 class Changes:
-    """Keep ``run`` running. Note ``count``, then read the state, then ``wait`` with that count."""
+    """Counts notifications, and lets tasks wait for the next one. It needs ``run`` in a background task.
+
+    To miss no change, a task first notes ``count``, then reads the database, and then calls ``wait`` with that count.
+    """
 
     def __init__(self) -> None:
         self.count = 0
@@ -33,7 +36,10 @@ class Changes:
         self._is_closed = False
 
     async def wait(self, count: int, within_s: float) -> bool:
-        """Wait until the state may differ from that at ``count``. Returns False if the time is up and it does not."""
+        """Wait for a notification after the one numbered ``count``; returns False after a timeout without any.
+
+        While notifications may be lost, it returns True after at most POLL_S.
+        """
         if count == self.count and not self._is_closed:
             with suppress(TimeoutError):
                 async with asyncio.timeout(within_s if self.is_listening else min(within_s, POLL_S)):
@@ -46,7 +52,10 @@ class Changes:
         self._wake()
 
     async def run(self, dsn: str, probe: Callable[[asyncpg.Connection], Awaitable[None]]) -> None:
-        """Listen until cancelled. ``probe`` runs a query, because a frozen database is as silent as an idle one."""
+        """Listen until cancelled.
+
+        ``probe`` runs a query regularly, since silence alone does not reveal a frozen database.
+        """
         while True:
             try:
                 await self._listen(dsn, probe)
@@ -71,7 +80,10 @@ class Changes:
     async def _probe(
         self, connection: asyncpg.Connection, probe: Callable[[asyncpg.Connection], Awaitable[None]]
     ) -> None:
-        """A slow answer starts the polling, but keeps the connection: a busy database needs no new ones."""
+        """Run the probe.
+
+        If it is slow, fall back to polling, but keep the connection: new ones would burden a busy database.
+        """
         loop = asyncio.get_running_loop()
         doubt = loop.call_later(PROBE_WITHIN_S, lambda: self._set_listening(is_listening=False))
         try:

@@ -45,7 +45,7 @@ class EndingLink(msgspec.Struct, frozen=True):
 
 
 class Plan(msgspec.Struct, frozen=True):
-    """What goes with a user. ``guests``: the other members of the personal space."""
+    """What the deletion of a user would end or hand over. ``guests``: the other members of the personal space."""
 
     space: SpaceId
     guests: int
@@ -101,7 +101,8 @@ async def restore(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
             )
         await spaces.mark_restored(connected, caller, await connected.fetchval(_PERSONAL, user), name)
         for row in await connected.fetch(_HAND_BACK, user):
-            await epochs.raise_space(connected, row["id"])  # so the metaserver learns of the owner
+            # Raise the epoch, because the list of raised epochs tells the metaserver of the new owner.
+            await epochs.raise_space(connected, row["id"])
             await audit.record(connected, caller, row["id"], "space.owner", f"counts for {name} now")
         await connected.execute("update spaces set former_owner_id = null where former_owner_id = $1", user)
         await audit.record(connected, caller, ACCOUNTS, "user.restore", name)
@@ -189,7 +190,8 @@ _HAND_OVER = (
     "update spaces set former_owner_id = coalesce(former_owner_id, owner_id), owner_id = $2 where id = $1"
 )
 _LOCK_SPACES = "select 1 from spaces where $1 in (owner_id, former_owner_id) order by id for no key update"
-# The last minute is left out, as for spaces: the metaserver must not begin to purge before the restore is committed.
+# A restore is refused in the last minute before the purge, as for spaces. Otherwise the metaserver could begin to
+# remove the files before the restore is committed.
 _RESTORE = """
 update users set disabled_at = nullif(disabled_at, deleted_at), deleted_at = null, purge_from = null,
     deleted_name = null

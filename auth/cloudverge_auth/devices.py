@@ -46,8 +46,9 @@ async def add_device(
 ) -> SignIn:
     """Sign in another device of the caller, such as a browser or an app, without the password.
 
-    Its proof is as old as that of the caller. A taken name gets a number, or a thief could hide in another device.
-    Only a device that shows its ``spare_token`` stays the same one.
+    The new sign-in inherits the caller's ``proved_at``, so adding a device does not make a sign-in recent. A taken name
+    gets a number, or a thief could hide his sign-in in one of the user's real devices. An existing device is reused
+    only if the request shows its ``spare_token``.
     """
     async with transaction(pool) as connected:
         proved_at = await signins.lock_caller(connected, caller)
@@ -69,14 +70,20 @@ def free_name(wanted: str, taken: Collection[str]) -> str:
 
 
 async def check_lasting(connected: "PoolConnectionProxy", caller: Caller) -> None:
-    """Before a browser signs in an app or a command, which will never be asked for a second factor."""
+    """Require a recent sign-in of the caller, unless a password alone opens the account. Raises Denied(FORBIDDEN).
+
+    Call it before a browser signs in an app or a command, because these are never asked for a second factor.
+    """
     protection = await factors.of_user(connected, caller.user)
     if protection.has_any or protection.has_sso or protection.is_required:
         signins.need_proof(caller)
 
 
 async def leave(pool: asyncpg.Pool, caller: Caller) -> None:
-    """A browser signs out for good. No epoch rises, because only the web server had its tickets."""
+    """Revoke the caller's device, when a browser signs out.
+
+    No epoch rises, because only the web server had its tickets.
+    """
     async with transaction(pool) as connected:
         await signins.lock_user(connected, caller.user)
         if await connected.fetchval(_REVOKE, caller.device, caller.user) is not None:
@@ -102,7 +109,10 @@ async def revoke_device(pool: asyncpg.Pool, caller: Caller, device: DeviceId) ->
 
 
 async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: Collection[int]) -> bool:
-    """For a locked user; returns whether there was any. It is never refused for its rate, which a thief can use up."""
+    """Revoke those of ``devices`` that are the caller's; returns whether there were any. The user's row must be locked.
+
+    No rate limit refuses this, because a thief could use up the limit to prevent the revocation.
+    """
     names = []
     for device in devices:
         if (name := await connected.fetchval(_REVOKE, device, caller.user)) is not None:
@@ -122,7 +132,8 @@ select id, name, created_at, seen_at, added_by, not exists (
         and (not t.spare or t.created_at < (select began_at from histories order by number desc limit 1))
 ) from devices d where user_id = $1 and revoked_at is null order by id
 """
-# Those that others have added come last, so a thief cannot push the stolen one out of the list.
+# Devices that other devices have added come last. Otherwise a thief could add so many that the stolen device drops off
+# the list.
 _FORMER = f"""
 select id, name, created_at, seen_at, added_by from devices d where user_id = $1 and revoked_at is not null and (
     exists (select from devices where added_by = d.id)

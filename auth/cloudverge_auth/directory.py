@@ -1,7 +1,7 @@
 """The users whom the page and apps suggest for sharing.
 
-These are the ones with whom the caller shares a space, a folder or a file right now, or has invited, and so knows
-already. An administrator can open the list of all users.
+These are users whom the caller knows already: those with whom the caller shares a space, a folder or a file right now,
+and those whom the caller has invited. An administrator can allow suggesting all users instead.
 """
 
 from typing import Final
@@ -19,7 +19,7 @@ MAX_SUGGESTED: Final = 1000
 async def suggest(
     pool: asyncpg.Pool, caller: Caller, search: str, *, with_caller: bool
 ) -> list[asyncpg.Record]:
-    """Those whose name or display name contains ``search``; the ones whom the caller knows come first."""
+    """The users to suggest whose name or display name contains ``search``. Users whom the caller knows come first."""
     async with connection(pool) as connected:
         return await connected.fetch(_SUGGESTED, caller.user, search, MAX_SUGGESTED, with_caller)
 
@@ -57,7 +57,8 @@ async def decide(pool: asyncpg.Pool, caller: Caller, *, is_open: bool) -> None:
 
 
 _OPEN = "insert into open_directory default values on conflict do nothing"
-# A grant to a team does not tell its members to a giver who has left it.
+# Sharing with a team does not make its members known. Otherwise a user who has left the team would go on seeing who is
+# in it.
 _SUGGESTED = """
 with known as (
     select other.user_id as id from members own

@@ -67,7 +67,8 @@ def sign(authority: Authority | None, csr: str, host: str, name: str, taken: Col
         raise Refused(
             Code.INVALID, f"{host} is the address of the cluster itself: give the address of the storage node"
         )
-    public_key_of(csr)  # also without a CA, so that the same requests are accepted
+    # Validate the request also without a CA, so that all clusters accept the same requests.
+    public_key_of(csr)
     return authority.sign(csr, host, name, datetime.now(UTC)) if authority else ""
 
 

@@ -1,7 +1,14 @@
 """Membership epochs: with them, servers refuse tickets from before a revocation.
 
-A transaction that revokes a right raises the epoch, and no other does, because all users of the space then need new
-tickets. Servers ask ``lately``. There is no cursor, so they miss nothing, whatever the order of commits.
+Other servers verify a ticket without asking auth, so the ticket would outlast its right by up to a minute. Therefore
+each space has an epoch, and each ticket contains the epoch at which it was made.
+
+For example, Ann removes Bob from her team. The same transaction raises the team's epoch from 4 to 5. The metaserver
+learns that from ``lately``, and refuses all tickets with epoch 4. Ann's laptop gets a new ticket, and Bob's desktop
+gets none. Because all users of the space need new tickets, an epoch is raised only when that is necessary.
+
+``lately`` returns all revocations of the last three minutes, instead of those after a cursor. So a server misses none,
+in whatever order their transactions commit.
 """
 
 from typing import TYPE_CHECKING, Final
@@ -44,7 +51,7 @@ async def lock_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> N
 
 
 async def raise_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> None:
-    """Make all tickets for these spaces invalid."""
+    """Make all tickets invalid for a team, and for the spaces that share folders with it."""
     await connected.execute(f"{_RAISE} where id in ({_WITH_SHARED})", team)
 
 
@@ -58,9 +65,10 @@ async def raise_spaces_of(connected: "PoolConnectionProxy", user: UserId) -> Non
 
 
 async def raise_spaces_of_caller(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """The same after something that the user can repeat at will.
+    """Like ``raise_spaces_of``, but with a rate limit, for actions that a user can repeat at will.
 
-    All users of these spaces then need new tickets. So after many repetitions, the old tickets just expire.
+    Otherwise one user could make all users of these spaces fetch new tickets all the time. Beyond the limit, no epoch
+    rises, and the old tickets work until they expire.
     """
     if await loginrate.affords(connected, loginrate.revocation_charges(user)):
         await raise_spaces_of(connected, user)
@@ -79,7 +87,7 @@ async def lately(pool: asyncpg.Pool) -> Ended:
 
 
 async def purged(pool: asyncpg.Pool, space: SpaceId) -> None:
-    """All data of a deleted space has been removed; raises Refused(NOT_FOUND) if the space was not deleted."""
+    """Record that all data of a deleted space has been removed; raises Refused(NOT_FOUND) if it was not deleted."""
     async with transaction(pool) as connected:
         if await connected.fetchval(_PURGED, space) is None:
             raise Refused(Code.NOT_FOUND, "there is no such deleted space")
@@ -112,7 +120,7 @@ _RAISED = """
 select array[id, membership_epoch, owner_id] from spaces
 where epoch_raised_at > clock_timestamp() - make_interval(secs => $1)
 """
-# Revoked, expired, or given by a user who was disabled.
+# The links and shared files that have lately ended: they were revoked, have expired, or their giver was disabled.
 _LINKS = """
 with since as (select clock_timestamp() - make_interval(secs => $1) as since)
 select g.id from grants g, since where g.kind in ('link', 'file') and g.ended_at > since

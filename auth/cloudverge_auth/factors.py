@@ -1,8 +1,8 @@
 """Second factors: codes of an authenticator app (TOTP), recovery codes, and the rule that requires a factor.
 
-A user with an app or a passkey cannot sign in by password alone. The first factor comes with recovery codes, and the
-last one takes them along. Each change needs a fresh sign-in, so a stolen token can neither add nor remove a factor.
-Functions that take a connection need the user's row locked.
+A user with an app or a passkey cannot sign in by password alone. Adding the first factor creates recovery codes, and
+removing the last factor deletes them. Each change needs a recent sign-in, so a stolen token can neither add nor remove
+a factor. Functions that take a connection need the user's row locked.
 """
 
 import hmac
@@ -33,7 +33,10 @@ WRONG_MESSAGE: Final = f"{WRONG_CODE}: wait for the next one, and check the cloc
 
 
 class Factors(msgspec.Struct, frozen=True):
-    """What protects an account. ``has_sso``: the provider does, and all else is off."""
+    """The second factors of an account.
+
+    With ``has_sso``, the sign-in provider checks the user, and auth has no factors.
+    """
 
     has_totp: bool
     passkeys: int
@@ -60,7 +63,7 @@ def plain(code: str) -> str:
 
 
 def step_of(secret: str, code: str, now_s: float) -> int:
-    """The step of this code, if that is the present one or its neighbour; else 0."""
+    """The number of the 30-second step of ``code``, if that is the present step or next to it; else 0."""
     now, app = int(now_s // STEP_S), pyotp.TOTP(secret)
     right = (
         step
@@ -86,7 +89,8 @@ async def of_user(connected: "PoolConnectionProxy", user: UserId) -> Factors:
 async def guessing(pool: asyncpg.Pool, user: UserId, code: str) -> AsyncIterator[None]:
     """Context for checking a code: charges an attempt, and refunds it on success. Raises Refused(BUSY).
 
-    Recovery codes cannot be guessed. They are free, so that a thief of the password cannot lock its user out.
+    Recovery codes are too long to guess, so they are not charged. The user can thus still sign in when a thief of the
+    password has used up all attempts.
     """
     charges = loginrate.code_charges(user) if re.fullmatch("[0-9]{6}", plain(code)) else []
     if charges:
@@ -124,10 +128,11 @@ async def check(connected: "PoolConnectionProxy", actor: Actor, code: str, now_s
 
 
 async def offer(connected: "PoolConnectionProxy", user: UserId, name: str, host: str) -> Offer:
-    """A new secret. It counts only once ``confirm`` or ``check`` has seen a code of it."""
+    """Offer a new secret for an authenticator app. It takes effect when ``confirm`` or ``check`` gets a right code."""
     secret = pyotp.random_base32()
     await connected.execute(_OFFER, user, secret)
-    issuer = f"CloudVerge at {host}" if host and ":" not in host else "CloudVerge"  # a colon ends the issuer
+    # In an otpauth address, a colon separates the issuer from the user name.
+    issuer = f"CloudVerge at {host}" if host and ":" not in host else "CloudVerge"
     return Offer(secret, pyotp.TOTP(secret).provisioning_uri(name=name, issuer_name=issuer))
 
 
@@ -213,7 +218,7 @@ async def clear(connected: "PoolConnectionProxy", user: UserId) -> None:
 
 
 async def reset(pool: asyncpg.Pool, caller: Caller, name: str) -> None:
-    """The same for an administrator, who needs a fresh sign-in, too; raises Refused(NOT_FOUND)."""
+    """Remove all factors of a user, for an administrator with a recent sign-in; raises Refused(NOT_FOUND)."""
     async with transaction(pool) as connected:
         user, _ = await admin.lock(connected, caller, name)
         if not (await of_user(connected, user)).has_any:
@@ -223,7 +228,7 @@ async def reset(pool: asyncpg.Pool, caller: Caller, name: str) -> None:
 
 
 async def require(pool: asyncpg.Pool, caller: Caller, is_required: bool) -> None:
-    """Decide whether a password alone signs anybody in. Devices that are signed in stay so."""
+    """Set whether each sign-in by password needs a second factor. Devices that are signed in stay so."""
     async with transaction(pool) as connected:
         await connected.execute(_REQUIRE if is_required else "delete from factors_required")
         await audit.record(

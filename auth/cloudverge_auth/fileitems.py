@@ -1,7 +1,12 @@
 """Binds shared files and links to items, which outlast saves and renames (I39). Only the metaserver knows items.
 
-Clients name a file by its inode, and expect its present inode in lists. So auth asks a metaserver in both cases. If
-none answers, lists have the last known inode, and no right is given: it would end with the next save of its file.
+For example, Ann makes a link to report.odt, which has inode 7. Her editor saves the file as a new inode 9, and the link
+must still open it. So auth stores the file's item with the right, together with its *generation*. A restore begins a
+new generation, so that an old link does not become public again unnoticed.
+
+Clients name a file by its inode, and expect its present inode in lists. So auth asks a metaserver when it gives a
+right, and when it lists rights. If none answers, lists have the last known inode. Giving a right is refused then,
+because without an item the right would end with the next save of its file.
 """
 
 import asyncio
@@ -24,7 +29,8 @@ from cloudverge_wire.database import connection
 
 BIND_WITHIN_S: Final = 4.0  # for each metaserver
 FIND_WITHIN_S: Final = 1.5
-AT_ONCE: Final = cap(200, tiny=2)  # with the longest paths, they fit one request
+# So many files fit into one request, even with the longest paths.
+AT_ONCE: Final = cap(200, tiny=2)
 
 T = TypeVar("T")
 _log = structlog.get_logger("cloudverge.auth")
@@ -36,7 +42,7 @@ where id = any($1::bigint[]) and kind in ('link', 'file') and not is_folder
 _OWN_FILE: Final = """
 select space_id, path from grants where id = $1 and given_by = $2 and kind in ('link', 'file') and not is_folder
 """
-# The giver may have bound the right to another file meanwhile.
+# Writes only if the row is still as it was read, because the giver may have bound the right to another file meanwhile.
 _STORE: Final = """
 update grants set root = $5, item = $6, generation = $7
 where id = $1 and (root, item) is not distinct from ($2::bigint, $3::bigint) and (item is null or generation = $4)
@@ -63,7 +69,7 @@ class _Files(msgspec.Struct, frozen=True):
 
 
 class FileItems:
-    """``urls``: gives those of the metaservers."""
+    """Asks the metaservers about shared files, and stores their answers. ``urls`` returns their URLs."""
 
     def __init__(
         self, pool: asyncpg.Pool, urls: Callable[[], Sequence[str]], join_token: str, ca_pem: str
@@ -74,7 +80,9 @@ class FileItems:
     async def item_for(self, caller: Caller, space: SpaceId, ino: InodeId, path: str) -> _File:
         """The item for a right that the caller is about to give. Raises Unavailable, Refused and Denied."""
         async with connection(self._pool) as connected:
-            await look_to_give(connected, caller, space)  # the metaserver ends a save of this file
+            # Check the right first, because the request has an effect: the metaserver no longer lets a save that is
+            # under way move this file's item.
+            await look_to_give(connected, caller, space)
         file = _File(space, ino, path, None, 0)
         if not any(self._urls()):
             return file  # auth runs without a metaserver, and a later list binds the right
@@ -85,7 +93,10 @@ class FileItems:
         )
 
     async def other_item_for(self, caller: Caller, grant: GrantId, ino: InodeId) -> _File | None:
-        """The same for a right that is about to get another file. None: the caller has given no such right."""
+        """Like ``item_for``, for a right that is about to get another file.
+
+        None: the caller has given no such right.
+        """
         async with connection(self._pool) as connected:
             row = await connected.fetchrow(_OWN_FILE, grant, caller.user)
         return None if row is None else await self.item_for(caller, row["space_id"], ino, row["path"])
@@ -93,9 +104,10 @@ class FileItems:
     async def follow_restore(
         self, caller: Caller, grant: GrantId, ino: InodeId, record: Callable[[], Awaitable[None]]
     ) -> None:
-        """Give a right the new generation of its own item, which began with ``ino``. ``record`` can refuse that.
+        """Let a right reach its file again after a restore, which has begun a new generation with the inode ``ino``.
 
-        Raises Unavailable, Denied, and Refused(NOT_FOUND, INVALID).
+        ``record`` is awaited before the change is stored, and can prevent it by raising. Raises Unavailable, Denied,
+        and Refused(NOT_FOUND, INVALID).
         """
         async with connection(self._pool) as connected:
             if (row := await connected.fetchrow(_OWN_FILE, grant, caller.user)) is None:
@@ -113,14 +125,14 @@ class FileItems:
         await self._store(known, {grant: found})
 
     async def bind(self, grant: GrantId, item: _File | None) -> None:
-        """Store the item of a right that was just given. None: it is not for a file."""
+        """Store the item of a right that was just given. ``item`` is None for a folder, and nothing is stored then."""
         if item is not None:
             await self._store({grant: replace(item, item=None)}, {grant: item})
 
     async def current(self, grants: list[Grant], *, exact: bool = False) -> list[Grant]:
-        """The same grants. Those for files have their present inodes, or are marked as deleted.
+        """Return ``grants`` with the present inode of each shared file, and with ``deleted`` set if the file is gone.
 
-        ``exact``: raise Unavailable instead of giving the last known inodes.
+        ``exact``: if no metaserver answers, raise Unavailable instead of returning the last known inodes.
         """
         ids = [each.id for each in grants if each.kind in ("link", "file") and not each.is_folder]
         found: dict[GrantId, _File] = {}
@@ -159,8 +171,12 @@ class FileItems:
     async def _ask(
         self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None
     ) -> T | None:
-        """None: no metaserver has answered. ``without_items``: the result from one of a release without this route."""
-        import httpx  # a cluster without shared files does not need its memory
+        """POST to the metaservers in turn; returns the first answer, or None if there is none.
+
+        ``without_items`` is returned if the metaserver is of an older release, which lacks this route.
+        """
+        # Imported here, so that a cluster without shared files saves the library's memory.
+        import httpx
 
         headers = {"authorization": f"Bearer {self._join_token}", "content-type": "application/json"}
         for url in sorted(filter(None, self._urls()), key=lambda url: url != self._answered):

@@ -40,7 +40,8 @@ _GIVERS: Final[tuple[Role, ...]] = ("owner", "editor")
 class Wanted(msgspec.Struct, frozen=True):
     """A new grant: the folder (for links, the file) ``root``, which is at ``path`` now.
 
-    ``replaces``: an equal grant for another root, which ends. A folder has a new root when it returns from the trash.
+    ``replaces``: the id of a grant that differs only in its root, and that ends when the new one begins. This is needed
+    because a folder has a new inode when it returns from the trash.
     """
 
     space: SpaceId
@@ -87,7 +88,7 @@ async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: 
 async def enter_to_give(
     connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *, adds: bool = True
 ) -> Entered:
-    """The same, with the space locked; raises NoRoom(QUOTA) if the caller ``adds`` a grant too many."""
+    """Like ``look_to_give``, and lock the space. With ``adds``, raises NoRoom(QUOTA) if no further grant fits."""
     seen = await spaces.enter(connected, caller, space, *_GIVERS)
     if adds and await connected.fetchval(_COUNT, space) >= MAX_IN_SPACE:
         raise NoRoom(
@@ -102,7 +103,8 @@ async def give(
 ) -> GrantId:
     """Create a grant for a user; raises Refused(NOT_FOUND, INVALID, BUSY), Denied(FORBIDDEN)."""
     async with connection(pool) as connected:
-        await look_to_give(connected, caller, wanted.space)  # before the answer tells whether a name exists
+        # Check the caller's role first, so that only those who may share can learn whether a user name exists.
+        await look_to_give(connected, caller, wanted.space)
     if name == caller.user_name:
         raise Refused(Code.INVALID, "you have access already: name another user")
     async with userlookup.looking_up(pool, caller), transaction(pool) as connected:
@@ -116,12 +118,13 @@ async def give_to_team(
 ) -> GrantId:
     """Create a grant for the present and future members of one of the caller's teams.
 
-    ``may_mean_user``: the caller has typed only a name. Anybody can name a team after a user, and add the caller to it.
+    ``may_mean_user``: the caller has typed only a name, so refuse it if a user has that name, too. Otherwise anybody
+    could create a team "bob", add Ann to it, and receive what she means to share with Bob.
     """
     async with transaction(pool) as connected:
-        await connected.execute(
-            _LOCK_BOTH, wanted.space, team
-        )  # so that whoever leaves the team sees this grant
+        # Lock the team, too. A transaction that removes one of its members must see this grant, to raise the epoch of
+        # the shared space.
+        await connected.execute(_LOCK_BOTH, wanted.space, team)
         await enter_to_give(connected, caller, wanted.space, adds=not wanted.replaces)
         seen = await spaces.look(connected, caller, team)
         if seen.kind != "team":
@@ -213,9 +216,10 @@ async def list_grants(
 
 
 async def received_containing(pool: asyncpg.Pool, caller: Caller, space: SpaceId, path: str) -> list[Grant]:
-    """The received folders that contain this path of a space, with their whole paths, which the caller has named.
+    """The folders shared with the caller that contain ``path`` in this space, with their whole paths.
 
-    The answer confirms a guess at the names above a share, so wrong guesses are limited. Raises Refused(BUSY).
+    Guests do not normally see the names above a shared folder, but here the caller has supplied them. Since the answer
+    confirms a guess at these names, wrong guesses are limited. Raises Refused(BUSY).
     """
     names = {"", *path.split("/")}
     received = await _with_whole_paths(pool, _RECEIVED_IN_SPACE, caller.user, False, space)
@@ -224,7 +228,9 @@ async def received_containing(pool: asyncpg.Pool, caller: Caller, space: SpaceId
     if meant:
         charges = loginrate.path_charges(caller.user)
         await loginrate.charge(pool, charges)
-        if right == meant:  # one share that contains every path must not pay for guesses at the others
+        # Refund only if the guess was right for every share that it could mean. Otherwise one share that contains every
+        # path would make guesses at the other shares free.
+        if right == meant:
             await loginrate.give_back(pool, charges)
     return [msgspec.structs.replace(_for_guest(each), path=each.path) for each in right]
 
@@ -248,7 +254,7 @@ def _for_guest(grant: Grant) -> Grant:
 
 
 class Change(msgspec.Struct, frozen=True):
-    """None keeps a value. ``until_s`` 0 and an empty ``password`` remove it."""
+    """Changes of a grant or a link. None keeps a value. ``until_s`` 0 and an empty ``password`` remove it."""
 
     rw: bool | None = None
     until_s: int | None = None
@@ -289,7 +295,8 @@ async def change(
         await spaces.enter(connected, caller, space, *roles)
         changes = wanted.rw, wanted.until_s is not None, until, wanted.password is not None, hashed
         await connected.execute(_CHANGE, grant, *changes, wanted.ino)
-        if not is_link and (wanted.rw is False or until):  # tickets say more than is true now
+        # Existing tickets may allow writing, or last longer, than the changed grant does.
+        if not is_link and (wanted.rw is False or until):
             await epochs.raise_space(connected, space)
         await audit.record(
             connected, caller, space, f"{_NOUN[row['kind']]}.change", f"{grant}: {', '.join(told)}"

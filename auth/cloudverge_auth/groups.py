@@ -13,7 +13,9 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.database import connection, transaction
 
 MAX_GROUPS: Final = 100
-GroupRole = Literal["editor", "reader"]  # an owner must accept, and must not vanish
+# A group cannot be an owner: owners must accept their role, and a change at the provider must not leave a space without
+# one.
+GroupRole = Literal["editor", "reader"]
 
 
 class Group(msgspec.Struct, frozen=True):

@@ -18,7 +18,7 @@ _CREATING: Final = re.compile(
 
 
 class RefuseGrowth:
-    """Middleware."""
+    """ASGI middleware that refuses the routes of _CREATING while the disk is almost full."""
 
     def __init__(self, app: "ASGIApp", disk: DatabaseDisk) -> None:
         self._app, self._disk = app, disk

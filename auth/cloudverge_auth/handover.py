@@ -1,7 +1,8 @@
-"""Hands the files, shares and links of a user who is being deleted to another user. No file is copied.
+"""Hands the files, shares and links of a user who is being deleted (the *leaver*) to another user, the *receiver*.
 
-The personal space becomes a team space of the receiver, and the leaver gets an empty one. So deleting, restoring and
-purging the leaver never touch the files again.
+No file is copied. For example, Ann leaves, and Bob is the receiver. Her personal space becomes his team space "Files of
+ann", and her shares and links there go on working under his name. Ann gets an empty personal space, which is deleted
+with her. So restoring or purging her account never touches the files again.
 """
 
 from collections.abc import Container
@@ -25,10 +26,11 @@ UPLOADS: Final = "link for uploads"  # the label that the web server gives the t
 
 
 class Transfer(msgspec.Struct, frozen=True):
-    """``name``: the new one of the personal space. ``teams``: those without another owner.
+    """What the receiver ``to`` gets from the leaver.
 
-    ``grants``: the shares and links that go on working. ``shares`` and ``links`` count those that the receiver takes
-    over: not what other members have made, and no share with the receiver.
+    ``name``: the new name of the leaver's personal space. ``teams``: the leaver's team spaces without another owner.
+    ``grants``: all shares and links that go on working. ``shares`` and ``links`` count only those that the receiver
+    takes over from the leaver, without shares that were for the receiver.
     """
 
     to: str
@@ -41,7 +43,10 @@ class Transfer(msgspec.Struct, frozen=True):
 
 
 def name_for(leaver: str, taken: Container[str]) -> str:
-    """A name for the files of a user. ``taken``: in lower case."""
+    """A free name for the space with the leaver's files.
+
+    ``taken``: the names of the receiver's spaces, in lower case.
+    """
     names = (f"Files of {leaver[:48]}" + (f" {number}" if number > 1 else "") for number in count(1))
     return next(name for name in names if name.lower() not in taken)
 
@@ -49,7 +54,10 @@ def name_for(leaver: str, taken: Container[str]) -> str:
 async def plan(
     connected: "PoolConnectionProxy", user: UserId, name: str, to: str, space: SpaceId, teams: list[SpaceId]
 ) -> Transfer:
-    """Both users must be locked. Raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+    """Work out what the user ``to`` would receive.
+
+    Both users must be locked. Raises Refused(NOT_FOUND, NOT_PERMITTED).
+    """
     receiver = await connected.fetchrow(_RECEIVER, to)
     if receiver is None:
         raise Refused(Code.NOT_FOUND, f"there is no user {to}: choose another one to receive the files")
@@ -71,7 +79,10 @@ async def carry_out(
     space: SpaceId,
     transfer: Transfer,
 ) -> SpaceId:
-    """The epochs of the leaver's spaces must have been raised. Returns the new, empty personal space."""
+    """Carry out a transfer; returns the leaver's new, empty personal space.
+
+    The caller must have raised the epochs of the leaver's spaces.
+    """
     detail = f"{name} to {transfer.to}"
     empty: SpaceId = await connected.fetchval(_EMPTY_SPACE, space)
     await connected.execute(_MAKE_TEAM, space, transfer.to_id, transfer.name)
@@ -88,9 +99,10 @@ async def carry_out(
 
 
 async def refuse_inherited(pool: asyncpg.Pool, token: GrantId) -> None:
-    """For callers other than the web server. Raises Denied(UNAUTHORIZED) if the token was handed over.
+    """Raise Denied(UNAUTHORIZED) if this machine token was handed over. Only the web server may use such a token.
 
-    Anybody can give a token the label of a link for uploads, so the leaver may know its secret.
+    Tokens behind links for uploads are handed over, and are recognized only by their label. The leaver could have given
+    that label to a token of their own, and would still know its secret.
     """
     async with connection(pool) as connected:
         if await connected.fetchval("select is_inherited from grants where id = $1", token):
@@ -99,8 +111,9 @@ async def refuse_inherited(pool: asyncpg.Pool, token: GrantId) -> None:
 
 _RECEIVER = "select id, disabled_at is null and suspended_at is null as is_able from users where name = $1"
 _NAMES = "select s.name from members m join spaces s on s.id = m.space_id where m.user_id = $1"
-# Nobody gives more than their own rights, so the leaver's grants pass only where the receiver could make them.
-# $3 begins with the personal space, where the grants of other members stay, too.
+# The grants that go on working. Nobody may give more than their own rights, so the leaver's grants are handed over only
+# in spaces where the receiver could make them. The first space in $3 is the leaver's personal one, where the grants of
+# other members stay, too.
 _KEPT = """
 select id, kind, given_by, to_user from grants g
 where ended_at is null and (until is null or until > clock_timestamp()) and (

@@ -42,11 +42,11 @@ class Invite(msgspec.Struct, frozen=True):
     state: State
     used_by: str
     to: str = ""  # the address, if it was mailed
-    team: str = ""  # that the new user joins
+    team: str = ""  # the team that the new user joins
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """The same for its recipient. ``by``: in words; "": the operator."""
+    """An invitation, for its recipient. ``by``: the name of its maker, for display; "": the operator."""
 
     by: str = ""
     team: str = ""
@@ -105,7 +105,7 @@ async def revoke(pool: asyncpg.Pool, caller: Caller, invite: int) -> None:
 
 
 async def drop_unsent(pool: asyncpg.Pool, invite: int) -> None:
-    """End an invitation whose mail has failed. The log names the server, because no user has decided this."""
+    """Revoke an invitation whose mail has failed. The log names no user, because no user has decided this."""
     async with transaction(pool) as connected:
         if await connected.fetchval(_REVOKE, invite):
             detail = f"{invite}, because its mail could not be sent"
@@ -120,7 +120,10 @@ async def kind_of(pool: asyncpg.Pool, secret: str) -> Literal["user", "admin"] |
 
 
 async def describe(pool: asyncpg.Pool, secret: str) -> Invitation:
-    """Nothing, unless it is open. It names a team only while it leads into that."""
+    """Describe an invitation to its recipient; all fields are empty unless it is open.
+
+    The team is named only while the invitation's maker owns it, because otherwise the new user would not join it.
+    """
     async with connection(pool) as connected:
         row = await connected.fetchrow(_DESCRIBE, hash_of(secret))
         if row is None:

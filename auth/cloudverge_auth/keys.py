@@ -24,7 +24,7 @@ def to_b64(data: bytes) -> str:
 
 
 def from_b64(text: str) -> bytes:
-    """The bytes of ``to_b64``; raises ValueError."""
+    """The inverse of ``to_b64``; raises ValueError."""
     try:
         return base64.b64decode(text + "=" * (-len(text) % 4), altchars=b"-_", validate=True)
     except binascii.Error as error:

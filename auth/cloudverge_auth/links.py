@@ -1,9 +1,9 @@
-"""Public links: with the secret (and the password, if there is one), any visitor may download a file, or a folder's.
+"""Public links: with the secret (and the password, if there is one), any visitor may download a file or a folder.
 
-The metaserver serves files, and the web server folders. Both ask auth for every request, with the join token.
- Attempts at a password are limited
-per link and address. A correct password is remembered for some minutes, as a keyed hash, because a video player sends
-many requests. One statement counts each download, so there are never more than permitted.
+The metaserver serves files, and the web server serves folders. Both ask auth for every request, with their tokens.
+Attempts at a password are limited per link and address. A correct password is remembered for some minutes, as a keyed
+hash, because a video player sends many requests. One statement checks the limit and counts a download, so simultaneous
+visitors cannot exceed the limit.
 
 A file that is shared with a user is opened like a link, but only for that user.
 """
@@ -67,7 +67,8 @@ class Links:
         self._pool, self.passwords = pool, passwords
         self._key = secrets.token_bytes(32)
         self._right: TTLCache[bytes, bool] = TTLCache(REMEMBERED_MAX, REMEMBERED_S)
-        self._checks: dict[tuple[str, str, str], asyncio.Task[bool]] = {}  # parallel requests share one
+        # Running checks of passwords. Simultaneous requests with one link, password and address share a check.
+        self._checks: dict[tuple[str, str, str], asyncio.Task[bool]] = {}
 
     async def make(
         self,
@@ -92,7 +93,10 @@ class Links:
         return link, secret
 
     async def follow(self, space: SpaceId, files: Iterable[tuple[int, int]]) -> None:
-        """For a metaserver without items: let links to replaced files open those that took their place: (old, new)."""
+        """Move links from replaced files to the files that took their place. ``files``: pairs of old and new inode.
+
+        Only metaservers of releases without items need this.
+        """
         old, new = zip(*files, strict=True)
         async with connection(self._pool) as connected:
             await connected.execute(_FOLLOW, space, old, new)
@@ -100,7 +104,7 @@ class Links:
     async def open(self, asked: Asked, *, may_be_used_up: bool = False) -> Opened:
         """What is behind the link; raises Refused(NOT_FOUND, BUSY), Denied(FORBIDDEN).
 
-        ``may_be_used_up``: for the last download, which has been counted and goes on.
+        ``may_be_used_up``: open it even if it has reached its limit of downloads, so that the last one can be resumed.
         """
         async with connection(self._pool) as connected:
             row = await connected.fetchrow(_FIND, hash_of(asked.secret), may_be_used_up)
@@ -134,7 +138,11 @@ class Links:
             raise Denied(Code.FORBIDDEN, "the password is wrong")
 
     async def _compare(self, link: int, known: str, asked: Asked) -> bool:
-        """Whether the password is right. Remembered ones count as attempts, too, or they could be guessed."""
+        """Whether the password is right.
+
+        The attempt is charged before the remembered passwords are looked at. Otherwise a remembered password could be
+        guessed without any limit.
+        """
         charges = loginrate.link_charges(link, asked.address)
         await loginrate.charge(self._pool, charges)
         mark = blake2b(f"{known}\0{asked.password}".encode(), key=self._key).digest()
@@ -174,7 +182,7 @@ _FIND_SHARED: Final = f"{_OPENED} where kind = 'file' and g.id = $1 and to_user 
 _FIND: Final = f"""{_OPENED}
 where kind = 'link' and secret_hash = $1 and ($2 or max_downloads is null or downloads < max_downloads)
 """
-# A folder that takes the place of an empty one was never shared.
+# Links to folders do not follow: a folder that replaces an empty shared one was never shared itself.
 _FOLLOW: Final = """
 update grants g set root = k.new, item = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
 where g.space_id = $1 and g.kind in ('link', 'file') and not g.is_folder and g.ended_at is null and g.root = k.old

@@ -5,6 +5,9 @@ the debt. An attempt that would raise it above ``burst`` intervals is refused, a
 are refunded. The subjects are an address, a user, and both together. So one attacker is stopped early, many slower
 ones late, and few requests from another address cannot lock out a user. An IPv6 network of 64 bits counts as one
 address, because an ordinary connection has all addresses of one.
+
+A *subject* is whatever has its own limit. For example, the subject "ann from 192.0.2.1" has PER_PAIR. Ten wrong
+passwords at once make a debt of 60 s. The eleventh attempt must wait 6 s, and so must each further one.
 """
 
 from collections.abc import Mapping, Sequence
@@ -45,9 +48,10 @@ PER_USER = Rate(burst=200, interval_s=3.0)
 SIGN_UPS_PER_ADDRESS = Rate(burst=100, interval_s=2.0)
 LOOKUPS_PER_USER = Rate(burst=30, interval_s=20.0)
 PATHS_PER_USER = Rate(burst=30, interval_s=600.0)
-REVOCATIONS_PER_USER = Rate(burst=50, interval_s=30.0)  # each ends the tickets of all users of some spaces
+# Each revocation ends the tickets of all users of some spaces.
+REVOCATIONS_PER_USER = Rate(burst=50, interval_s=30.0)
 PER_LINK = Rate(burst=200, interval_s=3.0)
-CODES_PER_USER = Rate(burst=10, interval_s=300.0)  # three of a million are right
+CODES_PER_USER = Rate(burst=10, interval_s=300.0)  # three of the million possible codes are valid at any time
 STEPS_PER_ADDRESS = Rate(burst=200, interval_s=1.0)
 RESETS_PER_ADDRESS = Rate(burst=20, interval_s=60.0)
 LINES_PER_USER = Rate(burst=20_000, interval_s=10.0)
@@ -68,7 +72,7 @@ def login_charges(user: str, address: str) -> list[Charge]:
 
 
 def account_charges(user: str, address: str) -> list[Charge]:
-    """The quiet charges of one login, which a user's name and e-mail address have in common."""
+    """The charges of one login that a user's name and e-mail address share. Pass them to ``charge`` as ``quiet``."""
     return [
         Charge(_subject("account pair", user, network_of(address)), PER_PAIR),
         Charge(_subject("account", user), PER_USER),
@@ -106,7 +110,10 @@ def step_charges(address: str) -> list[Charge]:
 
 
 def line_charges(user: int, action: str) -> list[Charge]:
-    """The charges of a line in a log. Each action has its own, so that giving rights cannot prevent ending them."""
+    """The charges of a line in the log of rights.
+
+    Each action has its own limit, so that a user who has given too many rights can still revoke them.
+    """
     return [Charge(_subject("line", str(user), action), LINES_PER_USER)]
 
 
@@ -134,11 +141,14 @@ def wait_of(rate: Rate, debt_s: float) -> float:
 
 
 async def charge(pool: asyncpg.Pool, charges: Sequence[Charge], quiet: Sequence[Charge] = ()) -> bool:
-    """Charge an attempt to all subjects. If one of them must wait, charge none and raise Refused(BUSY) with
-    ``retry_after_s``. Returns whether the subjects of ``quiet`` could be charged, too.
+    """Charge an attempt to all subjects of ``charges``.
+
+    If one of them must wait, charge none and raise Refused(BUSY) with ``retry_after_s``. The limits of ``quiet`` raise
+    nothing: the result tells whether they allowed the attempt, too.
     """
     async with database.connection(pool) as connection:
-        # Unsaved time that a power failure loses would become debt.
+        # Save the cluster clock first. Otherwise a power failure could set it back, and the lost time would add to each
+        # debt.
         await ClockKeeper("auth").check(connection)
         async with connection.transaction():
             await _charge_all(connection, charges)
@@ -146,7 +156,7 @@ async def charge(pool: asyncpg.Pool, charges: Sequence[Charge], quiet: Sequence[
 
 
 async def affords(connection: "PoolConnectionProxy", charges: Sequence[Charge]) -> bool:
-    """The same within an open transaction; returns whether the subjects were charged."""
+    """Like ``charge``, within an open transaction; returns False instead of raising if a subject must wait."""
     try:
         async with connection.transaction():
             await _charge_all(connection, charges)

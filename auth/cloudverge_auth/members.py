@@ -1,15 +1,15 @@
 """The members of a space: list, add, change the role, remove.
 
-Every space always has an owner. A member who is no longer owner or editor loses all grants, tokens and links that
-they have given there. If a role is reduced or removed, all tickets of the space become invalid in the same
-transaction. If a member leaves, so do those of the spaces that share folders with this team.
+Every space always has an owner. A member who is no longer owner or editor loses all grants, tokens and links that they
+have given there. If a role is reduced or removed, all tickets of the space become invalid in the same transaction. If a
+member leaves, so do the tickets of the spaces that share folders with this team.
 
-The space counts for the quota of one of its owners. If this owner leaves or gets a lower role, it counts for the
-owner with the longest membership. A new owner must first accept the role (``accept``). So no user can fill the quota
-of another one.
+The space counts for the quota of one of its owners. If this owner leaves or gets a lower role, it counts for the owner
+with the longest membership. A new owner must first accept the role (``accept``). Otherwise Ann could fill a team, make
+Bob an owner and leave, and her files would use up his quota.
 
-The groups of a space (``groups``) give rows, too, which ``follow_groups`` keeps right. A row that an owner has made or
-changed is left alone.
+Users can also be members through a group of the sign-in provider (``groups``). ``follow_groups`` adds, changes and
+removes these memberships. It leaves alone any membership that an owner has made or changed by hand.
 """
 
 from datetime import datetime
@@ -41,7 +41,7 @@ class Member(msgspec.Struct, frozen=True):
     role: Role
     since: datetime
     accepted: bool = True  # false: the space cannot count for the quota of this owner yet
-    group: str = ""  # that gives this role; "": an owner did
+    group: str = ""  # the group that gives this role; "": an owner gave it
     deleted: bool = False
 
 
@@ -69,7 +69,8 @@ async def list_members(pool: asyncpg.Pool, caller: Caller, space: SpaceId) -> li
 async def add(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str, role: Role) -> Member:
     """Add a member, for an owner; raises Refused(NOT_FOUND, EXISTS, BUSY)."""
     async with connection(pool) as connected:
-        await spaces.look(connected, caller, space, "owner")  # before the answer tells whether a name exists
+        # Check the caller's role first, so that only owners can learn here whether a user name exists.
+        await spaces.look(connected, caller, space, "owner")
     async with userlookup.looking_up(pool, caller), transaction(pool) as connected:
         user = await userlookup.find(connected, name)
         seen = await spaces.enter(connected, caller, space, "owner")
@@ -135,7 +136,7 @@ async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str) 
 
 
 async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: UserId | None = None) -> None:
-    """Give one user, or all, the rows that the groups of this locked space call for."""
+    """Make the memberships of a locked space agree with its groups, for one user or (None) for all."""
     for row in await connected.fetch(_DIFFERENCES, space, user):
         member, name, had, role, group = row["id"], row["name"], row["had"], row["role"], row["by_group"]
         if role is None:
@@ -152,7 +153,7 @@ async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: 
 
 
 async def follow_user(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """The same in all spaces, for a locked user whose groups may have changed."""
+    """Run ``follow_groups`` in all spaces, for a locked user whose groups may have changed."""
     for row in await connected.fetch(_LOCK_SPACES_OF, user):
         await follow_groups(connected, row["id"], user)
 
@@ -174,7 +175,7 @@ async def _drop(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) 
 
 
 async def heir_of(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> asyncpg.Record | None:
-    """The id and the name of the owner for whom the space can count without ``user``."""
+    """The id and the name of the owner for whose quota the space would count if ``user`` left; None: there is none."""
     return await connected.fetchrow(_HEIR, space, user)
 
 
@@ -195,11 +196,13 @@ async def _find(connected: "PoolConnectionProxy", seen: Entered, name: str) -> _
 async def _leave_owners(
     connected: "PoolConnectionProxy", caller: Caller, seen: Entered, found: _Found
 ) -> None:
-    """Before an owner leaves or gets another role: there must be another owner, for whose quota the space counts
-    then.
+    """Prepare for a member leaving or getting another role.
+
+    If the space counts for their quota, pass it to another owner. Raises Refused(NOT_PERMITTED) if the member is the
+    last owner.
     """
     if found.role != "owner" or not found.accepted:
-        return  # the space does not count for them
+        return  # the space cannot count for this member's quota
     heir = await heir_of(connected, seen.id, found.user)
     if heir is None or seen.kind == "personal":
         raise Refused(
@@ -261,7 +264,8 @@ where m.space_id = $1 and m.user_id = $2
 _ACCEPT = """
 update members set accepted = true where space_id = $1 and user_id = $2 and not accepted returning accepted
 """
-# Also those that ended with a deleted space, and would come back with it.
+# Ends the grants that a member has given. This includes grants that ended only because the space was deleted, since
+# restoring the space would revive them.
 _END_GIVEN = """
 update grants set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'membership'
 where space_id = $1 and given_by = $2 and (ended_at is null or end_reason = 'space')

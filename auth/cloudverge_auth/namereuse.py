@@ -1,7 +1,8 @@
-"""Frees the names of deleted users whose time to return has passed, and tells later accounts of a name apart.
+"""Frees the names of deleted users who can no longer be restored, and tells later users of a name apart.
 
-In auth, all rights refer to ids. But histories, the folders of mounts and the web server's state know users by name.
-So they use the *account*: the name, and for every later user of that name also ``~ID``.
+In auth, all rights refer to ids. But the history of files, the folders of mounts and the web server's state know users
+by name, and a new "ann" must not inherit anything from a deleted one. So these use the *account*: the plain name for
+its first user, and the name with ``~ID`` for every later one, such as ``ann~42``.
 """
 
 from typing import TYPE_CHECKING
@@ -27,12 +28,15 @@ async def purge_due(pool: asyncpg.Pool, name: str | None = None) -> None:
 
 
 async def tell_apart(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """Give a new user the suffix, if an earlier one had the name."""
+    """Give a new user's account the suffix ``~ID``, if an earlier user had the name."""
     await connected.execute(_SUFFIX, user)
 
 
 async def _purge(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """No epoch rises, because these rights have given no ticket since the deletion."""
+    """Free the name, and end the user's memberships and grants.
+
+    No epoch needs to rise, because these rights have given no ticket since the user was deleted.
+    """
     name = await connected.fetchval(_PURGE, user)
     if name is None:  # another server has done it
         return
@@ -63,7 +67,7 @@ where former_owner_id = $1 or id in (
     select space_id from members where user_id = $1 union select space_id from grants where $1 in (given_by, to_user)
 ) order by id for no key update
 """
-# Also those of deleted spaces, which would come back with the space.
+# This includes grants that ended only because their space was deleted, since restoring the space would revive them.
 _END_GRANTS = """
 update grants set ended_at = coalesce(ended_at, clock_timestamp()), end_reason = 'user'
 where $1 in (given_by, to_user) and (ended_at is null or end_reason = 'space')

@@ -22,7 +22,8 @@ from cloudverge_wire.database import connection
 if TYPE_CHECKING:
     from asyncpg.pool import PoolConnectionProxy
 
-MAX_KEPT: Final = 500  # for each user; all of them are listed, because reading the list marks all as read
+# The limit for each user. A listing must have all stored notices, because reading it marks all as read.
+MAX_KEPT: Final = 500
 LIFE: Final = timedelta(days=90)
 UPLOADS_GATHER: Final = timedelta(minutes=5)  # so that a folder of photos makes one message
 
@@ -61,9 +62,10 @@ _JOINED: Final = {
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """``name``: of the file, folder or space. ``root``: the folder of the uploads. ``by``: "" if no user did it.
+    """One notice, with the present names of what it refers to.
 
-    ``team``: the one with which a folder is shared.
+    ``name``: of the file, folder or space. ``root``: the folder of the uploads. ``by``: the user who caused it, or "".
+    ``team``: the team with which a folder is shared.
     """
 
     id: int
@@ -80,11 +82,14 @@ class Notice(msgspec.Struct, frozen=True):
     team: str
     is_handover: bool
     must_accept: bool
-    was_member: bool = False  # before this notice
+    was_member: bool = False  # the user was a member already before this notice
 
     @property
     def text(self) -> str:
-        """In English, because it is part of the API. The page and mails translate it."""
+        """The notice as a sentence.
+
+        It is in English, because it is part of the API; the page and mails translate it.
+        """
         who = person(self.by, self.by_display_name) or "An owner"
         return filled(
             self._wording(), {"who": who, "name": self.name, "team": self.team, "count": self.files}
@@ -110,42 +115,48 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
-    """Tell all who have got this grant."""
+    """Create a notice for each user who receives this grant."""
     await connected.execute(_OF_SHARE, timedelta(), grant)
 
 
 async def pass_on(connected: "PoolConnectionProxy", old: GrantId, new: GrantId) -> None:
-    """A grant replaces another one. The links in messages that were sent go on working."""
+    """Move the notices of a replaced grant to its successor, so that links in sent mails go on working."""
     await connected.execute("update notices set grant_id = $2 where grant_id = $1", old, new)
 
 
 async def of_member(
     connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
 ) -> None:
-    """Tell a new member or owner, unless that was their own doing. An earlier notice would read the same."""
+    """Create a notice for a new member or owner, unless that user made the change.
+
+    An earlier notice about this membership is deleted, because both would show the same text.
+    """
     await connected.execute(_FORGET_MEMBER, space, user)
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "member")
 
 
 async def of_handover(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId) -> None:
-    """The same for the new owner of a leaver's space."""
+    """Create a notice for the user who has received a space of a deleted user."""
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "handover")
 
 
 async def of_lost_address(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """Tell a user that a new password has removed the e-mail address. It is shown until there is one again."""
+    """Tell a user that a change of the password has removed the e-mail address. The notice stays until one is added."""
     await connected.execute(_OF_LOST_ADDRESS, user)
 
 
 async def of_upload(pool: asyncpg.Pool, token: str) -> None:
-    """Tell the maker of this machine token of one more file. Raises Denied(UNAUTHORIZED)."""
+    """Tell the maker of a link for uploads that a file has arrived. ``token``: the machine token behind that link.
+
+    Raises Denied(UNAUTHORIZED).
+    """
     async with connection(pool) as connected:
         if not await connected.fetchval(_OF_UPLOAD, UPLOADS_GATHER, hash_of(token)):
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
 
 async def visible(pool: asyncpg.Pool, user: UserId, only: list[int] | None = None) -> list[Notice]:
-    """The newest notices whose rights the user has now. ``only``: among those with these ids."""
+    """The user's newest notices, except those about rights that have ended. ``only``: the ids to choose from."""
     async with connection(pool) as connected:
         found = [Notice(**dict(row)) for row in await connected.fetch(_LIST, user, only)]
     if not any(each.by_display_name for each in found):
@@ -158,13 +169,13 @@ async def visible(pool: asyncpg.Pool, user: UserId, only: list[int] | None = Non
 
 
 async def count_unread(pool: asyncpg.Pool, user: UserId) -> int:
-    """At most MAX_KEPT."""
+    """The number of the user's unread notices, at most MAX_KEPT."""
     async with connection(pool) as connected:
         return min(MAX_KEPT, int(await connected.fetchval(_COUNT, user)))
 
 
 async def mark_read(pool: asyncpg.Pool, user: UserId, newest: int) -> None:
-    """The user has seen the notices up to this id, and needs no mail about them."""
+    """Mark the notices up to the id ``newest`` as read, and cancel their mails."""
     async with connection(pool) as connected:
         await connected.execute(_READ, user, newest)
 
@@ -174,7 +185,7 @@ async def sweep(connected: "PoolConnectionProxy") -> None:
     await connected.execute(_SWEEP, LIFE, MAX_KEPT)
 
 
-# For the user ``u``, after the delay $1.
+# When to mail a notice to the user ``u``: after the delay $1. Null if mail is off, or the user wants none.
 _MAIL_AT = "(select cluster_time() + $1::interval from emails e, mail_server where e.user_id = u.id and wants_notices)"
 _OF_SHARE = f"""
 insert into notices (user_id, kind, by_user, grant_id, mail_at)
@@ -198,7 +209,8 @@ from working_grants g join users u on u.id = g.given_by where g.secret_hash = $2
 on conflict (user_id, grant_id) where kind = 'upload' and not is_read and attempts = 0
 do update set files = n.files + 1, at = now(), mail_at = coalesce(n.mail_at, excluded.mail_at) returning true
 """  # noqa: S608  # our own text
-# Uploads outlast their link, so the membership decides about them.
+# The notices that the user $1 may see. Uploaded files outlast their link, so their notices are shown as long as the
+# user is a member of the space.
 _VISIBLE = """
 from notices n left join grants g on g.id = n.grant_id left join users b on b.id = n.by_user
 join spaces s on s.id = coalesce(n.space_id, g.space_id) and s.deleted_at is null

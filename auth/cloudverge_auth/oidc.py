@@ -35,8 +35,9 @@ ANSWER_BYTES_MAX: Final = 1024 * 1024
 LEEWAY_S: Final = 120
 GOOGLE: Final = "accounts.google.com"
 ENTRA: Final = ("login.microsoftonline.com", "sts.windows.net")
-SCOPES: Final = ("profile", "email", "groups", "offline_access")  # each if the provider knows it
-# Only asymmetric ones: with the others, all who know the client's secret could sign.
+# Each is requested only if the provider offers it.
+SCOPES: Final = ("profile", "email", "groups", "offline_access")
+# Only asymmetric algorithms: with a symmetric one, anybody who knows the client's secret could sign ID tokens.
 ALGORITHMS: Final = (
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "Ed25519",
 )  # fmt: skip
@@ -78,7 +79,7 @@ class Metadata(msgspec.Struct, frozen=True):
 
     @property
     def is_entra(self) -> bool:
-        """In any of Microsoft's clouds."""
+        """Whether the provider is Entra ID, in any of Microsoft's clouds."""
         return bool(self.msgraph_host) or urlsplit(self.issuer).hostname in ENTRA
 
 
@@ -87,7 +88,7 @@ def _fault(issuer: str, cause: str) -> Unavailable:
 
 
 def _shown(value: object) -> str:
-    """Words of the provider, for a message."""
+    """Text from the provider, cut short and reduced to printable ASCII for an error message."""
     return re.sub(r"[^ -~]", "?", str(value))[:200]
 
 
@@ -97,13 +98,13 @@ def _is_local(url: str) -> bool:
 
 @cache
 def _system_trust() -> ssl.SSLContext:
-    """A company's provider often has a certificate of the company's own authority."""
+    """Trust the system's CAs, because a company's provider often has a certificate from the company's own CA."""
     return ssl.create_default_context()
 
 
 @asynccontextmanager
 async def discover(settings: Settings) -> AsyncIterator["Provider"]:
-    """The provider, which has just answered."""
+    """Fetch and check the provider's description of itself, and yield a ``Provider`` for further requests."""
     try:
         is_local = _is_local(settings.issuer)
     except ValueError:
@@ -119,7 +120,7 @@ async def discover(settings: Settings) -> AsyncIterator["Provider"]:
 
 
 class _Line:
-    """Bounded requests for JSON objects."""
+    """Requests JSON objects from the provider, with limits on time and size."""
 
     def __init__(self, http: httpx.AsyncClient, issuer: str) -> None:
         self._http, self._issuer = http, issuer
@@ -181,13 +182,17 @@ class Provider:
         self._keys: KeySet | None = None
 
     def address(self, back: str, state: str, nonce: str, verifier: str, max_age_s: int) -> str:
-        """Where the browser goes. The provider asks for the password if its own sign-in is older than ``max_age_s``."""
+        """The URL at the provider to which the browser is sent. ``back``: the URL to which it returns.
+
+        The provider asks for the password again if its own sign-in is older than ``max_age_s``.
+        """
         settings, metadata = self._settings, self._metadata
         known = settings.only_scopes or [each for each in SCOPES if each in metadata.scopes_supported]
         scopes = list(dict.fromkeys(("openid", *known, *settings.scopes)))
         # Google has a parameter instead of the scope offline_access.
         is_google = metadata.is_google or bool(settings.domains)
-        # The standard and Google give refresh tokens only with this prompt. At Entra, it blocks ordinary users.
+        # Google, and providers that follow the standard, give refresh tokens only with prompt=consent. At Entra ID,
+        # that prompt blocks ordinary users.
         needs_consent = (is_google or "offline_access" in scopes) and not metadata.is_entra
         prompt = "consent" if settings.asks_consent and needs_consent else None
         return prepare_grant_uri(
@@ -204,7 +209,9 @@ class Provider:
         if set(ALGORITHMS).isdisjoint(metadata.id_token_signing_alg_values_supported) or not keys.get("keys"):
             advice = "choose a signing key (RSA or EC) for this client there"
             raise _fault(settings.issuer, f"does not sign its ID tokens with a public key: {advice}")
-        with suppress(Rejected):  # most providers check the client's secret before the code
+        # Test the client's secret with an invalid code. Most providers check the secret first, so a rejected code is
+        # the good outcome.
+        with suppress(Rejected):
             await self.redeem("a-test-of-the-client-secret", back, secrets.token_urlsafe(48))
         warnings = {
             "Entra ID checks the client's secret only at a real sign-in: try one now. Its groups are object ids, "
@@ -249,7 +256,10 @@ class Provider:
         raise _fault(settings.issuer, f"answered {said or status}: try again later, or tell an administrator")
 
     async def person(self, tokens: Tokens, *, nonce: str = "", subject: str = "") -> Person:
-        """The user of new tokens: of a sign-in with this ``nonce``, or of a refresh for this ``subject``."""
+        """The user to whom new tokens belong.
+
+        Pass the ``nonce`` after a sign-in, or the expected ``subject`` after a refresh.
+        """
         issuer = self._settings.issuer
         claims = await self._verified(tokens, nonce) if tokens.id_token or not subject else {"sub": subject}
         if subject and claims["sub"] != subject:
@@ -264,9 +274,8 @@ class Provider:
 
     async def _verified(self, tokens: Tokens, nonce: str) -> dict[str, Any]:
         settings = self._settings
-        issuers = (
-            [settings.issuer, GOOGLE] if self._metadata.is_google else [settings.issuer]
-        )  # it has both forms
+        # Google writes its issuer both with and without https://.
+        issuers = [settings.issuer, GOOGLE] if self._metadata.is_google else [settings.issuer]
         try:
             if self._keys is None:
                 self._keys = KeySet.import_key_set(await self._line.get(self._metadata.jwks_uri))  # type: ignore[arg-type]

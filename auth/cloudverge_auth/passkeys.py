@@ -1,6 +1,6 @@
-"""Passkeys (WebAuthn). One replaces password and code, because its authenticator must verify the user.
+"""Passkeys (WebAuthn). A passkey replaces both password and code, because its authenticator must verify the user.
 
-A passkey is bound to the host name of the page. Options and credentials are the JSON that browsers make and take. The
+A passkey is bound to the host name of the page. Options and credentials are JSON in the form that browsers use. The
 library is imported at its first use: it would add a quarter of a second to each start of a cluster.
 """
 
@@ -35,13 +35,19 @@ class Passkey(msgspec.Struct, frozen=True):
 
 
 class Challenge(msgspec.Struct, frozen=True):
-    """``user``: who adds a passkey; 0: somebody signs in."""
+    """What is stored with a challenge.
+
+    ``user``: the user who is adding a passkey; 0: the challenge is for a sign-in.
+    """
 
     user: int
 
 
 def origin_of(web_url: str) -> str:
-    """The address at which browsers allow passkeys for this page; "": nowhere. They need a name, and HTTPS."""
+    """The origin at which browsers allow passkeys for this page; "": none.
+
+    Browsers need HTTPS and a name, or localhost.
+    """
     parts = urlsplit(web_url)
     host = parts.hostname or ""
     try:
@@ -56,7 +62,7 @@ def origin_of(web_url: str) -> str:
 
 @contextmanager
 def _verifying(refusal: Code) -> Iterator[None]:
-    """The library lets errors of its parsers through."""
+    """Turn any exception into Denied, because the library also raises the various errors of its parsers."""
     try:
         yield
     except Exception as error:
@@ -78,7 +84,7 @@ class Passkeys:
         return urlsplit(self.origin).hostname or ""
 
     async def of_user(self, user: UserId) -> list[Passkey]:
-        """The oldest first."""
+        """The passkeys of a user, the oldest first."""
         async with connection(self._pool) as connected:
             return [Passkey(**dict(row)) for row in await connected.fetch(_LIST, user)]
 
@@ -105,7 +111,7 @@ class Passkeys:
         return webauthn.options_to_json(options)
 
     async def add(self, caller: Caller, name: str, challenge: str, credential: str) -> tuple[str, ...]:
-        """Keep the browser's answer; returns the recovery codes, if this is the first factor."""
+        """Verify and store a new passkey; returns the recovery codes, if this is the first factor."""
         import webauthn
 
         host = self._host
@@ -126,7 +132,7 @@ class Passkeys:
             return await factors.added(connected, caller, before, f"the passkey {name}")
 
     async def remove(self, caller: Caller, passkey: int) -> None:
-        """Raises Refused(NOT_FOUND, NOT_PERMITTED)."""
+        """Remove one of the caller's passkeys; raises Refused(NOT_FOUND, NOT_PERMITTED)."""
         async with factors.changing(self._pool, caller) as connected:
             name = await connected.fetchval(_REMOVE, caller.user, passkey)
             if name is None:
@@ -156,7 +162,8 @@ class Passkeys:
             answer = webauthn.helpers.parse_authentication_credential_json(credential)
         async with transaction(self._pool) as connected:
             user = await connected.fetchrow(_LOCK_OWNER, answer.raw_id)
-            # a separate statement, because it must see the changes for which the lock waited
+            # Read the key in a separate statement, which sees what other transactions committed while we waited for the
+            # lock.
             key = await connected.fetchrow("select * from passkeys where credential = $1", answer.raw_id)
             if user is None or key is None:
                 raise Denied(Code.UNAUTHORIZED, UNKNOWN)

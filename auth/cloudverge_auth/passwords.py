@@ -39,7 +39,7 @@ class Passwords:
         self._others: list[Passwords] = []
 
     def apart(self, threads: int) -> "Passwords":
-        """The same hashes with threads of their own, for callers that must not delay a sign-in."""
+        """Another ``Passwords`` with its own threads, so that passwords of links do not delay sign-ins."""
         other = Passwords(threads, self._hasher)
         other._dummy = self._dummy
         self._others.append(other)
@@ -54,7 +54,7 @@ class Passwords:
         return await self._run(lambda: self._hasher.hash(password))
 
     async def hash_new(self, password: str, user_name: str = "") -> str:
-        """The same for a password that somebody has just chosen; raises Refused(INVALID) if it is a common one."""
+        """Hash a password that somebody has just chosen; raises Refused(INVALID) if it is a common one."""
         if await self._run(lambda: is_common(password, user_name, read_list())):
             raise Refused(
                 Code.INVALID,
@@ -63,8 +63,9 @@ class Passwords:
         return await self.hash(password)
 
     async def check(self, known: str | None, password: str) -> bool:
-        """Whether ``password`` matches the hash ``known``. With None (unknown user), returns False after the same
-        time.
+        """Whether ``password`` matches the hash ``known``.
+
+        For an unknown user (None), a dummy hash is checked, so that the duration does not reveal who exists.
         """
         assert self._dummy, "prepare() comes first"
         right = await self._run(lambda: self._matches(known or self._dummy, password))

@@ -18,7 +18,7 @@ from cloudverge_wire.database import connection, transaction
 
 
 class SignUpDefaults(msgspec.Struct, frozen=True):
-    """The options of the server. ``invite``: an invitation of the operator that any number of users may use."""
+    """The server's options for sign-up. ``invite``: an invitation of the operator that any number of users may use."""
 
     policy: SignUp = "closed"
     invite: str = ""
@@ -35,7 +35,7 @@ async def sign_up_policy(pool: asyncpg.Pool, defaults: SignUpDefaults) -> SignUp
 
 
 async def decide(pool: asyncpg.Pool, caller: Caller, wanted: SignUp) -> None:
-    """An administrator changes the setting."""
+    """Store an administrator's choice of who may sign up."""
     async with transaction(pool) as connected:
         await connected.execute(_DECIDE, wanted)
         await audit.record(connected, caller, ACCOUNTS, "policy.sign_up", wanted)

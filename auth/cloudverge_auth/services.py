@@ -41,8 +41,9 @@ from cloudverge_wire.migrate import migrate
 
 PACKAGE, SCHEMA = "cloudverge_auth", "auth"
 SWEEP_S = 600.0
-# After a restore: servers may know higher epochs than the backup contains, and the provider may have refused users.
-# Mailed links may have been used, and notices may have been mailed.
+# Runs once after the database was restored from a backup. Epochs are raised, because servers may know higher ones than
+# the backup contains. All accounts of the sign-in provider are checked again, because it may have refused users since.
+# Mailed links and pending mails are dropped, because the links may have been used, and the mails sent.
 _RAISE_EPOCHS = f"""
 update spaces set membership_epoch = {raised("membership_epoch")}, epoch_raised_at = clock_timestamp();
 update sso_accounts set due_at = cluster_time();
@@ -79,16 +80,19 @@ class Services:
 
     @property
     def file_links_url(self) -> str:
-        """The beginning of new links to files. The web server has all previews, and finds a metaserver that answers."""
+        """The base URL of new links to files.
+
+        The web server is preferred to the metaserver, because it has all previews, and finds a metaserver that answers.
+        """
         return self.links_url or self.web_url or self.metaserver_url
 
     def metaserver_urls(self) -> list[str]:
-        """The configured one comes first."""
+        """The URLs of all known metaservers, the configured one first."""
         return [self.metaserver_url, *(each.url for each in self.further.listed())]
 
     @cached_property
     def file_items(self) -> FileItems:
-        """For these metaservers."""
+        """The object that asks the metaservers about shared files."""
         return FileItems(self.pool, self.metaserver_urls, self.join_token, self.ca_pem)
 
     @property
@@ -177,7 +181,11 @@ async def _prepare(pool: asyncpg.Pool, cluster_id: str, clock: ClockKeeper) -> C
 
 
 async def _catch_up(clock: ClockKeeper, connected: asyncpg.Connection) -> None:
-    """A new connection may lead to a database that has lost the unsaved time. No request may see that."""
+    """Bring the cluster clock up to date on each new connection, before a request uses it.
+
+    The database may have crashed and lost the clock's unsaved time (see ``clusterclock``). The request would then see a
+    clock that has gone back.
+    """
     if clock.history:  # before the first check, the schema may not exist
         clock.doubt()
         with suppress(asyncpg.PostgresError):  # a standby can still answer reads
@@ -187,9 +195,10 @@ async def _catch_up(clock: ClockKeeper, connected: asyncpg.Connection) -> None:
 async def _probe(
     clock: ClockKeeper, keys: SigningKeys, history: str, ended: asyncio.Event, connected: asyncpg.Connection
 ) -> None:
-    """One query moves the clock on, and shows whether the history has ended."""
+    """Move the cluster clock on, and set ``ended`` if the database has begun a new database history."""
     try:
-        # During a rotation, lost time would make a retired key valid again.
+        # While there are several keys, the clock must be saved: if a crash set it back, a retired key would be valid
+        # again.
         await clock.check(connected, may_rest=len(keys.ring.keys) == 1)
     except asyncpg.PostgresError as error:
         if not isinstance(error, AWAY):
@@ -242,7 +251,7 @@ def _read(path: Path) -> bytes:
 
 
 def _read_invite(path: Path | None) -> str:
-    """The operator may delete the file after its use, and the server must still start."""
+    """The administrator invitation, or "". A missing file is no error, because the operator may delete it after use."""
     if path is None or path.exists():
         return _secret(path, "administrator invitation")
     log.info("the file with the administrator invitation does not exist", path=str(path))

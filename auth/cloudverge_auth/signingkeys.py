@@ -1,12 +1,17 @@
 """Auth's signing keys: stored in the database, kept in memory, replaced without an interruption.
 
-All auth servers of a cluster sign with the same key: the newest one that is already in use. A new key is published
-``PUBLISH_AHEAD_S`` before its first use. This is longer than the interval at which servers fetch the keys. An old key
-stays published until the last token that it signed has expired. While the database is away, the keys in memory are
-used.
+If one server refused what another has just signed, a device would take that for the end of its sign-in. So each key
+goes through these states, on all auth servers alike:
 
-``replace`` takes the same steps within seconds, and deletes the old keys. Without the steps, one server would refuse
-what another one has just signed, and a device would take that for the end of its sign-in.
+1. Waiting: it is published, but signs nothing for PUBLISH_AHEAD_S. This is longer than the interval at which other
+   servers fetch the keys.
+2. Signing: all auth servers of the cluster sign with it.
+3. Retired: its successor signs. It stays published until the last token that it signed has expired (RETIRED_FOR).
+
+For example, ``rotate`` publishes key B at 12:00. Key A signs until 12:03, and stays published until 12:19. ``replace``
+takes the same steps within seconds, and then deletes the old keys.
+
+While the database is away, the keys in memory are used.
 """
 
 import asyncio
@@ -27,7 +32,8 @@ from cloudverge_wire.migrate import locked
 
 PUBLISH_AHEAD_S = 180
 RELOAD_S = 0.5
-HURRIED_STEP_S = 2 * RELOAD_S  # every server has loaded the keys since the step before
+# One step of ``replace``. Within this time, every auth server has reloaded the keys.
+HURRIED_STEP_S = 2 * RELOAD_S
 LOOK_AT_AGE_S = 60.0
 RETIRED_FOR = timedelta(seconds=ACCESS_LIFE_S + 60)
 
@@ -35,7 +41,10 @@ log = structlog.get_logger("cloudverge.auth")
 
 
 class KeyIds(NamedTuple):
-    """``newest`` changes with each rotation, ``oldest`` only with ``replace``. Metaservers then do the same."""
+    """The ids of auth's keys. Metaservers watch them, to rotate or replace their own keys when auth does.
+
+    ``newest`` changes with each rotation, ``oldest`` only with ``replace``.
+    """
 
     oldest: str
     newest: str
@@ -49,7 +58,8 @@ class SigningKeys:
         self._pool = pool
         self._signer: SigningKey | None = None
         self._ring = KeyRing({})
-        self._loading = asyncio.Lock()  # a late answer must not bring a deleted key back
+        # Loads run one at a time, or the late result of an older load could bring back a deleted key.
+        self._loading = asyncio.Lock()
 
     @property
     def signer(self) -> SigningKey:
@@ -77,7 +87,8 @@ class SigningKeys:
             return
         keys = [(SigningKey.from_bytes(row["private"]), row["signs"]) for row in rows]
         self._ring = KeyRing({key.kid: key.private.public_key() for key, _ in keys})
-        # If the clock moves on within a rotation, no key is in use. One that is not published would sign everybody out.
+        # If the clock advances between the statements of a rotation, there is a short time in which no key signs. The
+        # fallback must be a published key, because tokens of any other would be refused, which signs everybody out.
         fallback = (
             self._signer if self._signer is not None and self._signer.kid in self._ring else keys[-1][0]
         )
@@ -127,12 +138,15 @@ class SigningKeys:
         return fresh.kid
 
     async def _save_clock(self) -> None:
-        """Otherwise a power failure could leave the start of a new key hours ahead."""
+        """Save the cluster clock.
+
+        Otherwise a power failure could set it back by hours, and a new key would wait that long.
+        """
         async with connection(self._pool) as connected:
             await ClockKeeper("auth").check(connected)
 
     async def ids(self) -> KeyIds:
-        """From the database, so that all servers give the same answer."""
+        """The ids of the keys. They are read from the database, so that all servers give the same answer."""
         async with connection(self._pool) as connected:
             rows = await connected.fetch(_IDS, RETIRED_FOR)
         return KeyIds(rows[0]["kid"], rows[-1]["kid"], [row["kid"] for row in rows if row["is_published"]])
@@ -191,7 +205,8 @@ _IDS = """
 select kid, retired_at is null or retired_at > auth.cluster_time() - $1::interval as is_published
 from signing_keys order by created_at, kid
 """
-# Earlier releases stored dates here. A key of a date that was far ahead would stop all rotation until then.
+# Earlier releases stored dates in these columns, instead of cluster time. A key made while the date was far ahead would
+# stop all rotation until that date, so its times are moved to the present.
 _BRING_FORWARD = """
 update auth.signing_keys set created_at = least(created_at, t.now), signs_from = least(signs_from, t.now),
     retired_at = case when retired_at > t.now then t.now else retired_at end

@@ -1,17 +1,22 @@
-"""Sign-ins: each is a family of refresh tokens that replace each other.
+"""Sign-ins: each is a *family* of refresh tokens that replace each other. Only their hashes are stored.
 
-A refresh token works once and gives the next one. If one is used twice, two parties have it, and auth cannot know
-which one is the thief. So the family ends, and with it every access token of this sign-in. Only hashes are stored.
+A refresh token works once and gives the next one. For example, Ann's laptop exchanges token 1 for token 2. If a thief
+later sends a copy of token 1, auth sees that two parties have it, but cannot know which is the thief. So the family
+ends, and with it every access token of this sign-in.
 
-If the answer with the next token is lost, the client would be signed out. Therefore it may choose the next token
-itself and store it before the request. A client that sends both again, the used one and the chosen one, is accepted
-if the chosen one is still unused. A thief with the first token does not know the second one.
+If the answer with token 2 were lost, the laptop would be signed out. Therefore it may choose token 2 itself, and store
+it before the request. A request that repeats both tokens is accepted while token 2 is unused. A thief with token 1 does
+not know token 2.
 
 Replacing a token writes to the disks of both sides. So until the next full hour, a client that shows both its access
-token and its unused refresh token gets a new access token without that. A thief with one of the two gains nothing.
+token and its unused refresh token gets a new access token without a replacement (``prolong``). A thief with only one of
+the two gains nothing from this.
 
 A database that was restored from a backup lacks the tokens that were given out since. For this case, each sign-in also
-has a spare token, which works only if the database was restored after the token was made.
+has a *spare token*, which works only if the database was restored after the token was made.
+
+Dangerous changes need a *recent* sign-in: the user must have shown a password or the like in the last five minutes. The
+code calls this a *proof*, and stores its time in ``proved_at``. A refresh is no proof.
 
 Code that begins or ends sign-ins of a user must first lock the user's row (``lock_user``). So a sign-in that was
 checked before a change of the password cannot begin after it.
@@ -47,10 +52,10 @@ if TYPE_CHECKING:
 REFRESH_LIFE = timedelta(days=30)
 SPARE_LIFE = timedelta(days=3650)
 MAX_FAMILIES = 16  # of one device; the oldest ends when one more begins
-MAX_DEVICES = 500  # of one user, that are signed in
+MAX_DEVICES = 500  # signed-in devices of one user
 MAX_REFRESH_CHARS = 128
 REFRESH_BYTES = 32
-REFRESH_CHARS = 43  # of so many bytes in base64
+REFRESH_CHARS = 43  # the length of REFRESH_BYTES in base64
 
 log = structlog.get_logger("cloudverge.auth")
 
@@ -61,7 +66,7 @@ class Caller(Actor, frozen=True):
     family: int
     admin: bool
     account: str
-    is_proved: bool = False  # by a sign-in in the last five minutes
+    is_proved: bool = False  # the user has signed in within the last five minutes
 
     @property
     def sign_in(self) -> int:
@@ -79,8 +84,9 @@ class SignIn(msgspec.Struct, frozen=True):
     family: int
     refresh_token: str
     spare_token: str = ""
-    user_name: str = ""  # of a new sign-in
-    recovery_codes: tuple[str, ...] = ()  # if it has set up the user's first second factor
+    user_name: str = ""  # set only for a new sign-in
+    # Set only if this sign-in has set up the user's first second factor.
+    recovery_codes: tuple[str, ...] = ()
 
 
 def _unauthorized() -> Denied:
@@ -88,12 +94,12 @@ def _unauthorized() -> Denied:
 
 
 async def lock_user(connected: "PoolConnectionProxy", user: UserId) -> None:
-    """Until the transaction ends, no other one can begin or end sign-ins of this user."""
+    """Lock the user's row. Until this transaction ends, no other can begin or end sign-ins of this user."""
     await connected.execute("select 1 from users where id = $1 for no key update", user)
 
 
 async def lock_caller(connected: "PoolConnectionProxy", caller: Caller) -> datetime:
-    """The same; returns the time of the caller's proof. Raises Denied if the sign-in has ended since its check."""
+    """Lock the caller's row, and return ``proved_at``. Raises Denied if the sign-in has ended since the token check."""
     await lock_user(connected, caller.user)
     row = await connected.fetchrow(ALIVE, caller.family)
     if row is None:
@@ -114,9 +120,10 @@ def not_recent() -> Denied:
 
 
 async def take_proof(pool: asyncpg.Pool, caller: Caller, fresh: Caller) -> None:
-    """Give the caller the proof of a new sign-in of the same device, and end that one. Raises Denied.
+    """Make the caller's sign-in as recent as ``fresh``, a new sign-in of the same device, and end ``fresh``.
 
-    The device keeps its own sign-in, because only that one is in the backups.
+    The device stays with its old sign-in, because existing backups lack the new one, and a restore would sign the
+    device out. Raises Denied.
     """
     if fresh.device != caller.device or fresh.family == caller.family:
         raise Denied(Code.FORBIDDEN, "this is no other sign-in of this device: sign in again")
@@ -165,7 +172,7 @@ async def _keep(connected: "PoolConnectionProxy", family: int, token: str, prior
 
 
 async def _new_spare(connected: "PoolConnectionProxy", family: int) -> str:
-    """A spare token in the place of the old one."""
+    """Create a spare token for a sign-in, and delete its unused old one."""
     token = secrets.token_urlsafe(REFRESH_BYTES)
     await connected.execute(
         "delete from refresh_tokens where family_id = $1 and spare and used_at is null", family
@@ -186,7 +193,7 @@ async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: 
         renewed = await _refresh(connected, hash_of(token), chosen)
         end = None if renewed else await connected.fetchrow(_END, [hash_of(token), hash_of(chosen)])
         if end and end["is_suspended"] and not (end["end_reason"] or end["is_revoked"] or end["is_disabled"]):
-            # raised inside the transaction, so that the token works again after the suspension
+            # Raising here rolls back the use of the token, so that it works again after the suspension.
             raise Denied(Code.UNAUTHORIZED, f"{SUSPENDED}: sign in on the page, or with cv login --browser")
     if end and end["purge_from"] and (explain or end["is_revoked"]):
         until = f", and can restore it until {end['purge_from']:%Y-%m-%d %H:%M} UTC"
@@ -226,7 +233,11 @@ async def _refresh(connected: "PoolConnectionProxy", hashed: bytes, chosen: str)
 
 
 async def prolong(pool: asyncpg.Pool, caller: Caller, token: str) -> SignIn:
-    """The caller's sign-in as it is. Raises Denied(FORBIDDEN) if ``token`` must go to ``refresh`` instead."""
+    """Return the caller's sign-in for a new access token, without using up the refresh token ``token``.
+
+    Raises Denied(FORBIDDEN) unless ``token`` is unused and from the present hour. The client must then call
+    ``refresh``.
+    """
     async with connection(pool) as connected:
         if not await connected.fetchval(_IS_YOUNG, hash_of(token), caller.family):
             raise Denied(Code.FORBIDDEN, "this refresh token must be exchanged: use /v1/refresh")
@@ -264,9 +275,10 @@ async def end_others(connected: "PoolConnectionProxy", user: UserId, spared: int
 
 
 async def sweep_tokens(connected: "PoolConnectionProxy") -> None:
-    """Delete expired tokens, but remember the last one of each sign-in.
+    """Delete expired tokens. The last one of each sign-in is remembered, so ``refresh`` can still say why it has ended.
 
-    Their age counts by the cluster clock, so they work again when a wrong date is corrected.
+    Their age counts by the cluster clock. So tokens that only look expired under a wrong date are not deleted, and work
+    again when the date is corrected.
     """
     await connected.execute(_SWEEP)
     await connected.execute(
@@ -285,7 +297,7 @@ async def caller_of(pool: asyncpg.Pool, access: Access) -> Caller:
 
 
 async def caller_of_family(pool: asyncpg.Pool, family: int) -> Caller:
-    """The same for the number of a sign-in."""
+    """Like ``caller_of``, for the id of a sign-in."""
     async with connection(pool) as connected:
         row = await connected.fetchrow(ALIVE, family)
     if row is None:
@@ -325,7 +337,8 @@ where hash = $1 and used_at is null and expires_at > now()
 returning family_id
 """
 
-# The hour is the same for all devices, so that their writes come together.
+# Tokens must be exchanged at each full hour, instead of an hour after they were made, so that the writes of all devices
+# come together.
 _IS_YOUNG = """
 select true from refresh_tokens
 where hash = $1 and family_id = $2 and used_at is null and not spare and expires_at > now()

@@ -36,7 +36,10 @@ class Quota(msgspec.Struct, frozen=True):
     inodes: int = 0
 
     def lowered_to(self, wanted_bytes: int) -> "Quota":
-        """The quota that a user has chosen; 0: this one. Raises NoRoom(QUOTA), because only administrators raise it."""
+        """This quota, reduced to the bytes that a user has chosen (0: unchanged).
+
+        Raises NoRoom(QUOTA) if the user wants more, because only administrators may raise a quota.
+        """
         if 0 < self.bytes < wanted_bytes:
             raise NoRoom(
                 Code.QUOTA,
@@ -136,9 +139,9 @@ async def look(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId,
 
 
 async def enter(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *roles: Role) -> Entered:
-    """The same with the space locked: its roles and grants do not change until the transaction ends."""
+    """Like ``look``, and lock the space: its roles and grants do not change until the transaction ends."""
     await connected.execute("select 1 from spaces where id = $1 for no key update", space)
-    # a separate statement, because it must see the changes for which the lock waited
+    # Read the role in a separate statement, which sees what other transactions committed while we waited for the lock.
     return await look(connected, caller, space, *roles)
 
 
@@ -186,7 +189,10 @@ async def delete_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId, *, now
 
 
 async def update_clock(pool: asyncpg.Pool) -> None:
-    """Before a deadline is stored: the cluster clock is behind for a moment after the database was away."""
+    """Bring the cluster clock up to date. Call this before storing a deadline.
+
+    The clock is behind for a moment after the database was away, and a deadline based on it would come too early.
+    """
     async with connection(pool) as connected:
         await ClockKeeper("auth").check(connected)
 
@@ -221,7 +227,8 @@ async def restore_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId) -> st
             raise absent()
         if await connected.fetchval(_TAKE_OVER, space, caller.user):
             owner = caller.user
-            await epochs.raise_space(connected, space)  # so the metaserver learns of the owner
+            # Raise the epoch, because the list of raised epochs tells the metaserver of the new owner.
+            await epochs.raise_space(connected, space)
             await audit.record(connected, caller, space, "space.owner", f"counts for {caller.user_name} now")
         taken = await _names_of(connected, owner)
         name = found["name"] if found["name"] not in taken else f"{found['name'][:40]} (restored, {space})"
@@ -261,7 +268,8 @@ where m.user_id = $1 and s.deleted_at is null
 -- nobody can take the place of a team by a space with its name.
 order by s.owner_id <> $1, s.owner_id = $1 and s.kind <> 'personal', case when s.owner_id <> $1 then m.since end, s.id
 """
-# Naming locks the user, which is a write, and each mount asks once a minute.
+# Calls name_shares only if some share lacks a name. That function locks the user's row, which writes to the disk, and
+# each mount asks once a minute.
 _NAME_NEW_SHARES = """
 select name_shares($1, false) where exists (
     select s.id, 0 from members m join spaces s on s.id = m.space_id

@@ -2,6 +2,11 @@
 
 An account is found by issuer and subject, never by a name or an e-mail address, which users can often choose at the
 provider. The state of a sign-in works once, and only together with a secret in a cookie of the browser that began it.
+
+For example, Ann's browser calls ``begin``, and gets a cookie and the provider's URL. She signs in there, and comes back
+with a code. ``finish`` exchanges the code for her *subject*, which is her permanent id at the provider, and for her
+groups. Her first sign-in creates her account. If she began while signed in with a password, that account is *linked* to
+the subject instead, and loses its password.
 """
 
 import secrets
@@ -29,16 +34,19 @@ if TYPE_CHECKING:
 
 BACK: Final = "/sign-in/sso/back"  # on the page
 REFRESH_EVERY: Final = timedelta(hours=1)
-FRESH_S: Final = 120  # of the provider's own sign-in, for a proof
-ANY_AGE_S: Final = 365 * 24 * 3600  # asking for some age makes the provider tell the true one
+# For a recent sign-in here, the user's sign-in at the provider may be at most this old.
+FRESH_S: Final = 120
+# Sent as max_age where any age will do, because that parameter makes the provider tell the time of its sign-in.
+ANY_AGE_S: Final = 365 * 24 * 3600
 
 log = structlog.get_logger("cloudverge.auth")
 
 
 class Flow(msgspec.Struct, frozen=True):
-    """A browser that is at the provider.
+    """What auth remembers of a sign-in while the browser is at the provider.
 
-    ``linker``: the sign-in whose account will be linked; 0: none. ``is_separate``: a taken name gets a number.
+    ``linker``: the id of the sign-in whose account will be linked; 0: none. ``is_separate``: if the user name is taken,
+    create an account with a numbered name.
     """
 
     issuer: str
@@ -49,14 +57,14 @@ class Flow(msgspec.Struct, frozen=True):
 
 
 def provider_of(settings: Settings) -> AbstractAsyncContextManager["Provider"]:
-    """See ``oidc.discover``. Clusters without a provider never pay for the import of its libraries."""
+    """Call ``oidc.discover``. It is imported here, so that clusters without a provider never load its libraries."""
     from cloudverge_auth.oidc import discover
 
     return discover(settings)
 
 
 class Sso:
-    """``web_url``: the address of the page, to which the provider sends browsers back."""
+    """Sets the provider, and signs its users in. ``web_url``: the page to which the provider sends browsers back."""
 
     def __init__(self, pool: asyncpg.Pool, accounts: Accounts, web_url: str) -> None:
         self._pool, self._accounts = pool, accounts
@@ -72,9 +80,8 @@ class Sso:
             warnings = await provider.check(self.back)
         async with transaction(self._pool) as connected:
             await connected.execute(_SET, msgspec.json.encode(settings).decode())
-            await connected.execute(
-                "update sso_accounts set due_at = cluster_time()"
-            )  # other groups may be allowed now
+            # Check all accounts again, because the allowed groups may have changed.
+            await connected.execute("update sso_accounts set due_at = cluster_time()")
             allowed = ", ".join((*settings.allowed, *settings.domains)) or "all its users"
             await audit.record(connected, caller, ACCOUNTS, "sso.set", f"{settings.issuer}, for {allowed}")
         return warnings
@@ -89,7 +96,10 @@ class Sso:
     async def begin(
         self, address: str, *, is_proof: bool = False, is_separate: bool = False, linker: Caller | None = None
     ) -> tuple[str, str]:
-        """The address at the provider, and the secret for the cookie. Raises Refused, Denied, Unavailable."""
+        """Begin a sign-in; returns the provider's URL for the browser, and the secret for its cookie.
+
+        Raises Refused, Denied, Unavailable.
+        """
         settings = await ssosettings.needed(self._pool)
         if linker is not None:
             async with transaction(self._pool) as connected:
@@ -120,7 +130,9 @@ class Sso:
             person = await provider.person(tokens, nonce=flow.nonce)
         await self._admit(settings, person)
         linker = await signins.caller_of_family(self._pool, flow.linker) if flow.linker else None
-        await namereuse.purge_due(self._pool)  # the sweep may be minutes away
+        # A deleted user whose time has passed may still have the name, because the periodic sweep runs only every ten
+        # minutes.
+        await namereuse.purge_due(self._pool)
         try:
             async with transaction(self._pool) as connected:
                 kept = tokens.refresh_token or ""
@@ -131,12 +143,16 @@ class Sso:
             ) from None
 
     async def _admit(self, settings: Settings, person: Person) -> None:
-        """Raises Denied. With unknown groups, those of the last confirmation count, until it is too old."""
+        """Raise Denied unless the person's domain and groups are allowed.
+
+        If the provider has left the groups unknown, the stored groups count, unless the account is suspended.
+        """
         async with connection(self._pool) as connected:
             last = await connected.fetchrow(_LAST, settings.issuer, person.subject) if person.doubt else None
             groups = tuple(last["groups"]) if last and not last["is_suspended"] else person.groups
             if settings.has_domain_of(person) and settings.allows(groups):
-                if last and last["is_suspended"]:  # it returns without the rights from its old groups
+                # The suspended user is admitted again, but without the rights from the old groups.
+                if last and last["is_suspended"]:
                     await connected.execute(_NO_GROUPS, settings.issuer, person.subject)
                 return
             # The next refresh suspends an existing account.
@@ -205,7 +221,10 @@ async def _lock_account(
 
 
 async def _check_linkable(connected: "PoolConnectionProxy", caller: Caller) -> None:
-    """Locks the caller and all administrators, so that two of them cannot give up their passwords at once."""
+    """Raise Refused unless the caller's account may switch to single sign-on.
+
+    All administrators are locked, so that the last two with passwords cannot give them up at the same time.
+    """
     locked = await connected.fetch(_LOCK_ADMINISTRATORS, caller.user)
     await signins.lock_caller(connected, caller)
     if (await factors.of_user(connected, caller.user)).has_sso:
@@ -219,7 +238,11 @@ async def _check_linkable(connected: "PoolConnectionProxy", caller: Caller) -> N
 
 
 async def _free_name(connected: "PoolConnectionProxy", flow: Flow, wanted: str) -> str:
-    """A holder of the name who is not of this provider may be the same person, who expects to see their files."""
+    """A free name for a new account: ``wanted``, or that name with a number.
+
+    If an account that is not of this provider has the name, it may belong to the same person, who expects to see their
+    files. So this raises Refused(EXISTS), unless the person has asked for a separate account.
+    """
     name, number = wanted, 1
     while holder := await connected.fetchrow(_HOLDER, name):
         if name == wanted and holder["issuer"] != flow.issuer and not flow.is_separate:

@@ -1,8 +1,12 @@
-"""Asks the provider about each of its users every hour, and follows what it says.
+"""Asks the sign-in provider about each of its users every hour, so that users who have left it lose their access.
 
 A refusal suspends all devices of the user, and so do seven days without a confirmation. A provider that is away or
 misconfigured, or leaves the groups unknown, changes nothing until then, and is asked again every few minutes.
-Any number of servers may run this: each claims the accounts that it asks for.
+
+For example, Bob's company disables him at its provider. Within an hour, the provider refuses his refresh token, and his
+desktop gets no more tickets. If the company enables him again, his next sign-in there ends the suspension.
+
+Any number of servers may run this. Each first claims the accounts that it will ask about, for one minute.
 """
 
 import asyncio
@@ -25,7 +29,8 @@ if TYPE_CHECKING:
     from cloudverge_auth.oidc import Provider
 
 TRUSTED_FOR: Final = timedelta(days=7)
-RETRY_AFTER: Final = timedelta(minutes=3)  # refresh tokens of Authelia last 90 minutes
+# Retries come soon, because the refresh tokens of the provider Authelia last only 90 minutes.
+RETRY_AFTER: Final = timedelta(minutes=3)
 LOOK_EVERY_S: Final = 30.0
 AT_ONCE: Final = 4
 
@@ -43,7 +48,11 @@ class Linked(msgspec.Struct, frozen=True):
 
 
 class _Claimed(msgspec.Struct, frozen=True):
-    """``confirmed_at`` changes with a sign-in, whose newer facts then stay."""
+    """An account that this server has claimed for a refresh.
+
+    The result is stored only if ``confirmed_at`` is unchanged, so that it cannot overwrite what a sign-in has stored
+    since.
+    """
 
     user_id: UserId
     name: str
@@ -62,7 +71,7 @@ async def list_linked(pool: asyncpg.Pool, name: str | None = None) -> list[Linke
 
 
 async def keep_fresh(pool: asyncpg.Pool) -> None:
-    """Runs until cancelled."""
+    """Refresh the accounts that are due, until cancelled."""
     while True:
         await asyncio.sleep(LOOK_EVERY_S)
         try:
@@ -112,7 +121,7 @@ async def refresh_due(pool: asyncpg.Pool, name: str | None = None) -> bool:
 
 
 async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", account: _Claimed) -> None:
-    """Raises Denied if the user may not stay."""
+    """Ask the provider about one account, and store its groups. Raises Denied if the user must be suspended."""
     if account.issuer != settings.issuer:
         raise Unavailable(Code.UNAVAILABLE, f"the account belongs to the earlier provider {account.issuer}")
     if not account.refresh_token:
@@ -120,13 +129,16 @@ async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", acc
         raise Unavailable(Code.UNAVAILABLE, f"the provider gave no refresh token: {advice}")
     try:
         tokens = await provider.refresh(account.refresh_token)
-    except Denied:  # or it would suspend the user again after a sign-in that brings no new one
+    # Forget the refused token. Otherwise it would suspend the user again after a sign-in that brings no new one.
+    except Denied:
         await _keep(pool, account, "")
         raise
-    if tokens.refresh_token:  # first, because the old one may be used up
+    # Store the new token before anything else can fail, because the old one may be used up.
+    if tokens.refresh_token:
         await _keep(pool, account, tokens.refresh_token)
     person = await provider.person(tokens, subject=account.subject)
-    # Without any rule or right that depends on groups, they may stay unknown. AD FS never gives details in userinfo.
+    # Unknown groups do no harm if no rule or right depends on groups. That case must pass, because Microsoft's AD FS
+    # never gives details in userinfo.
     is_harmless = not settings.allowed and not account.groups and settings.has_domain_of(person)
     if person.doubt and not is_harmless:
         raise Unavailable(Code.UNAVAILABLE, person.doubt)
@@ -171,7 +183,7 @@ select u.name as user, a.groups, date_of(a.confirmed_at) as confirmed_at,
     u.suspended_at is not null as suspended, a.trouble
 from sso_accounts a join users u on u.id = a.user_id where $1::text is null or u.name = $1 order by u.name
 """
-# Disabled users are asked for, too: they must not come back with the groups of the past.
+# Disabled users are refreshed, too. Otherwise they would have outdated groups when they are enabled again.
 _CLAIM = """
 with due as (
     select a.user_id, u.name from sso_accounts a join users u on u.id = a.user_id

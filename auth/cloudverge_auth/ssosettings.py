@@ -14,7 +14,7 @@ from cloudverge_wire.database import connection
 
 GROUP_NAME: Final = r"[^\x00-\x1f\x7f-\x9f\ud800-\udfff]{1,255}"
 MAX_GROUPS: Final = 5000  # of one user
-# What a provider can say about a token without having found its user.
+# Claims that describe only the token. An answer with no others suggests that the provider has not found the user.
 _OF_TOKENS: Final = frozenset((
     "sub", "iss", "aud", "azp", "exp", "iat", "nbf", "jti", "rat", "auth_time", "nonce", "acr", "amr", "sid", "at_hash",
     "c_hash", "s_hash", "scope", "scp", "client_id", "updated_at",
@@ -27,17 +27,17 @@ NO_DETAILS: Final = "the provider gave no details of the user: check its directo
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """``allowed``: the groups whose users may sign in; none: all users of the provider."""
+    """The settings for the provider. ``allowed``: the groups whose users may sign in; empty: all of its users."""
 
     issuer: str
     client_id: str
     secret: str
     allowed: tuple[str, ...]
     groups_claim: str = "groups"
-    scopes: tuple[str, ...] = ()  # in addition to the usual ones
+    scopes: tuple[str, ...] = ()  # scopes to request in addition to the usual ones
     asks_consent: bool = True
-    only_scopes: tuple[str, ...] = ()  # in the place of the usual ones
-    domains: tuple[str, ...] = ()  # of Google Workspace; none: any
+    only_scopes: tuple[str, ...] = ()  # scopes to request instead of the usual ones
+    domains: tuple[str, ...] = ()  # the allowed domains of Google Workspace; empty: any
 
     def __repr__(self) -> str:
         return f"Settings({self.issuer!r})"
@@ -47,12 +47,19 @@ class Settings(msgspec.Struct, frozen=True):
         return not self.allowed or not set(self.allowed).isdisjoint(groups)
 
     def has_domain_of(self, person: "Person") -> bool:
-        """Only the claim ``hd`` proves that: anybody can make a Google account with any e-mail address."""
+        """Whether the person is of an allowed domain.
+
+        Only the claim ``hd`` proves that, because anybody can make a Google account with any e-mail address.
+        """
         return not self.domains or person.domain in self.domains
 
 
 class Person(msgspec.Struct, frozen=True):
-    """What the provider says. ``name``: a wish for a new account. ``proved_at``: None if it does not say."""
+    """What the provider says about a user.
+
+    ``name``: the preferred name for a new account. ``proved_at``: when the user signed in there; None if it does not
+    say.
+    """
 
     subject: str
     name: str
@@ -65,7 +72,10 @@ class Person(msgspec.Struct, frozen=True):
 def person_of(
     claims: Mapping[str, Any], groups_claim: str, userinfo: Mapping[str, Any] | None = None
 ) -> Person:
-    """From verified claims, which include ``userinfo``. In a complete answer, a missing claim means no groups."""
+    """Make a ``Person`` from verified claims, into which ``userinfo`` has been merged.
+
+    A missing claim for groups means that the user has none, unless the answer looks incomplete (``_doubt_of``).
+    """
     found = claims.get(groups_claim)
     listed = found if isinstance(found, list) else [found]
     groups = sorted({each for each in listed if isinstance(each, str) and re.fullmatch(GROUP_NAME, each)})
@@ -79,7 +89,11 @@ def person_of(
 
 
 def _doubt_of(claims: Mapping[str, Any], answer: Mapping[str, Any], groups_claim: str) -> str:
-    """Entra ID refers to another service instead of many groups. Authelia omits a user whom it cannot load."""
+    """Why the user's groups are unknown; "" if they are known.
+
+    If a user has many groups, Entra ID sends a reference to another service instead. If Authelia cannot load a user, it
+    answers without any details of the user.
+    """
     if groups_claim in claims:
         return ""
     elsewhere = claims.get("_claim_names")
@@ -104,14 +118,14 @@ def numbered(name: str, number: int) -> str:
 
 
 async def load(pool: asyncpg.Pool) -> Settings | None:
-    """None: single sign-on is off."""
+    """The stored settings; None if single sign-on is off."""
     async with connection(pool) as connected:
         found = await connected.fetchval("select settings from sso_provider")
     return None if found is None else msgspec.json.decode(found, type=Settings)
 
 
 async def needed(pool: asyncpg.Pool) -> Settings:
-    """The same, or raises Refused(NOT_FOUND)."""
+    """The stored settings; raises Refused(NOT_FOUND) if single sign-on is off."""
     if (settings := await load(pool)) is None:
         raise Refused(Code.NOT_FOUND, "single sign-on is off here: sign in with a password")
     return settings

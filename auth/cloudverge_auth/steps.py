@@ -1,6 +1,6 @@
-"""Sign-ins that take several requests: what the first one leaves for the next, under a random secret.
+"""Stores the state of a sign-in that takes several requests, from one request to the next, under a random secret.
 
-Callers without a token can add rows. The rate for each address and the short life bound their number.
+Callers without a token can add rows. The rate limit for each address and the short life bound their number.
 """
 
 from datetime import timedelta
@@ -18,7 +18,7 @@ Facts = TypeVar("Facts", bound=msgspec.Struct)
 
 
 def _key(kind: type, secret: str) -> bytes:
-    """The secret of one kind of step continues no other kind."""
+    """The key of a row. It includes the kind, so that a secret from one kind of sign-in is useless for another."""
     return hash_of(f"{kind.__name__} {secret}")
 
 
@@ -34,7 +34,7 @@ async def look(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | No
 
 
 async def take(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
-    """The same, once: of several callers, only one gets them."""
+    """Return the facts and delete them. Of several callers, only one gets them."""
     return await _fetch(pool, _TAKE, kind, secret)
 
 

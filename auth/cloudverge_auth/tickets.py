@@ -1,8 +1,8 @@
 """The contents of identity tickets, for members, users with a grant, and machines with a token.
 
-One statement reads each of them, so all facts are from the same moment: the sign-in and the right are valid, and the
-membership epoch of the space. If a right ends after this moment, the epoch rises above that of the ticket. If it
-ended before, there is no ticket.
+A single statement checks the sign-in and the right, and reads the membership epoch of the space, so that all three are
+from the same instant. With two statements, Bob could be removed between them, and get a ticket with the new epoch. As
+it is, a right that ends later raises the epoch above that of the ticket, and one that ended before gives no ticket.
 """
 
 from datetime import datetime

@@ -48,7 +48,7 @@ CHUNK_LIFE_S: Final = 60
 SERVER_LIFE_S: Final = 300
 
 Role = Literal["owner", "editor", "reader"]
-Right = Literal["enter", "read", "append", "control"]  # enter: only HELLO
+Right = Literal["enter", "read", "append", "control"]  # "enter" allows only the frame HELLO
 
 _jws = jwt.PyJWS(algorithms=[ALGORITHM])
 
@@ -58,7 +58,7 @@ class Access(msgspec.Struct, frozen=True, omit_defaults=True):
 
     sub: str
     device: DeviceId = msgspec.field(name="dev")
-    family: int = msgspec.field(name="fam", default=0)  # the sign-in it came from, which may have ended
+    family: int = msgspec.field(name="fam", default=0)  # the id of its sign-in, which may have ended
     exp: int = 0
 
     @property
@@ -83,7 +83,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     membership_epoch: Epoch = msgspec.field(name="mep")
     quota_bytes: int = 0  # of the space
     quota_inodes: int = 0
-    owner: UserId = UserId(0)  # of the space, whose own quota it counts for
+    owner: UserId = UserId(0)  # the owner for whose quota the space counts
     owner_quota_bytes: int = msgspec.field(name="oqb", default=0)
     owner_quota_inodes: int = msgspec.field(name="oqi", default=0)
     grant: GrantId = GrantId(0)  # 0: a member
@@ -91,7 +91,7 @@ class Identity(msgspec.Struct, frozen=True, omit_defaults=True):
     until: int = 0  # Unix seconds at which the right itself ends; 0: never
     exp: int = 0
     since: float = 0.0  # Unix seconds at which a user got the grant; 0: no such grant
-    admin: bool = False  # it shows the use of all spaces
+    admin: bool = False  # an administrator's ticket, which may read the usage of all spaces
 
     @property
     def user(self) -> UserId:
@@ -130,22 +130,21 @@ class ChunkTicket(msgspec.Struct, frozen=True, omit_defaults=True):
     chunk: ChunkId = ChunkId(0)
     epoch: Epoch = Epoch(0)
     limit: int = 0  # bytes the chunk may grow to
-    servers: tuple[ServerId, ...] = msgspec.field(
-        name="srv", default=()
-    )  # the servers that may accept it; none: any
+    # The servers that may accept the ticket; empty: any.
+    servers: tuple[ServerId, ...] = msgspec.field(name="srv", default=())
     session: SessionId = msgspec.field(name="ses", default=SessionId(0))
     incarnation: Incarnation = msgspec.field(name="inc", default=Incarnation(0))
     membership_epoch: Epoch = msgspec.field(name="mep", default=Epoch(0))
     ranges: tuple[tuple[int, int], ...] = msgspec.field(name="rng", default=())  # (offset, length), in order
-    # the chain of an append
+    # The id, host and port of each server in the chain along which an append is forwarded.
     places: tuple[tuple[ServerId, str, int], ...] = msgspec.field(name="plc", default=())
     user: UserId = msgspec.field(name="usr", default=UserId(0))  # the user who asked for it; 0: a server
-    grant: int = msgspec.field(name="gnt", default=0)  # of the user's machine token; 0: none
+    grant: int = msgspec.field(name="gnt", default=0)  # the id of the user's machine token; 0: none
     exp: int = 0
 
 
 class ServerTicket(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One server to another. ``sub`` is "metaserver" or "chunkserver:<id>"."""
+    """A ticket that one server shows to another. ``sub`` is "metaserver" or "chunkserver:<id>"."""
 
     sub: str
     exp: int = 0
@@ -332,7 +331,7 @@ class VerifiedTokens(Generic[Held]):
 
 
 class AccessTokens:
-    """``verify_access`` with a memory, because an idle device shows each of its tokens about twenty times."""
+    """``verify_access`` with a cache, because an idle device shows each of its tokens about twenty times."""
 
     def __init__(self, cluster: str, entries: int = 16_384) -> None:
         self._ring = KeyRing({})
@@ -344,7 +343,8 @@ class AccessTokens:
         """The token's claims; raises Denied(UNAUTHORIZED)."""
         self._ring = ring
         access = self._known.verify(token, now_s)
-        # Its key may have been dropped since, or a date in the future corrected.
+        # A cached token is refused if its key has been dropped since, or if it was signed under a date in the future
+        # that has been corrected since.
         if kid_of_token(token) not in ring or access.exp > now_s + ACCESS_LIFE_S + LEEWAY_S:
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
         return access

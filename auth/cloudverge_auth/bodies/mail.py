@@ -9,7 +9,8 @@ from pydantic import AfterValidator, BaseModel, Field, SecretStr
 from cloudverge_auth.bodies.fields import Body, HostName, Id, Password, Secret, Until
 from cloudverge_auth.mail.smtp import Security
 
-# Without quotes, routes and encoded words, which mail programs could read as another address.
+# Quoted parts, source routes and encoded words are not allowed, because mail programs could read them as another
+# address.
 _ADDRESS: Final = re.compile(r"[\w#$&'*+/=^{}~-]+(\.[\w#$&'*+/=^{}~-]+)*@[\w-]+(\.[\w-]+)*", re.ASCII)
 
 

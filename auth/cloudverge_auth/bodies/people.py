@@ -9,7 +9,8 @@ from pydantic import AfterValidator, BaseModel, Field, SecretStr
 from cloudverge_auth.bodies.fields import Body, Label, Password, Secret, UserName
 from cloudverge_auth.signins import MAX_REFRESH_CHARS, REFRESH_CHARS
 
-_DIRECTIONS = re.compile("[\u202a-\u202e\u2066-\u2069]")  # these could reverse the user name beside it
+# Unicode's controls of text direction. In a display name, they could reverse the user name that is shown beside it.
+_DIRECTIONS = re.compile("[\u202a-\u202e\u2066-\u2069]")
 
 
 def _tidy(name: str) -> str:

@@ -21,7 +21,7 @@ class Methods(BaseModel):
 
     sso: str
     passkeys: str
-    can_reset: bool = False  # a forgotten password, by mail
+    can_reset: bool = False  # a forgotten password can be reset by mail
 
 
 class PasskeyOut(BaseModel):

@@ -1,7 +1,8 @@
 """The e-mail address of a user.
 
-An address can reset the password. So its link confirms it only together with a sign-in of that user: a typing mistake
-must not give the account to a stranger. Until then, the earlier address stays.
+Whoever reads mail at this address can reset the password. So the link that confirms a new address works only for a
+browser that is signed in as that user. Otherwise a typing mistake would give the account to a stranger. The earlier
+address stays until the new one is confirmed.
 """
 
 import secrets
@@ -26,7 +27,7 @@ if TYPE_CHECKING:
 
 
 class Email(msgspec.Struct, frozen=True):
-    """``address`` is confirmed, ``pending`` not yet; "": none."""
+    """The e-mail addresses of a user: ``address`` is confirmed, ``pending`` not yet; "": none."""
 
     address: str
     pending: str
@@ -48,7 +49,10 @@ async def keep_link(
     address: str,
     secret: str,
 ) -> None:
-    """Store a link. A confirmation replaces the user's last one. The user's row must be locked."""
+    """Store the secret of a mailed link. A confirmation link replaces the user's earlier one.
+
+    The user's row must be locked.
+    """
     life = texts.RESET_LIFE if kind == "reset" else texts.CONFIRMATION_LIFE
     await connected.execute(_KEEP_LINK, user, kind, hash_of(secret), address, life)
 
@@ -100,7 +104,7 @@ async def confirm(mailer: Mailer, caller: Caller, secret: str) -> None:
 
 
 async def remove(mailer: Mailer, caller: Caller) -> None:
-    """Forget the caller's addresses, and tell the confirmed one."""
+    """Remove the caller's confirmed and pending addresses, and mail a warning to the confirmed one."""
     if before := await forget(mailer.pool, caller):
         await mailer.tell(
             before, await mailer.write(caller.user, texts.changed, caller.user_name, "e-mail address")
@@ -108,7 +112,7 @@ async def remove(mailer: Mailer, caller: Caller) -> None:
 
 
 async def forget(pool: asyncpg.Pool, caller: Caller) -> str:
-    """The same without a message; returns the confirmed address, or ""."""
+    """Like ``remove``, without the warning; returns the confirmed address, or ""."""
     async with transaction(pool) as connected:
         await signins.lock_caller(connected, caller)
         if before := await clear(connected, caller.user):
@@ -117,15 +121,16 @@ async def forget(pool: asyncpg.Pool, caller: Caller) -> str:
 
 
 async def clear(connected: "PoolConnectionProxy", user: UserId) -> str:
-    """The same in a transaction that has locked the user's row."""
+    """Delete a user's address and mailed links; returns the address, or "". The user's row must be locked."""
     await connected.execute("delete from mail_links where user_id = $1", user)
     return await connected.fetchval("delete from emails where user_id = $1 returning address", user) or ""
 
 
 async def distrust(connected: "PoolConnectionProxy", caller: Caller) -> str:
-    """With a new password, remove an address that another sign-in has confirmed; returns it, or "".
+    """At a change of the password, remove the address if another sign-in has confirmed it; returns it, or "".
 
-    A thief could undo the change by mail. The device proves nothing, because he can sign in under its name.
+    That sign-in may have been a thief's, who could reset the new password by mail. Sign-ins are compared instead of
+    devices, because a thief can sign in under the name of the user's device.
     """
     address: str = await connected.fetchval(_DISTRUST, caller.user, caller.family) or ""
     if address:
@@ -135,7 +140,7 @@ async def distrust(connected: "PoolConnectionProxy", caller: Caller) -> str:
 
 
 async def tell_distrusted(mailer: Mailer, caller: Caller, address: str) -> None:
-    """After the commit, tell the address that ``distrust`` has returned, if any."""
+    """Mail a warning to the address that ``distrust`` has removed, if any. Call this after the commit."""
     if address:
         await mailer.tell(address, await mailer.write(caller.user, texts.distrusted, caller.user_name))
 

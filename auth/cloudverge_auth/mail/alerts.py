@@ -1,7 +1,8 @@
-"""Tells each administrator of each problem once.
+"""Mails each problem of the cluster to each administrator once.
 
-A problem counts when two looks in a row have found it, so a restart alarms nobody. It is over when it has been gone for
-an hour, so one that comes and goes is told once, too. The database knows who was told, across restarts and servers.
+A problem counts when two checks in a row have found it, so a restart alarms nobody. It is over when it has been gone
+for an hour, so a problem that comes and goes is mailed once, too. The database records who was told, across restarts
+and servers.
 """
 
 from collections import deque
@@ -17,14 +18,14 @@ LOOKS_UNTIL_OVER: Final = 12
 
 
 class Alerts:
-    """Call ``take`` every LOOK_EVERY_S. It writes nothing while nothing changes."""
+    """Sends the alerts. Call ``take`` every LOOK_EVERY_S. It writes nothing to the database while nothing changes."""
 
     def __init__(self, mailer: Mailer) -> None:
         self._mailer = mailer
         self._looks = deque[Health](maxlen=LOOKS_UNTIL_OVER)
 
     async def take(self, health: Health) -> None:
-        """Act on one more look at the cluster."""
+        """Take the result of a check of the cluster, and mail the problems that are due."""
         before = self._looks[-1].problems if self._looks else {}
         lasting = {key: text for key, text in health.problems.items() if key in before}
         self._looks.append(health)
@@ -41,7 +42,7 @@ class Alerts:
 
 
 _FORGET = "delete from alerts where problem <> all($1)"
-# Without "not exists", each look would lock the rows, which is a write.
+# Without "not exists", each check would lock the rows of alerts that are sent already, which writes to the disk.
 _CLAIM = """
 with claimed as (
     insert into alerts as a (user_id, problem, retry_at)

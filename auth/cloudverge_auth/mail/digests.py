@@ -1,7 +1,7 @@
 """Mails the notices that are due, in one message for each user.
 
 No text waits in a queue: each attempt reads the address and the rights anew. A server claims notices by setting the
-time of their next attempt. So no other one sends them, and a crash loses none.
+time of their next attempt. So no other server sends them meanwhile, and after a crash they are tried again.
 """
 
 import math
@@ -19,7 +19,7 @@ USERS_AT_ONCE: Final = 20
 
 
 async def send_due(mailer: Mailer) -> float:
-    """Returns the seconds until more is due."""
+    """Mail the notices that are due; returns the seconds until the next ones are."""
     async with connection(mailer.pool) as connected:
         due = await connected.fetch(_DUE, USERS_AT_ONCE)
     for row in due:
@@ -38,7 +38,8 @@ async def _send(mailer: Mailer, user: UserId) -> None:
         try:
             await mailer.send(to["address"], message, smtp.IN_BACKGROUND_S)
         except smtp.Unconfirmed:
-            pass  # each further attempt could deliver it once more, and the page shows the notices anyway
+            # Do not retry: the mail may have arrived, and the page shows the notices anyway.
+            pass
         except CloudVergeError:
             return
     async with connection(mailer.pool) as connected:

@@ -15,14 +15,18 @@ WITHIN_S: Final = 15.0
 
 
 class Health(NamedTuple):
-    """``problems``: sentences, by keys that stay the same while a problem lasts. ``is_known``: there are no others."""
+    """The result of one check of the cluster.
+
+    ``problems``: a sentence for each, under a key that stays the same while it lasts. ``is_known``: the list is
+    complete.
+    """
 
     problems: dict[str, str]
     is_known: bool = True
 
 
 def problems_in(told: Mapping[str, Any], metrics: str, now_s: float) -> dict[str, str]:
-    """From the answers to ``/v1/servers`` and ``/metrics``. Pure."""
+    """The problems in the metaserver's answers to ``/v1/servers`` and ``/metrics``. Pure."""
     found = {re.split("[:(0-9]", each)[0]: f"{each[:1].upper()}{each[1:]}." for each in told["problems"]}
     for server in told["servers"]:
         name, state = server["label"] or server["name"], server["state"]
@@ -52,13 +56,13 @@ def problems_in(told: Mapping[str, Any], metrics: str, now_s: float) -> dict[str
 
 
 class Probe:
-    """``urls``: gives those of the metaservers, the configured one first."""
+    """Asks the metaservers for the cluster's problems. ``urls`` returns their URLs, the configured one first."""
 
     def __init__(self, urls: Callable[[], Sequence[str]], join_token: str, ca_pem: str) -> None:
         self._urls, self._join_token, self._ca_pem = urls, join_token, ca_pem
 
     async def look(self) -> Health:
-        """Ask the first metaserver that answers."""
+        """Ask the metaservers in turn, until one answers."""
         import httpx
 
         found: dict[str, str] = {}

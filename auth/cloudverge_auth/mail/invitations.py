@@ -13,7 +13,10 @@ from cloudverge_protocol.errors import Refused
 async def send(
     mailer: Mailer, caller: Caller, to: str, admin: bool, until: datetime | None, space: int | None
 ) -> None:
-    """Make an invitation and mail it. Raises Refused, and then leaves it open only if the message may arrive."""
+    """Make an invitation and mail it.
+
+    Raises Refused if that fails. The invitation is then revoked, unless the message may still arrive (``Unconfirmed``).
+    """
     if admin:
         need_proof(caller)
     await mailer.needed()

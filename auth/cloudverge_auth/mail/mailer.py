@@ -23,7 +23,8 @@ from cloudverge_wire.database import connection
 from cloudverge_wire.languages import language_of
 
 PER_RECIPIENT: Final = Rate(burst=5, interval_s=900.0)
-TESTS_PER_RECIPIENT: Final = Rate(burst=30, interval_s=60.0)  # finding the right settings takes attempts
+# Test messages have a higher limit, because an administrator may need many attempts to find the right settings.
+TESTS_PER_RECIPIENT: Final = Rate(burst=30, interval_s=60.0)
 IN_ALL: Final = Rate(burst=500, interval_s=5.0)
 _LANGUAGE: Final = "select coalesce(nullif(language, ''), browser_language) from users where id = $1"
 
@@ -32,19 +33,22 @@ log = structlog.get_logger("cloudverge.auth")
 
 
 class Mailer:
-    """``url``: the configured address of the page."""
+    """Writes and sends messages. ``url``: the configured address of the page."""
 
     def __init__(self, pool: asyncpg.Pool, url: str) -> None:
         self.pool, self.url = pool, url
 
     async def settings(self) -> Settings | None:
-        """None: mail is off. That is also so without a page, to which all messages link."""
+        """The settings of the mail server; None if mail is off.
+
+        Without a web page it is off, since all messages link there.
+        """
         async with connection(self.pool) as connected:
             found = await connected.fetchval("select settings from mail_server")
         return msgspec.json.decode(found, type=Settings) if found and self.url else None
 
     async def needed(self) -> Settings:
-        """The same, or raises Refused(NOT_SUPPORTED)."""
+        """The settings of the mail server; raises Refused(NOT_SUPPORTED) if mail is off."""
         if (settings := await self.settings()) is None:
             raise Refused(
                 Code.NOT_SUPPORTED,
@@ -60,14 +64,17 @@ class Mailer:
     async def write(
         self, user: UserId, text: Callable[[str, *Details], Message], *details: *Details
     ) -> Message:
-        """One of ``texts`` in the language of this user."""
+        """Make a message with ``text``, a function of the module ``texts``, in the language of this user."""
         async with connection(self.pool) as connected:
             code = await connected.fetchval(_LANGUAGE, user)
         with using(language_of(code or "")):
             return text(self.url, *details)
 
     async def charge(self, kind: Kind, *subjects: str) -> None:
-        """Count one message for its address, and for whatever else is limited like one. Raises Refused(BUSY)."""
+        """Count one message against the rate limits of ``subjects``: its address, and possibly a user.
+
+        Raises Refused(BUSY).
+        """
         rate = TESTS_PER_RECIPIENT if kind == "test" else PER_RECIPIENT
         rates = {each.lower(): rate for each in subjects} | {"": IN_ALL}
         await loginrate.charge(self.pool, loginrate.mail_charges(kind, rates))
@@ -84,12 +91,12 @@ class Mailer:
         await self._note("")
 
     async def send(self, to: str, message: Message, within_s: float | None = None) -> None:
-        """Charge and deliver."""
+        """Count a message against the rate limits, and deliver it."""
         await self.charge(message.kind, to)
         await self.deliver(to, message, within_s)
 
     async def tell(self, to: str, message: Message, within_s: float | None = None) -> bool:
-        """The same, where a failure must stop nothing; returns whether the server has taken it."""
+        """Like ``send``, but a failure raises nothing; returns whether the mail server has accepted the message."""
         with suppress(CloudVergeError):
             await self.send(to, message, within_s)
             return True

@@ -1,8 +1,9 @@
-"""A new password by a mailed link.
+"""Resets a forgotten password with a mailed link.
 
-A request only joins a queue. So neither its answer nor its duration tells whether the account exists. Looking at a link
-changes nothing, because mail scanners open it first. The link replaces only the old password: it needs the second
-factor, and signs nobody in. Triggers end it with each change of the password, the address or the account's state.
+A request for a link only joins a queue. So neither its answer nor its duration tells whether the account exists.
+Opening a link changes nothing, because mail scanners open it before the user does. The link stands in only for the old
+password: the second factor is still needed, and nobody is signed in. Triggers in the database delete the link at each
+change of the password, the address or the account's state.
 """
 
 import asyncio
@@ -45,7 +46,10 @@ class Requests:
         self._waiting = asyncio.Queue[str](MAX_WAITING)
 
     async def add(self, mailer: Mailer, account: str, client: str) -> None:
-        """``client``: where the request came from. Raises Refused(NOT_SUPPORTED, BUSY)."""
+        """Queue a request for a link.
+
+        ``client``: the IP address of the request. Raises Refused(NOT_SUPPORTED, BUSY).
+        """
         await mailer.needed()
         await loginrate.charge(mailer.pool, loginrate.reset_charges(client))
         if self._waiting.full():
@@ -69,7 +73,10 @@ class Requests:
 
 
 async def _send(mailer: Mailer, user: UserId, address: str, name: str, secret: str) -> None:
-    """The new link works before its message can arrive. Earlier ones end only when the mail server has accepted it."""
+    """Mail a link that is stored already, so that it works as soon as the message arrives.
+
+    Earlier links are deleted only if the mail server has accepted the message. If it refuses, the new link is deleted.
+    """
     try:
         await mailer.deliver(
             address, await mailer.write(user, texts.reset, name, secret), smtp.IN_BACKGROUND_S
@@ -85,7 +92,7 @@ async def _send(mailer: Mailer, user: UserId, address: str, name: str, secret: s
 
 
 async def look(pool: asyncpg.Pool, secret: str) -> Reset:
-    """Raises Refused(NOT_FOUND)."""
+    """The account of a link, which stays unused; raises Refused(NOT_FOUND)."""
     async with connection(pool) as connected:
         return await _find(connected, secret)
 
@@ -109,7 +116,8 @@ async def finish(mailer: Mailer, passwords: Passwords, secret: str, new: str, co
     async with factors.guessing(pool, found.user, code), transaction(pool) as connected:
         await signins.lock_user(connected, found.user)
         found = await _find(connected, secret)
-        await epochs.raise_spaces_of_caller(connected, found.user)  # spaces are locked before the log
+        # This comes first because of the order of locks: spaces before the log, to which ``factors.check`` may write.
+        await epochs.raise_spaces_of_caller(connected, found.user)
         if found.factors.has_any:
             await factors.check(connected, actor, code, time.time())
         await connected.execute("update users set password_hash = $2 where id = $1", found.user, hashed)

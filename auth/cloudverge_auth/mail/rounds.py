@@ -15,7 +15,7 @@ from cloudverge_auth.mail.mailer import Mailer
 from cloudverge_auth.mail.resets import Requests
 from cloudverge_protocol.errors import Refused, Unavailable
 
-GATHER_S: Final = 2.0  # changes in a row make one round
+GATHER_S: Final = 2.0  # a pause, so that one round handles a burst of changes
 AFTER_FAILURE_S: Final = 10.0
 WITHOUT_MAIL_S: Final = 86_400.0
 
@@ -23,14 +23,14 @@ log = structlog.get_logger("cloudverge.auth")
 
 
 class Rounds:
-    """Keep ``run`` running."""
+    """Sends notices, alerts and reset links. It needs ``run`` in a background task."""
 
     def __init__(self, mailer: Mailer, requests: Requests, probe: Probe, changes: Changes) -> None:
         self._mailer, self._requests, self._probe, self._changes = mailer, requests, probe, changes
         self._alerts, self._look_at_s = Alerts(mailer), time.monotonic() + LOOK_EVERY_S
 
     async def run(self) -> None:
-        """Until cancelled. Reset links never wait behind notices."""
+        """Work until cancelled. Reset links have their own task, so they never wait behind notices."""
         await asyncio.gather(_repeat(self._round), _repeat(lambda: self._requests.serve_next(self._mailer)))
 
     async def _round(self) -> None:

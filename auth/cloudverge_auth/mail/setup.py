@@ -19,7 +19,10 @@ from cloudverge_wire.listen import is_loopback
 
 
 async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str | None) -> None:
-    """Use this server, unless a test message for the caller fails. To a new address, that is also the confirmation."""
+    """Store the settings of a mail server, unless it refuses a test message to the caller.
+
+    If ``to`` is not yet the caller's confirmed address, the test message also has the link that confirms it.
+    """
     if not mailer.url:
         raise Refused(
             Code.NOT_SUPPORTED, "messages link to the web page, and this cluster has none: run cv up --web"
@@ -38,7 +41,8 @@ async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str
         await smtp.deliver(
             settings, to, await mailer.write(caller.user, texts.trial, caller.user_name, secret), mailer.url
         )
-    except Unconfirmed as error:  # it has accepted the login and both addresses
+    # The server has accepted the login and both addresses, so the settings are stored anyway.
+    except Unconfirmed as error:
         trouble = error.message
     async with transaction(mailer.pool) as connected:
         await signins.lock_caller(connected, caller)
@@ -52,7 +56,7 @@ async def set_server(mailer: Mailer, caller: Caller, settings: Settings, to: str
 
 
 async def send_test(mailer: Mailer, caller: Caller) -> None:
-    """To the caller's confirmed address. Raises Refused."""
+    """Send a test message to the caller's confirmed address. Raises Refused."""
     await mailer.needed()
     if not (to := (await addresses.of_user(mailer.pool, caller.user)).address):
         raise Refused(
@@ -62,7 +66,7 @@ async def send_test(mailer: Mailer, caller: Caller) -> None:
 
 
 async def switch_off(mailer: Mailer, caller: Caller) -> None:
-    """The addresses of the users stay."""
+    """Remove the mail server, and drop mailed links and pending mails. The addresses of the users stay."""
     async with transaction(mailer.pool) as connected:
         if await connected.fetchval("delete from mail_server returning true"):
             await connected.execute(_END_ALL)

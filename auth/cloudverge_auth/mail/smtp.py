@@ -21,7 +21,8 @@ if TYPE_CHECKING:
     import aiosmtplib
 
 WITHIN_S: Final = 20.0  # less than clients wait for auth
-# RFC 5321, 4.5.3.2, allows a server minutes for each answer. After five, another auth server would send a notice again.
+# The time limit for mails that no request waits for. RFC 5321, 4.5.3.2, allows a server minutes for each answer. But it
+# must stay below five minutes, after which another auth server would send the same notice again.
 IN_BACKGROUND_S: Final = 240.0
 QUIT_WITHIN_S: Final = 1.0
 SUBJECT_CHARS: Final = 150
@@ -34,7 +35,7 @@ Security = Literal["starttls", "tls", "none"]
 
 
 class Settings(msgspec.Struct, frozen=True):
-    """``ca``: PEM, in the place of the system's certificate authorities."""
+    """How to reach the mail server. ``ca``: a certificate (PEM) to trust instead of the system's CAs."""
 
     host: str
     port: int
@@ -49,14 +50,18 @@ class Settings(msgspec.Struct, frozen=True):
 
 
 class Unconfirmed(Refused):
-    """The mail server may have the whole message, but has neither accepted nor refused it. Its links stay valid."""
+    """The mail server may have the whole message, but has neither accepted nor refused it.
+
+    The message may still arrive, so the links in it must stay valid.
+    """
 
 
 def composed(sender: str, to: str, message: Message) -> EmailMessage:
     """The message with its headers."""
     made = EmailMessage()
     made["From"], made["To"] = f"CloudVerge <{sender}>", to
-    # Python decodes what looks like an encoded word. The name of a file could hide a line break in one.
+    # Break up "=?", because Python decodes whatever looks like an encoded word of RFC 2047. A file name could use one
+    # to put a line break into the header.
     made["Subject"] = _line(message.subject).replace("=?", "= ?")[:SUBJECT_CHARS]
     made["Date"], made["Message-ID"] = formatdate(usegmt=True), make_msgid(domain=sender.partition("@")[2])
     made["Auto-Submitted"] = "auto-generated"  # RFC 3834: no out-of-office replies
@@ -81,7 +86,10 @@ def greeting_name(url: str) -> str | None:
 async def deliver(
     settings: Settings, to: str, message: Message, url: str = "", within_s: float | None = None
 ) -> None:
-    """``url``: of the page. Raises Refused(INVALID) or Unconfirmed, with the cause in words for an administrator."""
+    """Send one message. ``url``: the address of the page, for ``greeting_name``.
+
+    Raises Refused(INVALID) or Unconfirmed, with the cause in words for an administrator.
+    """
     import aiosmtplib
 
     server, limit_s = f"the mail server {settings.host}:{settings.port}", within_s or WITHIN_S

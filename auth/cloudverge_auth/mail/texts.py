@@ -17,7 +17,7 @@ Kind = Literal["test", "confirmation", "invitation", "reset", "security", "notic
 
 
 class Message(NamedTuple):
-    """Each ``kind`` has its own rate limit."""
+    """A message without its addresses. Each ``kind`` has its own rate limit."""
 
     kind: Kind
     subject: str
@@ -28,7 +28,7 @@ class Message(NamedTuple):
 
 
 def confirmation(url: str, user: str, secret: str) -> Message:
-    """To an address that a user has entered."""
+    """The message with the link that confirms an address which a user has entered."""
     paragraphs = (
         _(
             "To get the mail of the account %(user)s at this address, open this link within 24 hours:",
@@ -49,7 +49,7 @@ def trial(url: str, user: str, secret: str = "") -> Message:
 
 
 def invitation(url: str, by: str, team: str, secret: str, until: datetime | None) -> Message:
-    """``team``: "" for none."""
+    """The message with an invitation. ``team``: the team that the new user joins, or ""."""
     subject = (
         _("%(by)s invites you to the team “%(team)s” on CloudVerge", by=by, team=team)
         if team
@@ -66,7 +66,7 @@ def invitation(url: str, by: str, team: str, secret: str, until: datetime | None
 
 
 def reset(url: str, user: str, secret: str) -> Message:
-    """To a user who has forgotten the password."""
+    """The message with a link for a user who has forgotten the password."""
     paragraphs = (
         _user_name(user),
         _("To set a new password, open this link within 30 minutes. It works once."),
@@ -81,7 +81,7 @@ def _user_name(user: str) -> str:
 
 
 def changed(url: str, user: str, what: str) -> Message:
-    """So that the owner of an account notices a thief."""
+    """The warning that the password or the e-mail address was changed, so that the user notices a thief."""
     advice = _("If you did not do this, ask your administrator for a new password at once.")
     if what == "password":
         fact = _("The password of the account %(user)s at %(url)s was changed.", user=user, url=url)
@@ -91,7 +91,7 @@ def changed(url: str, user: str, what: str) -> Message:
 
 
 def distrusted(url: str, user: str) -> Message:
-    """To an address that a new password has removed."""
+    """The message to an address that was removed at a change of the password (``addresses.distrust``)."""
     paragraphs = (
         _(
             "The password of the account %(user)s was changed. This address was removed from the account, "
@@ -106,7 +106,7 @@ def distrusted(url: str, user: str) -> Message:
 
 
 def digest(url: str, user: str, sentences: Mapping[int, str]) -> Message:
-    """One or more notices, by their ids."""
+    """The message with one or more notices. ``sentences``: their texts, by their ids."""
     sentences = {number: translated(each) for number, each in sentences.items()}
     subject = ngettext("You have %(num)s new notice", "You have %(num)s new notices", len(sentences))
     link = f"{url}/notices"
@@ -122,7 +122,7 @@ def digest(url: str, user: str, sentences: Mapping[int, str]) -> Message:
 
 
 def alert(url: str, problems: Sequence[str]) -> Message:
-    """To an administrator."""
+    """The message that tells an administrator of problems of the cluster."""
     end = _("You get no further message about a problem while it lasts. The present state is here:")
     return Message(
         "alert", _("CloudVerge needs your attention"), (*map(translated, problems), end, f"{url}/admin")

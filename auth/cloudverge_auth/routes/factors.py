@@ -14,7 +14,7 @@ from cloudverge_wire.database import connection
 
 
 def host_of(services: Services) -> str:
-    """What authenticator apps show, so that users can tell two clusters apart."""
+    """The host name that authenticator apps show, so that users can tell two clusters apart."""
     return urlsplit(services.web_url).hostname or ""
 
 

@@ -108,7 +108,8 @@ def _add_links(router: APIRouter, services: Services) -> None:
         try:
             access = AccessTokens(services.ids.cluster).verify(services.keys.ring, token, services.now_s())
             return await caller_of(services.pool, access)
-        except Denied:  # the asking server would take this for a refusal of its own token
+        # Do not pass the error on: the asking server would take a 401 for a refusal of its own token.
+        except Denied:
             return None
 
     def asked(body: OpenLink) -> Asked:
@@ -176,7 +177,7 @@ def make_operator_routes(services: Services) -> APIRouter:
 
 
 def make_enrolment_routes(services: Services) -> APIRouter:
-    """The route without a token: the code in the body is the right."""
+    """The route for a new storage node. It needs no token, because the one-time code in the body authorizes it."""
     router = APIRouter(responses=refusals(400, 401, 409))
 
     @router.post("/v1/enrol")
