@@ -10,9 +10,13 @@ from typing import Final, NamedTuple
 RENEW_AFTER_S: Final = 20.0
 WINDOW_S: Final = 30.0
 TOLERATED_S: Final = 5.0
-STOPPED_S: Final = 60.0  # what a stop of unknown length counts for: leases end, and the next moment is due
-MISCOUNTED_S: Final = WINDOW_S + STOPPED_S  # a shorter stop lets the shift fall by up to this
-CONFIRMED_S: Final = 30 * 24 * 3600.0  # a date that returns to an earlier shift weighs as much as this time
+# A stop of unknown length counts as this time. It is enough for leases to end, and for the next automatic snapshot to
+# be due.
+STOPPED_S: Final = 60.0
+# A stop that was shorter than it was counted lowers the shift, by up to this time.
+MISCOUNTED_S: Final = WINDOW_S + STOPPED_S
+# In ``believed``, a date that returns to an earlier shift confirms it as much as if it had lasted this long.
+CONFIRMED_S: Final = 30 * 24 * 3600.0
 
 
 class Period(NamedTuple):

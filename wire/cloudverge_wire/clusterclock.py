@@ -1,14 +1,17 @@
 """The cluster clock: a time in the database that advances only as far as a monotonic clock has seen time pass.
 
-Retention, holds and schedules count by it, so a wrong date deletes nothing and stops nothing
+Retention, backup holds, device holds and schedules count by it, so a wrong date deletes nothing and stops nothing
 (docs/decisions/0034-cluster-clock.md). The schemas ``auth`` and ``meta`` each have one, because they may be in two
 databases.
 
-PostgreSQL has no monotonic clock. So SQL computes the cluster time from the date, but keeps it within a window of
-half a minute, which servers move on. A leap that no server has noticed yet can only reach an end of this window.
+PostgreSQL has no monotonic clock. So SQL computes the cluster time as the date minus a stored *shift*, but keeps it
+within a window of half a minute, which servers move on. For example, the date leaps ahead by a year. The cluster time
+stops at the end of the window, so Ann's trash does not expire. A server then sees that only seconds have passed, and
+adds the year to the shift.
 
-While nothing else commits, the window moves only in PostgreSQL's memory (the sequence ``clock_unsaved``), so that the
-disk can sleep. A power failure or a failover can lose that time. Retention is longer then, and schedules are late.
+While nothing else commits, the clock *rests*: the window moves only in PostgreSQL's memory (the sequence
+``clock_unsaved``), so that the disk can sleep. A power failure or a failover can lose that *unsaved time*. Retention is
+longer then, and schedules are late.
 """
 
 import asyncio
@@ -39,7 +42,7 @@ CHECK_EVERY_S: Final = 1.0
 ANSWER_WITHIN_S: Final = 1.0  # a later answer does not tell when the database has read its date
 TRIES: Final = 3
 UNSAVED_MAX_S: Final = 2 * 3600.0
-PERIODS_MAX: Final = 1000  # the dates of older ones are not judged again
+PERIODS_MAX: Final = 1000  # ``believed`` judges only so many of the newest periods
 
 _READ: Final = """
     select extract(epoch from pg_catalog.clock_timestamp())::float8 as date_s, h.history, c.*,
@@ -92,7 +95,7 @@ def uptime_s() -> float:
 
 
 class ClockKeeper:
-    """Moves the clock of ``schema`` on. Any number of servers may do so, once they have entered the history."""
+    """Moves the clock of ``schema`` on. Any number of servers may do so, after their ``enter_history``."""
 
     def __init__(self, schema: str) -> None:
         assert schema.isidentifier()
@@ -100,16 +103,15 @@ class ClockKeeper:
             text.format(schema=schema) for text in (_READ, _PERIODS, _SLIDE, _RECREATE, _WRITE)
         )
         self._checking = asyncio.Lock()
-        self.history = ""  # of the database at the last check
+        self.history = ""  # the id of the database history at the last check
         self._commits = ""  # changes with each transaction that has written something
-        self._is_resting = False  # the row is left behind
+        self._is_resting = False  # the clock's row is out of date, and the time is unsaved
         self._checked_s = self._booted_s = -math.inf
-        self._seen: tuple[int, float] | None = (
-            None  # a revision of the row, and the uptime when it was new to us
-        )
+        # The last revision of the clock's row that we have seen, and our uptime when we first saw it.
+        self._seen: tuple[int, float] | None = None
 
     def doubt(self) -> None:
-        """The database may have crashed, and lost the unsaved time: the next check must read."""
+        """Make the next ``check`` read the database, which may have crashed and lost the unsaved time."""
         self._checked_s = -math.inf
 
     def _is_due(self, may_rest: bool) -> bool:
@@ -145,7 +147,7 @@ class ClockKeeper:
                     return
 
     def _elapsed_s(self, row: asyncpg.Record, boot: str, now_s: float) -> float | None:
-        """Since the row was written; None: not known, as after a boot or a restore."""
+        """The seconds since the clock's row was written; None: unknown, as after a boot or a restore."""
         seen = self._seen
         if seen is None or seen[0] != row["revision"]:
             self._seen = row["revision"], now_s
@@ -163,8 +165,9 @@ class ClockKeeper:
         *,
         may_rest: bool,
     ) -> bool:
-        """Returns whether the time is left unsaved."""
-        # With the history in it, the time between a backup and its restore does not count.
+        """Move the window on if due, and record any leap of the date; returns whether the time is left unsaved."""
+        # The id of the database history is part of ``boot``, so that a restore looks like a reboot. The time between a
+        # backup and its restore then does not count.
         boot = boot_id() and f"{boot_id()} {row['history']}"
         date_s, periods = row["date_s"], list[Period]()
         if row["revision"] is None:
@@ -206,7 +209,10 @@ def _after_leap(row: asyncpg.Record, elapsed_s: float | None) -> float | None:
 
 
 def _may_stay_unsaved(by_date_s: float, elapsed_s: float | None) -> bool:
-    """Both are the age of the row. They must agree, or small steps of the date would add up to a leap."""
+    """Whether the clock may go on resting. The arguments are the age of its row by the date, and by a monotonic clock.
+
+    They must agree, or small steps of the date would add up to an unnoticed leap.
+    """
     return (
         elapsed_s is not None and abs(by_date_s - elapsed_s) < TOLERATED_S / 2 and elapsed_s < UNSAVED_MAX_S
     )

@@ -1,13 +1,20 @@
-"""The cluster id and the history id: one row that all servers on a database share.
+"""The ids of the cluster and of its database history: one row that all servers on a database share.
 
 The cluster id never changes. The first server that starts creates the row.
 
-The history id is new after a restore from a backup, because ids that were given out since the backup are free again in
-the database. Clients then forget what they know of the cluster, and ``enter_history`` raises all counters, so that no
-id is used twice. A restored database is recognized by its *place*: PostgreSQL gives each database server and each
-created table a number, and a restore creates new tables. A standby that has taken over, and a recovery to a point in
-time, have another *timeline*. That begins a new history, too, unless a running metaserver has found nothing missing. A
-plain copy of all files has neither: the servers refuse it (``marks``) until an operator runs ``cv new-history``.
+A restore from a backup makes ids free again that are in use elsewhere. For example, Monday's backup ends with inode
+100, Ann's laptop creates inode 101 on Tuesday, and then the backup is restored. The next new file must not get 101. So
+a restore begins a new database history: clients forget what they know of the cluster, and ``enter_history`` raises all
+counters.
+
+There are three ways in which a database can lose changes:
+
+- A dump is restored. PostgreSQL gives each database server and each created table a number, and a restore creates new
+  tables. The code calls this pair of numbers the *place*, and notices that it has changed.
+- A standby takes over, or the database is recovered to a point in time. PostgreSQL then has another *timeline*. That
+  begins a new database history, too, unless a running metaserver has found nothing missing.
+- A plain copy of all files is put back. Place and timeline stay the same, but the servers refuse the database
+  (``marks``) until an operator runs ``cv new-history``.
 """
 
 import asyncio
@@ -52,15 +59,20 @@ class ClusterIds:
 def raised(
     counter: str, per_s: int = IDS_PER_S, limit: int = 1 << 62, jump: int = _JUMP, name: str = ""
 ) -> str:
-    """SQL: a value that a counter has never had. It follows the clock, since one backup can be restored twice.
+    """An SQL expression for a value that ``counter`` has never had, for use after a restore.
 
-    ``per_s``: the counter never grows faster than this for long. A date that is far ahead must not use it up for good.
-    So near its ``limit``, the clock only varies the size of the ``jump``. An earlier restore can have put a counter
-    ahead of the clock, so it also rises with the age of the restored history. It does so slowly and only for a while,
-    so that the clock overtakes it again: on a new machine, only the clock orders the restores of different backups.
+    The value is the highest of these three:
 
-    The value is also above that of the replaced database, if the restore could read it. ``name``: SQL for the counter's
-    name in ``public.replaced_counters``, unless ``counter`` is the name.
+    - The seconds since _BEGAN_S times ``per_s``, a rate that the counter never exceeds for long. So two restores of one
+      backup give different values.
+    - The counter plus ``jump``, plus an amount that grows with the age of the restored database history. This matters
+      if an earlier restore has put the counter ahead of the first value. The amount grows slowly and is limited, so
+      that the first value overtakes it again: on a new machine, only the date orders the restores of different backups.
+    - The counter of the replaced database plus a margin, if the restore could read it. ``name``: SQL for the counter's
+      name in ``public.replaced_counters``, unless ``counter`` is the name.
+
+    A date that is far ahead must not use up the counter for good. So if the value would come near ``limit``, the
+    counter only rises by a few times ``jump``, and the date varies that amount.
     """
     by_clock = f"((extract(epoch from pg_catalog.now())::numeric - {_BEGAN_S}) * {per_s})"
     by_age = f"coalesce({_setting(_AGE)}::numeric * {per_s} / 2, mod(abs({by_clock}), {4 * jump}))"
@@ -100,7 +112,7 @@ async def ensure_cluster(database: Database, wanted: str = "") -> ClusterIds:
 
 
 async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_counters: str) -> ClusterIds:
-    """Check that ``schema`` belongs to this history; returns the ids that are valid from now on.
+    """Check that ``schema`` belongs to the present database history; returns the ids that are valid from now on.
 
     If the schema was restored, raise its sequences and run the statements ``raise_counters`` for its other counters.
     """
@@ -143,7 +155,10 @@ async def present_ids(connection: "asyncpg.Connection", schema: str) -> ClusterI
 
 
 async def end_with_history(has_ended: asyncio.Event) -> None:
-    """End this process when another one has begun a new history. It enters that history at its next start."""
+    """End this process when another one has begun a new database history.
+
+    The next start enters that database history.
+    """
     await has_ended.wait()
     _log.critical("the database has begun a new history: this server stops, and must be started again")
     os.kill(os.getpid(), signal.SIGTERM)

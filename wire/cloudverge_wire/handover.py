@@ -1,8 +1,17 @@
-"""Root gives a data folder to the user of its server, and takes it back.
+"""Root gives a data folder to the system user of its server, and takes it back.
 
-That user may have put links into the folder, also while root walks through it. So root follows none of them, and
-works only on descriptors. No marker says that the work is done: each start looks at all files, and changes those
-that have another owner. This also mends an interrupted move, and files that root has written since.
+An attacker who controls a server can put symlinks into its folder, also while root walks through it. For example, he
+replaces ``chunks/00`` by a link to ``/etc``. If root followed it, the server's user would own ``/etc``. So root follows
+none of that user's links, and works only on file descriptors.
+
+A folder is in one of three states:
+
+- Root's: the server's user cannot enter it. ``take_back`` returns to this state, but leaves the files' owners alone.
+- Offered (``offer``): only the folder itself belongs to the user.
+- Handed over (``hand_over``): the server's files in it belong to the user, too.
+
+No marker says that the work is done: each start looks at all files, and changes those that have another owner. This
+also completes an interrupted handover, and covers files that root has written since.
 """
 
 import errno
@@ -20,18 +29,24 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_wire.serviceusers import User, service_uids
 
 ALL: Final = ("*",)
-# The folder of a chunkserver or a node can be the top of a disk, which may have other things, such as backups.
+# The entries that are handed over. The folder of a chunkserver or a node can be the top of a disk with other things,
+# such as backups, which the server must not get.
 OF_CHUNKSERVER: Final = ("chunks", "lost", "lock", "uuid", "rejoin", "receipt.key", "*.json", "*.tmp")
 OF_NODE: Final = ("data", "ca.pem", "node.pem", "node.key", "join-token", "bucket", "dsn", "*.tmp")
 
-_LARGE: Final = ("chunks", "data", "spaces", "thumbnails", "uploads")  # an operator may have moved these
+# Large subfolders, which an operator may have moved to another disk and replaced by symlinks.
+_LARGE: Final = ("chunks", "data", "spaces", "thumbnails", "uploads")
 _FOLDER: Final = os.O_RDONLY | os.O_DIRECTORY | os.O_NOFOLLOW | os.O_CLOEXEC
 _PROTECTED_HARDLINKS: Final = Path("/proc/sys/fs/protected_hardlinks")
 _LINKS_MAX: Final = 8
 
 
 def real_home(home: Path) -> Path:
-    """Where root's links lead. ``..`` counts as text, because the folder before it belongs to the server."""
+    """Resolve ``home`` while it is a symlink that root owns.
+
+    ``..`` in a target is removed as text. In ``disk/lost/..``, the server could replace ``lost`` by a symlink, and so
+    choose where the kernel would resolve the path.
+    """
     for _ in range(_LINKS_MAX):
         if not home.is_symlink() or home.lstat().st_uid:
             break
@@ -40,7 +55,7 @@ def real_home(home: Path) -> Path:
 
 
 def offer(home: Path, user: User) -> None:
-    """Give away only the top of a folder, which shows whether the rest can follow. Raises Refused with the remedy."""
+    """Change the owner of the folder alone, to test whether ``hand_over`` can work. Raises Refused with the remedy."""
     home = real_home(home)
     for link in (home / name for name in _LARGE):
         if link.is_symlink() and not link.lstat().st_uid:
@@ -69,7 +84,7 @@ def hand_over(home: Path, user: User, names: Sequence[str] = ALL) -> None:
 
 
 def take_back(home: Path, names: Sequence[str] = ALL) -> None:
-    """Before root works in a folder that was given away: lock its user out, and delete that user's links.
+    """Make a folder that was given away safe for root: lock its user out, and delete that user's symlinks.
 
     Raises Unavailable(BUSY) while a chunkserver runs there.
     """
@@ -92,14 +107,18 @@ def _own_top(top: int, uid: int, gid: int) -> None:
         os.fchown(top, uid, gid)
     if stat.S_IMODE(found.st_mode) != 0o700:
         os.fchmod(top, 0o700)
-    if os.fstat(top).st_uid != uid:  # some file systems only pretend
+    # Some file systems report success without changing the owner.
+    if os.fstat(top).st_uid != uid:
         raise OSError(errno.EPERM, "its file system has no owners")
 
 
 def _below(
     folder: int, names: Sequence[str], *, has_all_links: bool = False
 ) -> Iterator[tuple[int, "os.DirEntry[str]"]]:
-    """Each entry, with the descriptor of its folder. ``has_all_links``: also links that do not match."""
+    """Yield the entries that match ``names`` and all below them, each with the descriptor of its folder.
+
+    ``has_all_links``: also yield the symlinks directly in ``folder`` that do not match.
+    """
     with os.scandir(folder) as listing:
         entries = list(listing)
     for entry in entries:

@@ -78,7 +78,7 @@ def node_of(presented: str, join_token: str) -> str:
 
 
 def may_be_at(node: str, host: str) -> bool:
-    """Whether the storage node joined with this host. Nodes that joined before names had a host may have any."""
+    """Whether the storage node joined with this host. Tokens from earlier releases name no host, and allow any."""
     _, has_host, joined = node.partition("@")
     return not has_host or _spelt_alike(joined) == _spelt_alike(host)
 

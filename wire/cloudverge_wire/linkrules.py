@@ -1,13 +1,16 @@
 """The rules of links to files and to folders: passwords, cookies, and what counts as a download. Pure.
 
-auth checks the secret and the password of each request, and keeps the count. The metaserver and the web server decide
-here what to ask it. The caller passes the time, and headers with names in lower case.
+Auth checks the secret and the password of each request, and counts the downloads. The metaserver and the web server use
+this module to decide what to ask auth. The caller passes the time, and headers with names in lower case.
 
-A download counts when it starts. A request for a later range resumes it, if the same address has started to download
-the same version recently; that also holds for the download that used the link up, until its last byte is sent. Any
-other range counts, or a client could avoid the limit by leaving out the first byte.
+A download counts when it starts. A request for a later range resumes it without counting, if the same address has
+recently started to download the same version. Any other range counts, or a client could avoid the limit by leaving out
+the first byte.
 
-Previews are free, so a link with a limit has none.
+For example, Ann's link to film.mp4 allows one download. Bob starts it, which uses the link up, and his connection
+breaks. He can still resume, until the last byte has been sent. Nobody at another address gets anything.
+
+Previews do not count as downloads, so a link with a limit has none.
 """
 
 import base64
@@ -41,7 +44,7 @@ def absent() -> Refused:
 
 
 def sender_of(user: str, display_name: str) -> str:
-    """Who has made a link, for a visitor, who knows no user names."""
+    """The name of a link's maker, as it is shown to visitors, who know no user names."""
     return person(user, display_name)
 
 
@@ -97,7 +100,9 @@ class Passwords:
             raise absent()
         typed = _in_form(form)
         basic = "" if typed else _in_header(headers.get("authorization", ""))
-        if grant_in(secret) and not basic:  # no access token belongs into a form or a cookie
+        # For a file that is shared with a user, the password is that user's access token. It must never be in a form or
+        # a cookie.
+        if grant_in(secret) and not basic:
             raise absent()
         password = typed or basic or self._sealer.password_in(cookie, secret, now_s)
         if len(password) > PASSWORD_MAX or not password.isprintable():
@@ -107,9 +112,9 @@ class Passwords:
     def cookie(
         self, visitor: Visitor, path: str, now_s: float, *, is_for_contents: bool = False
     ) -> dict[str, str]:
-        """The header that keeps an accepted password for the addresses below ``path``.
+        """The Set-Cookie header that keeps an accepted password for the URLs below ``path``.
 
-        A film or a download can outlast the cookie of its page. So contents get one of their own, which lasts as long
+        A film or a download can outlast the cookie of its page. So with ``is_for_contents``, the cookie lasts as long
         as a download can be resumed, or until the browser is closed.
         """
         if not visitor.wants_cookie:
@@ -134,7 +139,8 @@ def password_form(method: str, headers: Mapping[str, str], *, is_page: bool) -> 
         return PasswordForm(403, N_("This password is wrong. Try again."), {})
     if is_page:
         return PasswordForm(200, "", {})
-    is_browser = "sec-fetch-site" in headers  # it would open a window of its own
+    # Browsers get no WWW-Authenticate header, because they would open their own dialog for the password.
+    is_browser = "sec-fetch-site" in headers
     return PasswordForm(401, "", {} if is_browser else {"www-authenticate": 'Basic realm="this link"'})
 
 
@@ -157,7 +163,10 @@ class Downloads:
         self._begun: OrderedDict[bytes, _Begun] = OrderedDict()
 
     def may_resume(self, visitor: Visitor, path: bytes, headers: Mapping[str, str], now_s: float) -> bool:
-        """Whether a used-up link shall be opened for this request. It gets bytes only if it ``resumes``."""
+        """Whether this request may open a link that has no downloads left.
+
+        It gets bytes only if ``resumes`` agrees, too.
+        """
         found = self._recent(visitor, path, now_s)
         return "range" in headers and found is not None and not found.is_finished
 
@@ -167,7 +176,7 @@ class Downloads:
         return part.start > 0 and found is not None and found.version == version
 
     def counted(self, visitor: Visitor, path: bytes, version: str, now_s: float) -> None:
-        """auth has counted a download."""
+        """Remember a download that auth has counted, so that it can be resumed."""
         key = _key(visitor, path)
         self._begun[key] = _Begun(version, now_s)
         self._begun.move_to_end(key)
@@ -175,7 +184,7 @@ class Downloads:
             self._begun.popitem(last=False)
 
     def finished(self, visitor: Visitor, path: bytes) -> None:
-        """The last byte of the file was sent."""
+        """Note that the last byte of the file was sent. A used-up link cannot be resumed after that."""
         if found := self._begun.get(_key(visitor, path)):
             found.is_finished = True
 
@@ -185,7 +194,7 @@ class Downloads:
 
 
 def _key(visitor: Visitor, path: bytes) -> bytes:
-    """A hash, because paths can be long."""
+    """The key of a download: a hash of link, address and path, because paths can be long."""
     return blake2b(f"{visitor.secret}\0{visitor.address}\0".encode() + path, digest_size=16).digest()
 
 

@@ -34,7 +34,7 @@ log = structlog.get_logger("cloudverge.wire")
 class TlsFiles:
     """PEM files of one server: the certificate of the cluster's CA, its own certificate, and its private key.
 
-    Without ``ca``, the certificate is from another authority, for browsers.
+    Without ``ca``, the certificate is from another CA, and is meant for browsers.
     """
 
     ca: Path | None
@@ -88,16 +88,19 @@ def client_tls(ca: Path) -> ssl.SSLContext:
 
 
 def trust_for(url: str, tls: ssl.SSLContext | None) -> ssl.SSLContext | bool:
-    """The ``verify`` of an httpx client for one server: ``tls``, or the usual authorities.
+    """The ``verify`` argument of an httpx client for ``url``: ``tls`` if it is given, else True for the usual CAs.
 
-    Loading those takes 50 ms, so a client for plain HTTP trusts nobody instead.
+    Loading these takes 50 ms. Plain HTTP does not need them, so it gets an empty context, which trusts nobody.
     """
     return tls or not url.startswith("http:") or ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)
 
 
 @contextmanager
 def _as_ascii(path: Path) -> Iterator[Path]:
-    """OpenSSL takes only paths, and no UTF-16. A converted key must not reach a disk."""
+    """Yield a path from which OpenSSL can read this PEM file, which may be in another encoding, such as UTF-16.
+
+    OpenSSL takes only paths. A converted copy is made in memory, so that a private key reaches no other disk.
+    """
     data = path.read_bytes()
     if data.isascii() and b"\0" not in data and b"\n" in data:
         yield path
@@ -125,9 +128,9 @@ def _why(error: OSError) -> str:
 class _Renewal:
     """Loads a renewed certificate into the context of a listener.
 
-    An invalid certificate is logged and not used. The same applies if the key does not match yet; the files are tried
-    again when the key changes. Both are first loaded into a separate context, because a failure would damage the one
-    in use.
+    An invalid certificate is logged and not used. Neither is one whose key has not been replaced yet; the files are
+    tried again when one of them changes. Certificate and key are first loaded into a throwaway context, because a
+    failed load would damage the context in use.
     """
 
     def __init__(self, files: TlsFiles) -> None:
@@ -161,7 +164,8 @@ class _Renewal:
 def open_listener(host: str, port: int, *, tls: bool = False, insecure: bool = False) -> socket.socket:
     """A bound and listening TCP socket (port 0: any). Raises ProtocolFault, or OSError if the port is taken.
 
-    A name can also have addresses of other machines, with servers that take over for each other.
+    It binds to the first address of ``host`` that belongs to this machine. A name can resolve to several machines, if
+    their servers are standbys for each other.
     """
     check_listener(host, tls=tls, insecure=insecure)
     *others, last = dict.fromkeys(socket.getaddrinfo(host, port, type=socket.SOCK_STREAM))
@@ -198,7 +202,8 @@ def _bound(family: int, address: Any) -> socket.socket:  # noqa: ANN401  # it de
 
 def tune_stream(sock: socket.socket) -> None:
     """Set the options of a frame connection: no Nagle delay, large buffers, and keepalive that detects a dead peer."""
-    if sock.family == socket.AF_UNIX:  # it has only this buffer, which the kernel never enlarges by itself
+    # A Unix socket has only a send buffer, which the kernel never enlarges by itself.
+    if sock.family == socket.AF_UNIX:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
         return
     sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_NODELAY, 1)

@@ -1,8 +1,11 @@
 """What a server remembers of its database, so that an older copy of the database is recognized.
 
 A copy of PostgreSQL's files has the ids and keys of the original. Only a record outside the database can show that it
-lacks changes. The metaserver writes *marks* into the database, and servers keep the newest one on their own disks
-(docs/decisions/0019-own-database.md).
+lacks changes. The metaserver writes database marks into the database, and servers keep the newest one on their own
+disks (docs/decisions/0019-own-database.md).
+
+For example, an operator puts back Monday's copy of the database's disk. A chunkserver has a database mark of Tuesday,
+which that database lacks. This reveals the rollback.
 """
 
 import re
@@ -24,7 +27,11 @@ _TEXT: Final = re.compile(r"(\w{1,64})\.(\w{1,64})\.([0-9]{1,18})", re.ASCII)
 
 @dataclass(frozen=True)
 class Mark:
-    """A state of the database. ``run`` is new with each start of a metaserver, so an older copy never catches up."""
+    """A database mark. ``history`` is the id of the database history.
+
+    ``run`` is new with each start of a metaserver. So an older copy of the database cannot produce a lost database mark
+    again by counting up to its ``number``.
+    """
 
     history: str
     run: str
@@ -42,13 +49,16 @@ class Mark:
 
 @dataclass(frozen=True)
 class Seen:
-    """The newest mark that a server has seen, and the histories that had ended before it."""
+    """The newest database mark that a server has seen, and the database histories that had ended before it."""
 
     mark: Mark | None = None
     ended: tuple[str, ...] = ()
 
     def after(self, mark: Mark) -> "Seen":
-        """The same with a newer mark."""
+        """A copy with a newer database mark.
+
+        If that is of another database history, the present one counts as ended.
+        """
         if self.mark is None or self.mark.history == mark.history:
             return Seen(mark, self.ended)
         return Seen(mark, (*self.ended, self.mark.history)[-HISTORIES_MAX:])
@@ -67,7 +77,7 @@ class MarkFile:
         self._saved = self.seen
 
     def note(self, mark: Mark) -> None:
-        """Remember a newer mark, for the next ``save``."""
+        """Remember a newer database mark, for the next ``save``."""
         self.seen = self.seen.after(mark)
 
     @property

@@ -1,5 +1,7 @@
-"""Finds out whether a server can run as one of our users, by trying it: modes alone say nothing about access control
-lists or containers. As a program, it is that trial, and prints the first path that it cannot use.
+"""Finds out whether a server can run as one of our system users, by a trial run as that user.
+
+File modes alone do not tell, because they say nothing about access control lists or containers. Run as a program, this
+module is the trial, and prints the first path that it cannot use.
 """
 
 import os
@@ -25,7 +27,8 @@ def able_user(name: str, folder: Path, *, binds_low_ports: bool = False) -> User
     Raises Refused with the cause and its remedy, and Unavailable if the trial has no result.
     """
     python = Path(sys.executable)
-    if find_user(name) is None:  # no user is created in vain
+    # Look at the modes first, so that no user is created who could not run the server anyway.
+    if find_user(name) is None:
         if closed := _closed_above(python):
             raise _no_code(name, python, closed)
         if closed := _closed_above(folder / "data"):
@@ -75,7 +78,8 @@ def try_as(
             "root cannot become another user here: give this container a range of users, and the capabilities "
             "SETUID, SETGID and NET_BIND_SERVICE",
         ) from None
-    # A process of that user can stop or kill the trial. That must not get it a start as root.
+    # A compromised server of that user can stop or kill the trial. That must not raise Refused, which would make the
+    # supervisor start the server as root.
     if done is None or done.returncode < 0:
         raise Unavailable(Code.UNAVAILABLE, f"the trial run of {module[0]} did not finish: try again")
     return done
@@ -108,7 +112,10 @@ def _closed_above(path: Path) -> Path | None:
 
 
 def _code_in(place: str) -> Iterator[str]:
-    """The libraries in a folder of ``sys.path``, and all our own files: an upgrade may have had another umask."""
+    """Yield the paths to test in a folder of ``sys.path``: each library's folder, and all our own files.
+
+    Our files are tested singly, because an upgrade may have written some of them with a stricter umask.
+    """
     yield place
     for entry in os.scandir(place):
         if entry.name.isidentifier() and entry.name != "__pycache__" and entry.is_dir():

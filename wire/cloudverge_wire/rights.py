@@ -3,9 +3,12 @@
 A server refuses a caller who has none of the roles of a row, before it reads the request (``routerights``). It does not
 start if one of its routes or frames has no row.
 
-Tickets name the role in a space. Sign-ins do not, so at auth and the web server, each user passes a row with such a
-role, and the role is checked together with the change. A row never widens a ticket: a guest stays in the granted
-folder.
+Tickets name the caller's role in a space, but sign-ins do not. So at auth and the web server, every signed-in user
+passes a row that asks for such a role, and the handler checks the role together with the change. For example, Bob is a
+reader of Ann's team. The metaserver refuses his BATCH frame by this table. His ``POST /v1/links`` passes the table, and
+auth's handler refuses it.
+
+A row never widens a ticket: a guest stays in the granted folder.
 """
 
 from dataclasses import dataclass
@@ -44,9 +47,9 @@ SIGNED_IN: Final = Role.USER | MEMBERS
 
 @dataclass(frozen=True, slots=True)
 class Rule:
-    """``recent``: the caller must have signed in within five minutes.
+    """What a route requires of its caller: one of ``roles``, and with ``recent`` a sign-in within five minutes.
 
-    ``recent_if``: only in this case, which the handler recognizes.
+    ``recent_if`` describes a case in which a recent sign-in is needed. The route's handler checks that case.
     """
 
     roles: Role
@@ -58,7 +61,7 @@ Routes = dict[tuple[str, str], Rule]  # by method and path; the method "*" stand
 
 
 def _routes(*groups: tuple[Rule, str]) -> Routes:
-    """Each text has pairs of words: the methods, with commas between them, and a path."""
+    """Build a table from rules and their routes, which are written like ``GET,POST /v1/spaces  GET /v1/keys``."""
     table: Routes = {}
     for rule, text in groups:
         words = text.split()
@@ -162,8 +165,8 @@ METASERVER: Final = _routes(
 
 CHUNKSERVER: Final = _routes(_OF_ALL, (Rule(Role.OPERATOR), "GET /metrics  GET /v1/status"))
 
-# It has no rights of its own to files or accounts: it calls the other servers with the sign-in of its caller. Their
-# rows decide about roles in spaces and recent sign-ins.
+# The web server has no rights of its own to files or accounts: it calls the other servers with the sign-in of its
+# caller. So the rows of those servers decide about roles in spaces and recent sign-ins.
 WEB: Final = _routes(
     (Rule(ANYONE), """
         GET /healthz  OPTIONS /  * /static/{path:path}  GET /sign-in-port  GET,POST /forgot  GET,POST /reset
@@ -210,7 +213,7 @@ WEB: Final = _routes(
     """),
 )  # fmt: skip
 
-# No frame needs a recent sign-in. HELLO shows the ticket, and PING needs only that.
+# No frame needs a recent sign-in. HELLO and PING have no rows: HELLO presents the ticket, and any ticket allows PING.
 METASERVER_FRAMES: Final[dict[Frame, Role]] = {
     **dict.fromkeys((Frame.SESSION_OPEN, Frame.SESSION_RENEW, Frame.SESSION_CLOSE), TICKETS),
     **dict.fromkeys((Frame.TREE, Frame.LOAD, Frame.FEED), TICKETS),
@@ -224,7 +227,7 @@ METASERVER_FRAMES: Final[dict[Frame, Role]] = {
     **dict.fromkeys((Frame.PURGE, Frame.PURGE_PREVIEW, Frame.PURGE_STEP), Role.OWNER),
 }
 
-# The right that the chunk ticket in the request must name. Only metaservers have tickets to control.
+# The right that the chunk ticket in the request must name. Only metaservers have tickets with the right "control".
 CHUNKSERVER_FRAMES: Final[dict[Frame, str]] = {
     Frame.APPEND: "append",
     Frame.READ: "read",

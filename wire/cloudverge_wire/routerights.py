@@ -37,7 +37,7 @@ def public_paths(table: Routes) -> tuple[str, ...]:
 
 
 class RouteRules:
-    """Finds rows. ``absent``: who may learn that there is no such path."""
+    """Finds the rules for a request. For a path without a row, ``absent`` returns the roles that may learn of that."""
 
     def __init__(self, table: Routes, absent: Callable[[str], Role]) -> None:
         self._absent = absent
@@ -54,7 +54,11 @@ class RouteRules:
 
 
 def _pattern(path: str) -> re.Pattern[str]:
-    """It matches all that Starlette's does, which includes a line end after the path."""
+    """The regular expression for a route's path.
+
+    It must match every path that Starlette routes there, or a request could avoid its rule. That includes a path with a
+    trailing newline.
+    """
     parts = re.split(r"({[^}]+})", path)
     parts[::2] = map(re.escape, parts[::2])
     parts[1::2] = (".*" if each.endswith(":path}") else "[^/]+" for each in parts[1::2])

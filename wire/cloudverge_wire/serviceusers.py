@@ -67,7 +67,8 @@ def ensure_user(name: str) -> User:
             Code.INVALID,
             f"the user {name} shares its number with root or another server: give it a number and a group of its own",
         )
-    if Path(pwd.getpwnam(name).pw_shell).name not in _NO_SHELLS:  # a person would get the cluster's keys
+    # If this is a person's account, that person would get the cluster's keys.
+    if Path(pwd.getpwnam(name).pw_shell).name not in _NO_SHELLS:
         raise Refused(
             Code.INVALID,
             f"somebody can log in as the user {name}: rename that account, or run usermod -s /bin/false {name}",
@@ -108,7 +109,10 @@ def is_low(port: int) -> bool:
 
 
 def become(user: User, *, binds_low_ports: bool = False) -> None:
-    """Leave root, also for all programs that this process starts. It must have one thread. Raises OSError."""
+    """Give up root's rights for good, also for child processes.
+
+    The process must have only one thread. Raises OSError.
+    """
     parent, death_signal = os.getppid(), ctypes.c_int()
     _prctl(_PR_GET_PDEATHSIG, ctypes.addressof(death_signal))
     _prctl(_PR_SET_KEEPCAPS, 1)
@@ -131,7 +135,10 @@ def forbid_new_privileges() -> None:
 
 
 def drop_capabilities() -> None:
-    """For a server whose ports are open. Root keeps its own: it may need them for its files."""
+    """Drop the capabilities of a server once its ports are open.
+
+    Root keeps them, since it may need them for its files.
+    """
     if os.geteuid() in service_uids():
         _keep_capabilities(0)
 

@@ -1,7 +1,7 @@
 """Starts a server without root: ``python -m cloudverge_wire.unprivileged USER HOME NAMES PORTS COMMAND...``.
 
-The process begins as root, gives the data folder to the user, becomes that user, and then the server, under one pid.
-A large folder takes long, and so the supervisor cannot do this itself.
+The process begins as root, gives the data folder to the user, becomes that user, and executes the server, all under one
+pid. The supervisor does not hand the folder over itself, because that takes long for a large folder.
 """
 
 import os
@@ -19,7 +19,8 @@ _FOR_ALL: Final = (
     "PATH", "LANG", "LC_", "TZ", "TMPDIR", "PYTHON", "LD_", "MALLOC_", "FAKETIME", "OPENSSL_", "SSL_CERT_",
     "CLOUDVERGE_LOG", TINY_CAPS,
 )  # fmt: skip
-_PROXIES: Final = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")  # they can have a password
+# Only auth gets these variables, because the URL of a proxy can contain a password.
+_PROXIES: Final = ("HTTPS_PROXY", "HTTP_PROXY", "NO_PROXY")
 
 
 def command_as(
@@ -31,16 +32,20 @@ def command_as(
 
 
 def environment_for(server: str, ours: Mapping[str, str]) -> dict[str, str]:
-    """The variables that a server, such as ``web``, may see. Root's have secrets, such as CLOUDVERGE_DSN. Pure."""
+    """The variables that a server, such as ``web``, may see. Pure.
+
+    Root's environment has secrets, such as CLOUDVERGE_DSN.
+    """
     allowed = (*_FOR_ALL, f"CLOUDVERGE_{server.upper()}_", *(_PROXIES if server == "auth" else ()))
-    # Python loads code from the home folder, and starts as root. So the server must not be able to write there.
+    # HOME must not be a folder to which the server can write. Python loads code from there, and this process starts as
+    # root.
     return {name: value for name, value in ours.items() if name.upper().startswith(allowed)} | {
         "HOME": NO_HOME
     }
 
 
 def main(arguments: list[str]) -> None:
-    """Returns only by an exit."""
+    """Become the server, or exit with a message. It never returns."""
     name, home, names, ports, *command = arguments
     user = find_user(name)
     if user is None:
