@@ -29,7 +29,10 @@ class CloudVerge(GObject.GObject, Nautilus.InfoProvider, Nautilus.MenuProvider):
 
 
 def nautilus_files(cv: str) -> dict[str, str]:
-    """The text of each file, by its path below a data folder. ``cv``: a desktop's PATH may lack that program."""
+    """The text of each file of the extension, by its path below a data folder.
+
+    ``cv``: the full path of that program, because a desktop's PATH may lack it.
+    """
     package, found = files("cloudverge_cli.desktop"), {}
     for source, suffix, place in (
         (package, (".py", ".json"), f"{EXTENSIONS}/cloudverge_nautilus"),

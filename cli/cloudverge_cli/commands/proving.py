@@ -1,4 +1,11 @@
-"""How the user of a command shows who they are: by password and code, or in a browser."""
+"""How the user of a command shows who they are: by password and code, or in a browser.
+
+Auth's refusals say what is missing, and this module asks the user for it. For example, Ann runs ``cv login``. Auth
+refuses her password alone, so ``by_password`` asks for the code of her app, and sends both.
+
+Dangerous changes need a sign-in from the last five minutes, which the code calls a *proof*. If auth refuses a change
+for that reason, ``proved`` asks for the password, signs in again, and repeats the change.
+"""
 
 import io
 import sys
@@ -67,7 +74,10 @@ async def by_password(
 
 
 async def asking(what: str, use: Callable[[str], Awaitable[T]], *, from_stdin: bool) -> T:
-    """The result of ``use`` with a code. At a terminal, a mistyped one may be typed again."""
+    """Ask the user for a code, and return the result of ``use(code)``.
+
+    At a terminal, a wrong code may be typed again.
+    """
     for _ in range(TRIES - 1 if prompts.at_terminal() and not from_stdin else 0):
         try:
             return await use(prompts.code(what, from_stdin=from_stdin))
@@ -77,7 +87,7 @@ async def asking(what: str, use: Callable[[str], Awaitable[T]], *, from_stdin: b
 
 
 def show_offer(offer: Offer) -> None:
-    """The secret for an authenticator app; at a terminal also as a QR code."""
+    """Print the secret for an authenticator app; at a terminal also as a QR code."""
     if sys.stderr.isatty():
         picture = io.StringIO()
         segno.make(offer.uri, micro=False).terminal(picture, compact=True)
@@ -89,7 +99,7 @@ def show_offer(offer: Offer) -> None:
 
 
 def show_recovery_codes(codes: Sequence[str]) -> None:
-    """Nothing if there are none."""
+    """Print new recovery codes with an explanation, if there are any."""
     if codes:
         say(
             "Each of these recovery codes signs you in once without the app. They are not shown again: print them."
@@ -98,10 +108,11 @@ def show_recovery_codes(codes: Sequence[str]) -> None:
 
 
 async def by_browser(entrance: Entrance, device: str, *, as_json: bool = False) -> Tokens:
-    """Wait until the user has typed our code on the page."""
+    """Show a code, and wait until the user has typed it on the web page; returns the tokens of the new sign-in."""
     try:
         begun = await entrance.begin_browser(device)
-    except Denied:  # the fixed answer to an unknown route
+    # An older auth server answers a route that it lacks with 401, as it does for any request without a token.
+    except Denied:
         raise Refused(Code.NOT_SUPPORTED, "this cluster is too old for --browser: leave it out") from None
     if as_json:
         prompts.announce("browser", url=begun.url, code=begun.code)
@@ -113,13 +124,14 @@ async def by_browser(entrance: Entrance, device: str, *, as_json: bool = False) 
             try:
                 if tokens := await entrance.poll_browser(begun.token):
                     return tokens
-            except Unavailable:  # the user may be halfway through
+            # Keep polling through a short outage, because the user may be in the middle of signing in.
+            except Unavailable:
                 pass
     raise Refused(Code.NOT_FOUND, "nobody has confirmed the code in time: run cv login --browser again")
 
 
 async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_stdin: bool) -> T:
-    """The result of an action for which auth may want a fresh sign-in."""
+    """Run ``action`` and return its result. If auth wants a recent sign-in first, sign in again and repeat it."""
     try:
         return await action()
     except Denied as error:
@@ -134,6 +146,7 @@ async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_std
             await by_password(sign_in.entrance, who.user, password, who.device, from_stdin=from_stdin)
         )
 
+    # For a cluster on this machine, a random password is stored, and the user need not be asked.
     made_up = kept.password if kept else ""
     if not made_up:
         where = " as the next line of input" if from_stdin else ""

@@ -3,7 +3,8 @@
 Only the request for the CA's certificate is made without verifying the server. The certificate counts only after the
 user has compared its fingerprint. It then verifies all further requests. No secret is sent before that.
 
-A one address has a certificate that the system trusts. That vouches for the CA, so the user is not asked.
+A cluster can have *one address*: a single public URL for all its servers (``cv up --url``). If the system trusts the
+certificate at that URL, this vouches for the cluster's CA, and the user is not asked.
 """
 
 import hashlib
@@ -88,7 +89,7 @@ async def trusted_ca(
 async def auth_behind(url: str) -> str:
     """The address of auth, if ``url`` is that of the cluster's web page; else ``url``.
 
-    The answer is not verified, so it names only another port of the same host.
+    The page's answer is not verified, so only a port is taken from it, never another host.
     """
     parts = urlsplit(url)
     try:
@@ -101,7 +102,7 @@ async def auth_behind(url: str) -> str:
 
 
 async def _authority_at(url: str, transport: httpx.AsyncBaseTransport | None) -> tuple[str, bool]:
-    """The CA that a one address or an auth server names, and whether a trusted certificate vouches for it."""
+    """The CA that the server at ``url`` names, and whether a certificate that the system trusts vouches for it."""
     trouble: Unavailable | None = None
     try:
         found = await introduction_of(url, ssl.create_default_context(), transport)
@@ -115,7 +116,8 @@ async def _authority_at(url: str, transport: httpx.AsyncBaseTransport | None) ->
         async with AuthClient(url, _without_verification(), transport) as auth:
             return (await auth.authority()).ca, False
     except CloudVergeError as error:
-        # Every auth server has a certificate that the system does not trust, so that alone explains nothing.
+        # Choose the error that explains more. If the first request failed only on an untrusted certificate and the
+        # second timed out, report the timeout, because no system trusts the certificate of an auth server.
         is_auth = isinstance(trouble, Untrusted) and error.code == Code.TIMEOUT
         raise error if trouble is None or is_auth or isinstance(error, Untrusted) else trouble from None
 

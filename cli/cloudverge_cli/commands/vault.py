@@ -121,7 +121,10 @@ def create_vault(
 
 
 def _create_with_key_file(path: Path, passphrase: str, key: str, key_file: Path) -> None:
-    """The key is stored first, so that no vault lacks it. A key that opens nothing would block the next attempt."""
+    """Create a vault, and write its recovery key to a file first, so that no vault exists without its key.
+
+    If the preparation fails, the file is deleted, because it would block the next attempt.
+    """
     _require_new(key_file)  # again, because the questions can take any time
     write_atomically(key_file, f"{key}\n".encode())
     try:
@@ -262,7 +265,10 @@ def _existing(path: Path) -> Path:
 
 
 def _other_writer(path: Path) -> str | None:
-    """An offline device has no lock, so it must look at its own vaults."""
+    """The reason to open read-only if this device has the vault open for writing already; else None.
+
+    The lock cannot be relied on for that, because an offline device does not take it.
+    """
     writing = (each for each in all_vaults() if each.state in (VaultState.WRITABLE, VaultState.WAITING))
     return next(
         (f"it is open for writing at {each.folder}" for each in writing if each.vault == str(path)), None
@@ -276,7 +282,10 @@ def _earlier_state(path: Path, at: str) -> Path:
 
 
 def _outside_mounts(path: Path, what: str) -> Path:
-    """The real path. Another filesystem inside a mount does not help, because the kernel can detach it."""
+    """Return the real path; raises Refused if it is in a CloudVerge mount, where the servers could get ``what``.
+
+    Another filesystem that is mounted inside a mount is refused, too, because the kernel can detach it.
+    """
     real = resolve(path)
     if is_vault_at(real):  # it may be paused, and then must not be accessed
         raise Refused(
@@ -308,7 +317,10 @@ def _progress(mount: MountRecord) -> dict[str, Any]:
 
 
 def _require_servers(mount: MountRecord, done: str) -> None:
-    """Two offline devices could each make a configuration, and files of one vault would then have two keys."""
+    """Raise Unavailable while this device is offline.
+
+    Two offline devices could each write a configuration, and the files of one vault would then have two master keys.
+    """
     if _progress(mount)["is_away"]:
         raise Unavailable(
             Code.UNREACHABLE, f"a vault cannot be {done} while this device is offline: see cv status"

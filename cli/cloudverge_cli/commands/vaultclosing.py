@@ -12,7 +12,10 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 def close_vault(record: openvaults.VaultRecord, *, force: bool) -> None:
-    """Try several times, because a program may use the vault for a moment only. Raises CloudVergeError."""
+    """Close a vault.
+
+    It tries several times, because a program may use the vault only briefly. Raises CloudVergeError.
+    """
     with suppress(OSError):
         if Path.cwd().is_relative_to(record.folder):
             os.chdir("/")  # or this process would keep the vault busy

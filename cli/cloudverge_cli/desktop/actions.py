@@ -13,7 +13,7 @@ from .texts import N_, _, readable
 
 
 class Entry(NamedTuple):
-    """An entry of the menus. ``cloudverge-desktop NAME PATH...`` runs it."""
+    """An entry of the menus. ``cloudverge-desktop NAME PATH...`` runs it. ``is_for_one``: it takes only one path."""
 
     name: str
     label: str
@@ -51,7 +51,7 @@ class Item(NamedTuple):
 
 
 class Failed(Exception):
-    """The text is for the user."""
+    """An action has failed. The message is shown to the user."""
 
 
 Steps: TypeAlias = Generator[list[str], Result, T]
@@ -72,9 +72,8 @@ def offered(items: Sequence[Item]) -> list[Entry]:
 def message_in(errors: bytes) -> str:
     """Why a command has failed, as one line."""
     text = os.fsdecode(errors).strip()
-    found = re.search(
-        "^cv(?:u?mount)?: (.*)", text, re.MULTILINE | re.DOTALL
-    )  # lines of progress can come first
+    # The message can follow lines of progress.
+    found = re.search("^cv(?:u?mount)?: (.*)", text, re.MULTILINE | re.DOTALL)
     told = found[1][:ERROR_CHARS] if found else text[-ERROR_CHARS:]
     return readable(told.replace("\n", " ")) or _("the command ended without a message: try again")
 
@@ -88,7 +87,10 @@ def checked(command: list[str]) -> Steps[bytes]:
 
 
 def web_address(text: str) -> str:
-    """A server names the address of its page. It must not make the desktop open a file or a program instead."""
+    """Return ``text`` if it is an HTTP or HTTPS address; else raise Failed.
+
+    The address comes from a server, which must not be able to make the desktop open a file or a program.
+    """
     if not re.fullmatch(r"https?://[^\s]+", text := text.strip()):
         raise Failed(_("%(text)s is not the address of a web page", text=readable(text)))
     return text
@@ -99,13 +101,13 @@ def _batches(paths: Sequence[str]) -> Iterator[Sequence[str]]:
 
 
 class Actions:
-    """``cv`` is the path of that program."""
+    """The actions behind the menu entries. ``cv`` is the path of the program that they run."""
 
     def __init__(self, cv: str) -> None:
         self._cv = cv
 
     def keep(self, items: Sequence[Item]) -> Steps[None]:
-        """Pin. The marks show the download."""
+        """Pin the items without waiting. Their emblems show the progress of the download."""
         for paths in _batches([item.path for item in items]):
             yield from checked([self._cv, "pin", "--no-wait", "--", *paths])
 
@@ -114,14 +116,18 @@ class Actions:
         for paths in _batches([item.path for item in items if item.state in PINNED]):
             yield from checked([self._cv, "unpin", "--", *paths])
         for item in items:
-            # These may have pins or not. If a pin is still in the way, evict says so.
+            # The state of such an item does not tell whether it has a pin, so a failure of unpin is ignored. If a pin
+            # remains, evict reports it.
             if item.state == "unsent" or (item.is_folder and item.state not in PINNED):
                 yield [self._cv, "unpin", "--", item.path]
         for paths in _batches([item.path for item in items]):
             yield from checked([self._cv, "evict", "--", *paths])
 
     def real_folder(self, path: str) -> Steps[Item]:
-        """An open folder. It may be a symlink, such as a share, and ``cv`` would act on the link itself."""
+        """Resolve the path of the open folder.
+
+        It may be a symlink, such as a share, and ``cv`` would act on the link itself.
+        """
         output = yield from checked(["realpath", "--zero", "--", path])
         return Item(os.fsdecode(output.removesuffix(b"\0")), "online", is_folder=True)
 
@@ -141,5 +147,5 @@ class Actions:
         return sorted(rows, key=lambda row: row["at"], reverse=True)
 
     def restore(self, path: str, version: str) -> Steps[None]:
-        """Bring back the ``version`` of such a row."""
+        """Restore a file to the ``version`` of a row from ``versions``."""
         yield from checked([self._cv, "restore", f"--at={version}", "--", path])

@@ -1,4 +1,4 @@
-"""Connects the marks and the actions to Nautilus."""
+"""The extension for Nautilus: it shows each file's state as an emblem (``marks``), and adds our menu (``actions``)."""
 
 # ruff: noqa: ANN401  the objects of Nautilus and GIO have no annotations
 
@@ -19,7 +19,10 @@ TICK_S: Final = 2
 
 
 class NautilusView:
-    """The ``View`` of the marks. It holds no file of Nautilus, which could not free it then."""
+    """Gives ``Marks`` access to Nautilus.
+
+    It finds files by path and keeps no FileInfo object, because a reference would prevent Nautilus from freeing it.
+    """
 
     def read(self, path: str, is_folder: bool, then: Callable[[str], None]) -> None:
         def ended(file: Any, outcome: Any) -> None:
@@ -41,14 +44,17 @@ class NautilusView:
 
 
 class Extension:
-    """The methods of Nautilus's InfoProvider and MenuProvider. None of them touches a file."""
+    """The methods of Nautilus's InfoProvider and MenuProvider.
+
+    None accesses a file, since that could freeze the window.
+    """
 
     def __init__(self, marks: Marks, menu: Menu) -> None:
         self._marks, self._menu = marks, menu
         self._is_ticking = False
 
     def update_file_info(self, file: Any) -> None:
-        """Add the mark of the last known state."""
+        """Add the emblem for the file's last known state."""
         if state := self._see(_path_of(file)):
             file.add_emblem(f"cloudverge-{state}")
 
@@ -71,7 +77,11 @@ class Extension:
         return [_entry("file", each, partial(self._menu.do, each, items)) for each in offered(items)]
 
     def _item(self, file: Any) -> Item:
-        """A renamed file may be unknown. Nautilus asks for the menu again when its mark arrives."""
+        """A selected file with its last known state.
+
+        The state of a file that was just renamed may be unknown, and is then read in the background. Nautilus asks for
+        the menu again when the file's emblem changes.
+        """
         path = _path_of(file)
         return Item(path, self._marks.state(path) or self._see(path), file.is_directory())
 
@@ -84,7 +94,7 @@ class Extension:
 
 
 def extension_for(cv: str) -> Extension:
-    """The extension that runs the program at this path."""
+    """Create the extension. ``cv``: the path of the program that its menu entries run."""
     marks = Marks(NautilusView())
 
     def refresh(items: Sequence[Item]) -> None:
@@ -94,7 +104,7 @@ def extension_for(cv: str) -> Extension:
 
 
 def _path_of(file: Any) -> str:
-    """Empty for places such as the trash and other machines."""
+    """The local path of a file; empty for places such as the trash and other machines."""
     return file.get_location().get_path() or "" if file.get_uri_scheme() == "file" else ""
 
 

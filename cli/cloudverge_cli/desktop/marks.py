@@ -1,7 +1,11 @@
-"""Remembers the states of the files that the file manager shows, and decides which to read next. No I/O.
+"""Remembers the states of the files that the file manager shows as emblems, and decides which to read next. No I/O.
 
-The state of a folder tells whether it is in a mount. Only the files in such folders are read. So the root of a mount
-is left alone until the user opens it.
+A mount gives each file's state in an extended attribute, but sends no event when it changes. So the states of the shown
+files are read again and again, a few at each tick.
+
+Files outside mounts must not be read. So the state of a file's folder is read first: only folders in a mount have one.
+For example, while Ann looks at her home folder, which has no state, the mountpoint ~/cloud in it is not accessed. When
+she opens ~/cloud, that folder has a state, and its files are read.
 """
 
 import os
@@ -13,9 +17,10 @@ from typing import Final, Protocol
 
 STATES: Final = ("unsent", "fetching", "pinned", "cached", "partial", "online")
 PASSING: Final = ("unsent", "fetching")
-FILES_MAX: Final = 50_000  # further files get no mark
-READS_MAX: Final = 4  # at a time: GIO has few threads, and Nautilus needs them, too
-READS_PER_TICK: Final = 100  # for passing states, and again for all
+FILES_MAX: Final = 50_000  # further files get no emblem
+READS_MAX: Final = 4  # simultaneous reads: GIO has few threads, and Nautilus needs them, too
+# Each tick reads so many files whose state will soon change (PASSING), and as many of all shown files.
+READS_PER_TICK: Final = 100
 LOOKS_PER_TICK: Final = 2000
 
 
@@ -23,7 +28,10 @@ class View(Protocol):
     """The file manager."""
 
     def read(self, path: str, is_folder: bool, then: Callable[[str], None]) -> None:
-        """Call ``then`` later with the state, or with "". Follow a symlink only for ``is_folder``."""
+        """Read a state in the background, and call ``then`` with it, or with "".
+
+        Follow a symlink only for ``is_folder``.
+        """
 
     def is_shown(self, path: str) -> bool:
         """Whether the file manager still has this file."""
@@ -33,7 +41,7 @@ class View(Protocol):
 
 
 class Marks:
-    """Call ``tick`` regularly until ``is_idle``."""
+    """The states of the shown files. Call ``tick`` regularly until ``is_idle``."""
 
     def __init__(self, view: View) -> None:
         self._view = view
@@ -59,7 +67,7 @@ class Marks:
         return any(state and path.rpartition("/")[0] == folder for path, state in self._states.items())
 
     def seen(self, path: str) -> str:
-        """The file manager draws a new or changed file. Returns its last known state."""
+        """Note that the file manager is drawing a new or changed file; returns its last known state."""
         folder = os.path.dirname(path)
         if path in self._redrawn:
             self._redrawn.discard(path)

@@ -28,7 +28,8 @@ from cloudverge_mount.process.openvaults import is_vault_at
 from cloudverge_mount.process.runningmounts import runtime_folder
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 
-NAME_BYTES_MAX: Final = 175  # longer encrypted names are hashed, so that a conflict copy's name still fits
+# Longer encrypted names are replaced by a hash. The limit leaves bytes for the suffix of a conflict copy.
+NAME_BYTES_MAX: Final = 175
 WRONG_SECRET: Final = 12  # an exit code of gocryptfs
 REQUEST_BYTES_MAX: Final = 5000  # gocryptfs closes its control socket after a longer one
 ANSWER_WITHIN_S: Final = 60.0
@@ -47,7 +48,7 @@ def require() -> None:
 
 @contextmanager
 def _private_copy(config: bytes) -> Iterator[Path]:
-    """The path of its folder is short enough for a socket beside it."""
+    """Yield a temporary copy of a configuration, in a folder whose path is short enough for a Unix socket."""
     with tempfile.TemporaryDirectory(prefix="v", dir=runtime_folder()) as folder:
         file = Path(folder, "gocryptfs.conf")
         if config:
@@ -96,22 +97,29 @@ def with_secret(config: bytes, old: str, new: str) -> bytes:
 
 
 class SecretPipe:
-    """Leads a secret from the command to gocryptfs. Make it, fork the keeper, and only then ask for the secret.
+    """Passes a secret from the command to gocryptfs. Create it, fork the keeper, and only then ask for the secret.
 
-    Python cannot wipe a text. So the keeper never reads it, or swap and core dumps could get it while a vault is open.
+    Python cannot wipe a string from memory. So the keeper never reads the secret, or it could reach swap or a core dump
+    while the vault is open.
     """
 
     def __init__(self) -> None:
         self.read_fd, self._write_fd = os.pipe()
 
     def feed(self, ask: Callable[[], str]) -> None:
-        """For the command. If the keeper has ended, its own answer has the reason."""
+        """In the command: ask for the secret, and write it to the pipe.
+
+        A broken pipe is ignored: the keeper has ended then, and reports the reason itself.
+        """
         os.close(self.read_fd)
         with suppress(BrokenPipeError), open(self._write_fd, "wb") as pipe:
             pipe.write(_lines(ask()))
 
     def is_fed(self) -> bool:
-        """For the keeper. It waits for the secret; False if the command has ended without one."""
+        """In the keeper: wait until the secret is in the pipe, without reading it.
+
+        False if the command has ended without one.
+        """
         waiting = select.poll()
         waiting.register(self.read_fd, select.POLLIN)
         return any(events & select.POLLIN for _, events in waiting.poll())
@@ -166,7 +174,7 @@ class Decrypting:
         self._device = there.device
 
     def encrypt(self, path: str) -> str:
-        """See ``hiddenfiles.Names``. Waits during a pause. Raises OSError."""
+        """The encrypted form of a relative path, or "". Blocks while gocryptfs is paused. Raises OSError."""
         return self._ask(EncryptPath=path)
 
     def decrypt(self, path: str) -> str:
@@ -186,7 +194,7 @@ class Decrypting:
         )
 
     def open_files(self) -> list[OpenFile]:
-        """Waits if their mount does."""
+        """The regular files that gocryptfs has open. Blocks while the mount with these files does not answer."""
         files = []
         for link in Path(f"/proc/{self._process.pid}/fd").glob("*"):
             with suppress(OSError):
@@ -199,11 +207,11 @@ class Decrypting:
         return files
 
     def exit_code(self) -> int | None:
-        """None while gocryptfs runs. It ends by itself after an unmount."""
+        """The exit code of gocryptfs; None while it runs. It ends by itself after an unmount."""
         return self._process.poll()
 
     def pause(self) -> None:
-        """Programs that use the vault wait from now on."""
+        """Stop gocryptfs with SIGSTOP. Programs that use the vault wait until ``resume``."""
         self._process.send_signal(signal.SIGSTOP)
 
     def resume(self) -> None:
@@ -211,7 +219,11 @@ class Decrypting:
         self._process.send_signal(signal.SIGCONT)
 
     def end(self) -> None:
-        """End at once, and unmount. A kill could cut a write within a block; a stop lets the write finish first."""
+        """Kill gocryptfs, and unmount.
+
+        It is paused first. SIGKILL alone could cut a write within an encrypted block, whereas SIGSTOP lets the write
+        finish.
+        """
         self.pause()
         give_up_at = time.monotonic() + STOP_WITHIN_S
         while self._process.poll() is None and time.monotonic() < give_up_at:

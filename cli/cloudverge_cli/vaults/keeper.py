@@ -1,7 +1,18 @@
-"""The background process that stays with an open vault, and stops gocryptfs when it may not write any more.
+"""The keeper: the background process that stays with an open vault, and stops gocryptfs when it may not write.
 
-A check of the lock can block for a long time, so a thread makes the checks, and a finding counts only while it is
-fresh. The clock includes the time of a suspend.
+Two devices that write to one file of gocryptfs damage it. So the keeper checks the vault's lock every second
+(``lock``), and keeps a writable vault in one of three states:
+
+- Running: a check that began within FRESH_S has confirmed the lock, or the user has allowed writing offline.
+- Paused: there is no such check. gocryptfs is stopped, and programs wait.
+- Closed: the lock is lost, or the pause has lasted longer than PAUSE_MAX_S.
+
+For example, Ann's laptop loses the network. After at most 4 s, its keeper pauses gocryptfs. After 12 s, the servers can
+give the lock to Bob's desktop. When the laptop is back, its keeper resumes gocryptfs if nobody has opened the vault for
+writing meanwhile, and closes the vault otherwise.
+
+A check can block for a long time, so a thread makes the checks, while the main thread watches their age. That age
+includes the time of a suspend.
 """
 
 import os
@@ -44,7 +55,10 @@ class Step(Enum):
 
 
 def next_step(hold: Hold, age_s: float, paused_s: float, *, offline: bool) -> Step:
-    """``age_s``: since the check began. ``offline``: the user has allowed writing without the servers. Pure."""
+    """Decide what to do with gocryptfs, from the result of the last check. Pure.
+
+    ``age_s``: since that check began. ``offline``: the user has allowed writing without the servers.
+    """
     if age_s < FRESH_S and (hold is Hold.HELD or (offline and hold is Hold.OFFLINE)):
         return Step.RUN
     return Step.CLOSE if hold is Hold.LOST or paused_s > PAUSE_MAX_S else Step.PAUSE
@@ -52,7 +66,10 @@ def next_step(hold: Hold, age_s: float, paused_s: float, *, offline: bool) -> St
 
 @dataclass(frozen=True)
 class Opening:
-    """``source`` is ``vault`` or an earlier state of it. ``read_only``: why no lock is wanted; None: one is."""
+    """What the keeper needs to open a vault. ``source`` is ``vault`` or an earlier state of it.
+
+    ``read_only``: the reason to open it only for reading, which may be ""; None: try to take the lock for writing.
+    """
 
     mount: MountRecord
     vault: Path
@@ -75,9 +92,10 @@ def _in_thread(work: Callable[[], None]) -> threading.Thread:
 
 
 class Keeper:
-    """``run`` returns when the vault is closed.
+    """Opens one vault and watches it. ``run`` returns when the vault is closed.
 
-    ``changed_open_files`` asks the mount for that key of its status. For ``programs_with``, see ``StaleFiles``.
+    ``changed_open_files`` asks the mount for the inodes of open files that another device or a restore has changed. For
+    ``programs_with``, see ``StaleFiles``.
     """
 
     def __init__(
@@ -95,13 +113,15 @@ class Keeper:
         self._record: VaultRecord
 
     def run(self, opened: Callable[[], None]) -> None:
-        """Raises CloudVergeError or OSError if the vault cannot be opened."""
+        """Open the vault, call ``opened``, and watch until it is closed.
+
+        Raises CloudVergeError or OSError if opening fails.
+        """
         opening = self._opening
         if not opening.secret.is_fed():  # first, so that no lock is held while the user types
             return
-        busy = os.open(
-            opening.vault, os.O_RDONLY | os.O_DIRECTORY
-        )  # prevents an unmount until this process ends
+        # This descriptor stays open, so that the mount cannot be unmounted until this process ends.
+        busy = os.open(opening.vault, os.O_RDONLY | os.O_DIRECTORY)
         self._device = os.fstat(busy).st_dev
         reason = self._lock.take(offline=opening.offline) if opening.read_only is None else opening.read_only
         self._is_writer = opening.read_only is None and not reason
@@ -145,7 +165,7 @@ class Keeper:
             raise Refused(Code.BUSY, f"the vault was closed again at once: {ended}")
 
     def _finish_opening(self, gocryptfs: Decrypting, opened: Callable[[], None]) -> None:
-        """In a large vault, the search for hidden files goes on after the command has returned."""
+        """Rename hidden files, and then call ``opened``. In a large vault, the renaming goes on after that call."""
         if self._is_writer:
             hidden = HiddenFiles(self._opening.vault / ENCRYPTED, self._opening.folder, gocryptfs)
             _in_thread(hidden.reveal_all).join(REVEALING_WAIT_S)
@@ -153,7 +173,11 @@ class Keeper:
         opened()
 
     def _look_for_stale_files(self, gocryptfs: Decrypting) -> None:
-        """It has its own thread, because a read waits for the servers. Only ``_watch`` writes the record."""
+        """Keep ``_must_close`` up to date: the programs that make a file of this read-only vault unreadable.
+
+        This has its own thread, because a read waits for the servers. It leaves the publishing of the result to
+        ``_watch``.
+        """
         opening = self._opening
         stale = StaleFiles(gocryptfs, opening.source / ENCRYPTED, opening.folder, self._programs_with)
         while not self._must_end:
@@ -165,7 +189,11 @@ class Keeper:
         self._must_end = True
 
     def _check_all_the_time(self, gocryptfs: Decrypting) -> None:
-        """A lost vault is lost for good, although its lock may become free again."""
+        """Check every second, until the lock is lost.
+
+        That result must be final although the lock may become free again, because another device may have written
+        meanwhile.
+        """
         while self._latest[0].hold is not Hold.LOST:
             time.sleep(max(0.0, self._latest[1] + CHECK_EVERY_S - _now_s()))
             if self._must_end:
@@ -192,7 +220,7 @@ class Keeper:
         return finding
 
     def _watch(self, gocryptfs: Decrypting) -> str:
-        """Returns why the vault must be closed; empty if the user wants that."""
+        """Pause and resume gocryptfs until the vault must be closed; returns why, or "" if the user has closed it."""
         paused_since_s = None
         while not self._must_end:
             if (code := gocryptfs.exit_code()) is not None:

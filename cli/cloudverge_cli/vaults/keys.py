@@ -43,7 +43,7 @@ def check_passphrase(passphrase: str) -> None:
 
 
 def has_our_settings(config: bytes) -> bool:
-    """Pure."""
+    """Whether a configuration has exactly the settings with which vaults are created. Pure."""
     try:
         found = json.loads(config)
         # The JSON reader of gocryptfs ignores case, so "featureflags" would replace what is checked here.
@@ -80,7 +80,10 @@ def read_config(vault: Path, *, recover: bool) -> bytes:
 
 
 def has_same_key(vault: Path, earlier: Path) -> bool:
-    """Whether today's passphrase opens an earlier state. The configuration of the recovery key never changes."""
+    """Whether an earlier state has the same master key, so that today's passphrase opens it.
+
+    This compares the configurations for the recovery key, which never change during the life of a vault.
+    """
     return _bytes_of(vault / RECOVERY_CONFIG) == _bytes_of(earlier / RECOVERY_CONFIG)
 
 
@@ -104,6 +107,6 @@ def prepare(vault: Path, passphrase: str, recovery_key: str) -> tuple[bytes, byt
 
 
 def finish(vault: Path, config: bytes, recovery: bytes) -> None:
-    """Store the configurations. The recovery key may open the vault also if this fails."""
+    """Store the configurations. That for the recovery key comes first, so it may open the vault even if this fails."""
     write_atomically(vault / RECOVERY_CONFIG, recovery, 0o644)
     write_config(vault, config)

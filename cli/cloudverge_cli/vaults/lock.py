@@ -1,9 +1,19 @@
-"""The right to write to a vault: a ``flock`` in the mount, and an empty file that names the writer.
+"""The right to write to a vault: a ``flock`` in the mount, and the *writer's file*, whose name tells who writes.
 
-The ``flock`` alone is not enough. A mount that reaches no server grants it by itself, and another device may have taken
-and returned it meanwhile. gocryptfs would then write with what it remembers of open files, which damages them. So each
-writer replaces the writer's file by one with a new name, and has lost the vault when these files change.
-Changes that arrive late from an earlier writer leave these files alone; ``keeper`` asks the mount about those.
+The ``flock`` alone is not enough. For example, Ann's laptop has the vault open, and loses the network. Bob's desktop
+gets the lock, changes report.odt, and closes the vault. When the laptop is back, its ``flock`` succeeds again. But its
+gocryptfs would write with what it remembers of open files, which damages them. Besides, a mount that reaches no server
+grants a ``flock`` by itself.
+
+So each writer replaces the writer's file by an empty one with a new, random name. The laptop sees that its own file is
+gone, and knows that it has lost the vault. A check has one of four results (``Hold``):
+
+- HELD: this device has the ``flock``, and the writer's file is unchanged.
+- OFFLINE: no other writer is known, but the servers cannot be asked.
+- UNSURE: the check has failed, and may succeed later.
+- LOST: another device has opened the vault for writing, or the vault was moved or deleted.
+
+Changes that an earlier writer uploads late do not touch the writer's file. ``keeper`` asks the mount about those.
 """
 
 import errno
@@ -33,7 +43,7 @@ class Hold(Enum):
 
 
 class Finding(NamedTuple):
-    """``reason`` is for the user."""
+    """The result of a check of the lock. ``reason`` is shown to the user."""
 
     hold: Hold
     reason: str = ""
@@ -43,7 +53,10 @@ OFFLINE: Final = Finding(Hold.OFFLINE, "this device is offline, so another one m
 
 
 class VaultLock:
-    """``is_offline`` asks the mount, and raises CloudVergeError if it does not answer. Each call can block."""
+    """Takes, checks and releases the right to write to one vault. Each call can block.
+
+    ``is_offline`` asks the mount, and raises CloudVergeError if it does not answer.
+    """
 
     def __init__(self, vault: Path, writer: str, is_offline: Callable[[], bool]) -> None:
         self._vault, self._is_offline = vault, is_offline
@@ -52,13 +65,16 @@ class VaultLock:
         self._expected: list[str] = []
 
     def take(self, *, offline: bool) -> str:
-        """Returns why the vault may only be read; empty: it may be written. ``offline``: the user has allowed that."""
+        """Try to take the right to write; returns "" on success, else why the vault may only be read.
+
+        ``offline``: the user has allowed writing while this device is offline.
+        """
         is_offline = self._is_offline()
         if is_offline and not offline:
             return OFFLINE.reason
         try:
             self._fd = os.open(self._vault / LOCK, os.O_RDWR | os.O_CREAT | os.O_NOFOLLOW, 0o666)
-            # Offline, the call would wait for the metaserver, or mean nothing.
+            # Offline, skip the flock: it would wait for the metaserver, or be granted without excluding other devices.
             if not is_offline and not locks.acquire(self._fd):
                 return f"{self._writer()} has it open for writing"
         except OSError as error:
@@ -76,7 +92,8 @@ class VaultLock:
         try:
             (self._vault / self._name).touch()
         except OSError as error:
-            if error.errno not in (errno.EDQUOT, errno.ENOSPC):  # users must be able to delete files then
+            # On a full space, go on without the writer's file, so that the user can delete files in the vault.
+            if error.errno not in (errno.EDQUOT, errno.ENOSPC):
                 raise
         for name in earlier:
             (self._vault / name).unlink(missing_ok=True)
@@ -100,7 +117,7 @@ class VaultLock:
         return OFFLINE if is_offline else Finding(Hold.HELD)
 
     def release(self) -> None:
-        """Closing the file would do this only some time later."""
+        """Release the ``flock`` now. Merely closing the file would release it only some time later."""
         with suppress(OSError, ValueError):
             locks.release(self._fd)
 

@@ -15,7 +15,7 @@ from cloudverge_cli.vaults.gocryptfs import Decrypting, OpenFile
 
 
 class StaleFiles:
-    """``programs_with`` names the programs that have one of some files open."""
+    """Watches the open files of a read-only vault. ``programs_with`` names the programs that have given files open."""
 
     def __init__(
         self,
@@ -31,7 +31,10 @@ class StaleFiles:
         self._programs = ""
 
     def programs(self) -> str:
-        """Those that must close a file now; empty if all open files are readable. Can block, and raise OSError."""
+        """The programs that must close a file now; empty if all open files are readable.
+
+        Can block, and raise OSError.
+        """
         found = {each for each in self._gocryptfs.open_files() if each.path.is_relative_to(self._encrypted)}
         plain = {each: self._plain(each) for each in found - self._readable}
         stale = {each: path for each, path in plain.items() if _is_unreadable(path)}
