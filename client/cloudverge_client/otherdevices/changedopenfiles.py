@@ -7,14 +7,17 @@ from cloudverge_protocol.touched import Touched
 
 
 class ChangedOpenFiles(Subscriber):
-    """``Handles.changed_elsewhere`` gives the result."""
+    """Marks the handles of such files. ``Handles.changed_elsewhere`` lists them."""
 
     def __init__(self, ledger: Ledger, handles: Handles) -> None:
         self._ledger, self._handles = ledger, handles
         self._before_gap: dict[int, tuple[int, int] | None] = {}
 
     def missed(self, known: Touched) -> None:
-        """All rows are noted next, so only a comparison tells which files have changed."""
+        """Remember the ctime and size of the open files.
+
+        After a gap in the oplog, all rows are reported as changed. Only a comparison tells which files really have.
+        """
         self._before_gap = {ino: self._stamp(ino) for ino in self._handles.open_files()} | self._before_gap
 
     def note(self, touched: Touched) -> None:
@@ -23,7 +26,7 @@ class ChangedOpenFiles(Subscriber):
         self._handles.mark_changed(inodes - self._before_gap.keys() if self._before_gap else inodes)
 
     def taken_in(self) -> None:
-        """A file whose row is not known counts as changed."""
+        """After a gap, mark the open files whose ctime or size differs, or whose row is not known."""
         if before := self._before_gap:
             self._before_gap = {}
             self._handles.mark_changed(

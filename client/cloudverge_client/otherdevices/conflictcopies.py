@@ -4,6 +4,9 @@ Both versions have the same inode, and it belongs to the others. So this mount's
 programs see it. Then, in one journal record, the copy replaces the file in this mount's view, and the operations that
 wrote to the old file are taken out. Programs that still write to the file go on with the copy. ``journal/merging`` then
 decides its name. A kill loses nothing: before this record the next start does the same again.
+
+Example: Ann (offline) and Bob have both written to report.odt, inode 7. Ann's laptop copies her version to the new
+inode 9, and drops her writes to 7. Bob's version keeps inode 7, and inode 9 gets the name of a conflict copy.
 """
 
 import os
@@ -46,18 +49,19 @@ from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr, Write
 
 STEP_BYTES: Final = 1024 * 1024
-NAMES_MAX: Final = 1000  # tried for one copy
+NAMES_MAX: Final = 1000  # the most names to try for one copy
 PACKED_BYTES_MAX: Final = 32 * 1024 * 1024
-DEVICE_MAX: Final = 40  # bytes
+DEVICE_MAX: Final = 40  # the most bytes of a device's name in the name of a copy
 WRITTEN_MEANWHILE: Final = "a program has written to a file that another device has changed"
 
 _log = structlog.get_logger()
 
 
 class Copy(NamedTuple):
-    """``fh``: the open copy, which has no name yet. ``dentry``: for its name. ``entry``: of the old file.
+    """A new file with this mount's version of an old one.
 
-    ``old``: the old file as it was copied.
+    ``fh`` is the handle of the copy, which has no name yet, and ``dentry`` is the id for its name. ``entry`` refers to
+    the old file, and ``old`` is that file's row at the time of the copy.
     """
 
     fh: int
@@ -68,7 +72,7 @@ class Copy(NamedTuple):
 
 
 def label_now(now_ns: int, device: str = "") -> bytes:
-    """What tells this mount's versions apart: the device and the date."""
+    """The label in the names of this mount's conflict copies: the device and the date."""
     device = "".join(each for each in device or socket.gethostname() if each.isprintable() and each != "/")
     device = device.encode()[:DEVICE_MAX].decode("utf-8", "ignore")
     return f"{device}, {time.strftime('%Y-%m-%d', time.localtime(now_ns / 1e9))}".encode()
@@ -79,7 +83,7 @@ def _entry(place: tuple[int, bytes], ino: InodeId) -> Dentry:
 
 
 class ConflictCopies:
-    """``fork`` runs before the rows of the changed files are loaded again."""
+    """Makes the copies. Call ``fork`` before the rows of the changed files are replaced by those of the servers."""
 
     def __init__(
         self,
@@ -124,7 +128,9 @@ class ConflictCopies:
                 self._content.save_locally(copy.ino)
                 if not self._content.is_spilled(copy.ino):
                     await self._content.upload(copy.ino)
-            await self._disk.sync()  # an fsync may have promised the bytes that are dropped next
+            # An fsync may have promised that the old file's bytes are durable. So the copies must be, before those
+            # bytes are dropped.
+            await self._disk.sync()
             await self._ledger.rights.ensure_ids(IDS_AT_ONCE * sum(map(len, names.values())))
             await self._runner.change(self._replace, copies, names, others)
         finally:
@@ -143,7 +149,7 @@ class ConflictCopies:
         return names, mine.written
 
     async def unpack(self, refs: Collection[PackedRef]) -> None:
-        """Give these branches of git their files again."""
+        """Give these branches, which ``git gc`` has packed, their files again (``journal/merging/packedrefs``)."""
         for packed in {InodeId(ref.packed) for ref in refs}:
             size = self._view.shown(await self._runner.retry(self._view.row, packed)).size
             texts = loose_refs(await self._read(packed, 0, min(size, PACKED_BYTES_MAX), []))
@@ -163,14 +169,17 @@ class ConflictCopies:
 
     def _link(self, op: Link) -> None:
         self._content.save_locally(op.ino)
-        with suppress(Refused):  # the name is taken, and so the branch has a file
+        with suppress(Refused):  # if the name is taken, the branch has a file already
             self._ledger.accept(op, sources=(op.ino,) if self._content.is_dirty(op.ino) else ())
             self._ledger.merges += 1
 
     # --- copying -----------------------------------------------------------------------------------------
 
     async def _source(self, ino: InodeId, is_gone: bool, is_written: bool, others: Others) -> InodeId | None:
-        """The inode with the bytes of this mount's version: the file, or that in the trash. None: there is none."""
+        """The inode with the bytes of this mount's version: the file itself, or its state in the trash.
+
+        None if neither.
+        """
         node = self._ledger.rows.node(ino)
         if node is not None and node.row is not None:
             has_extents = bool(node.known & EXTENTS) or not node.row.size
@@ -228,7 +237,11 @@ class ConflictCopies:
         return self._view.shown(row), new, dentry
 
     async def _read(self, ino: InodeId, offset: int, length: int, lacking: list[int]) -> bytes:
-        """The bytes of this mount's version. Those that others have replaced may be gone: see ``lacking``."""
+        """Read this mount's version of a file.
+
+        Bytes that others have replaced may be gone from the servers. The length of each such range is added to
+        ``lacking``.
+        """
         content, end = self._content, offset + length
         try:
             return b"".join(await content.views(ino, offset, length))
@@ -247,7 +260,10 @@ class ConflictCopies:
             return self._from_spill(ino, offset, end)
 
     def _from_spill(self, ino: InodeId, start: int, end: int) -> bytes:
-        """Guests cannot read what they have uploaded but not committed. The spill may have it, or an earlier save."""
+        """Read a range from the spill file, with zeroes for what that lacks. The bytes may be those of an earlier save.
+
+        This is the last resort, for example for a guest, who cannot read what it has uploaded but not committed.
+        """
         found = bytearray(end - start)
         records = self._ledger.writes.spills.records().get(ino, ())
         for at, data in self._content.spilled_pieces(
@@ -272,7 +288,7 @@ class ConflictCopies:
     # --- the step that replaces --------------------------------------------------------------------------
 
     def _replace(self, copies: list[Copy], names: Mapping[int, Sequence[Place]], others: Others) -> None:
-        """Give the copies the names of the old files, and take out what wrote to these. Does not suspend."""
+        """Give the copies the names of the old files, and drop the operations that wrote to those. Does not suspend."""
         ledger = self._ledger
         states = ((self._view.shown(self._view.row(copy.old.ino)), copy.old) for copy in copies)
         is_same = all((now.size, now.ctime_ns) == (old.size, old.ctime_ns) for now, old in states)

@@ -1,12 +1,13 @@
-"""Collects what other devices change, for programs that watch files.
+"""Collects what other devices change, for programs that watch files with inotify.
 
 ``RemoteChanges`` calls ``note`` before it forgets the old rows, and ``taken_in`` when the new ones are there. Nothing
-else waits for this class. It remembers how each name was before the first change. So many changes of one name count as
-one, and the memory that it needs is limited: of a folder with more changes than ``PER_FOLDER_MAX``, only this fact is
-remembered.
+else waits for this class. It remembers the *former state*: how each name was before its first change. So many changes
+of one name count as one. To limit the memory, a folder with more than PER_FOLDER_MAX changes is only noted as
+*crowded*.
 
-``events`` compares this with the present state. Rows that are not known are read from the metaserver, but not stored,
-which needs no lease. Only to find a file's name, or names that were ``missed``, it lists a folder like a program.
+``events`` compares the former state with the present one. It reads unknown rows from the metaserver without storing
+them, which needs no lease. It lists a folder as a program would only to find a file's name, or the names that were
+added during a gap in the oplog (``missed``).
 """
 
 from collections import Counter
@@ -45,20 +46,20 @@ from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import CloneRange, Operation
 from cloudverge_protocol.touched import Touched, inodes_met, names_met
 
-TOUCHED_MAX: Final = 50_000  # rows; more are a long absence, after which programs are told nothing
+TOUCHED_MAX: Final = 50_000  # rows; more changes than this mean a long absence, and programs are told nothing
 PER_FOLDER_MAX: Final = 500
 CHANGES_MAX: Final = 1000
 ELSEWHERE_MAX: Final = 100  # names in other folders, to which watched files may have been moved
 FOLDERS_MAX: Final = 2000
 PAGE: Final = 1000
-SEARCHED_MAX: Final = 20_000  # names of a folder in which a file is searched
+SEARCHED_MAX: Final = 20_000  # the most names of a folder that a search for a file reads
 DEPTH_MAX: Final = 256
 SETTLED_WITHIN_S: Final = 2.0
 _ITSELF: Final = b"."
 
 
 class ForeignChanges(Subscriber):
-    """``events`` may be called again when it has returned."""
+    """The former state of what others have changed. Calls of ``events`` must not overlap."""
 
     def __init__(
         self, ledger: Ledger, runner: Runner, view: InodeView, guard: LeaseGuard, loader: Loader
@@ -67,16 +68,18 @@ class ForeignChanges(Subscriber):
         self._loader = loader
         self._names: dict[Place, Inode | None] = {}
         self._inodes: dict[int, Inode] = {}
-        self._compared: tuple[dict[Place, Inode | None], dict[int, Inode]] = {}, {}  # while ``events`` runs
+        # The former state that ``events`` is comparing.
+        self._compared: tuple[dict[Place, Inode | None], dict[int, Inode]] = {}, {}
         self._own = OwnChanges()
-        self._has_restored = False  # the former state awaits operations of this device that must be told
+        # A restore on this device has begun. Watchers must hear of its operations, so they are not skipped as own
+        # changes.
+        self._has_restored = False
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
         self._listings = FormerListings()
         self._places: dict[int, Place] = {}  # where folders and watched files were found last
-        self._late: set[Place | int] = (
-            set()
-        )  # of the names, inodes and crowded folders: changed since ``looking``
+        # The names, inodes and crowded folders that have changed since ``looking``.
+        self._late: set[Place | int] = set()
         self._postponed = PostponedWrites()
         self._notes = 0
         self._is_ready = trio.Event()
@@ -112,7 +115,10 @@ class ForeignChanges(Subscriber):
         self._has_restored = True
 
     def missed(self, known: Touched) -> None:
-        """Any known row may have changed, and folders may have new names."""
+        """After a gap in the oplog, any row may have changed.
+
+        Remember the listings of folders, to find their new names.
+        """
         if len(known.inodes) + len(known.names) > TOUCHED_MAX:
             return
         self._await_new_rows()
@@ -144,7 +150,10 @@ class ForeignChanges(Subscriber):
             self._own.note_inode(inode, attributes)
 
     def _skip_own_changes(self) -> None:
-        """No subscriber hears of a write before it is durable, so those that are still in memory are added here."""
+        """Apply this device's own changes to the former state, so that they are not reported as foreign ones.
+
+        No subscriber hears of a write before it is durable, so the writes that are still in memory are added here.
+        """
         if not self._has_former_state():
             self._has_restored = False
         elif not self._has_restored:
@@ -195,19 +204,23 @@ class ForeignChanges(Subscriber):
         return Inode(entry.ino, entry.kind | 0o600, 0, 0, 1, 0, 0, 0, 0, 0)
 
     def _with_mark(self, row: Inode) -> Inode:
-        """The inode as programs see it, with its mark if another device is uploading it."""
+        """The inode as programs see it, with its upload mark if another device is uploading it."""
         return replace(self._view.shown(row), upload=row.upload if self._view.upload_of(row) else b"")
 
     # --- comparing ---------------------------------------------------------------------------------------
 
     def looking(self) -> None:
-        """A search for watchers begins. It can miss a program that starts to watch before a later change."""
+        """Note that the caller begins to search for programs that watch files.
+
+        That search can miss a program that starts to watch later, so changes from now on are kept for the next one.
+        """
         self._late.clear()
 
     def concern(self, watched: set[int]) -> bool:
         """Whether a noted change is of a watched file, or in a watched folder.
 
-        False if names in other folders have changed, too: a file may have been moved to one that is watched only now.
+        False if names in other folders have changed, too. A file may have been moved to one of them, and the caller
+        must first find out whether a program has begun to watch that folder.
         """
         folders = {place.folder for place in self._names}
         if not watched.isdisjoint(folders) and not folders <= watched:
@@ -221,8 +234,8 @@ class ForeignChanges(Subscriber):
     async def events(self, watched: set[int], *, is_all: bool) -> list[Event]:
         """What has happened to watched files, and in watched folders. Raises CloudVergeError.
 
-        The other changes stay until it is known who else watches. ``is_all``: that is known for those from before
-        ``looking``.
+        Other changes stay noted, because a watcher of them may still be found. ``is_all`` says that ``watched`` is
+        complete for the changes from before ``looking``, so these are dropped.
         """
         with trio.move_on_after(SETTLED_WITHIN_S):
             while self._are_rows_old:
@@ -257,9 +270,10 @@ class ForeignChanges(Subscriber):
             self.taken_in()
 
     async def _add_new_names(self, watched: set[int], before: dict[Place, Inode | None]) -> set[int]:
-        """Add those that were missed to ``before``. Returns the changed folders whose new names are not known.
+        """Add to ``before`` the names that appeared during a gap. Returns the changed folders whose new names are
+        unknown.
 
-        It lists unchanged folders, too, so that their next new names can be told.
+        It lists unchanged folders, too, so that their new names can be found after the next gap.
         """
         listings, unknown = self._listings, set[int]()
         for folder in sorted(watched & listings.folders.keys()):
@@ -278,9 +292,8 @@ class ForeignChanges(Subscriber):
         self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
     ) -> list[Event]:
         self._skip_own_changes()
-        before = dict(
-            before
-        )  # known rows are read at this moment, so later changes of this device must not count
+        # Known rows are read right now, so later own changes must not alter this copy.
+        before = dict(before)
         changed = [was for ino, was in inodes.items() if not (it := self._known(ino)) or difference(was, it)]
         elsewhere = [place for place in before if place.folder not in watched]
         known = [
@@ -366,7 +379,7 @@ class ForeignChanges(Subscriber):
         return False
 
     def current(self, inode: Inode) -> Inode | None:
-        """The inode with its attributes of this moment. None while the kernel has outdated pages of it."""
+        """The inode with its current attributes. None while the kernel has outdated pages of it."""
         try:
             return self._view.shown(self._view.fresh_row(inode.ino))
         except NotFresh:
@@ -388,7 +401,10 @@ class ForeignChanges(Subscriber):
         return way[::-1]
 
     def _find_folders(self, watched: set[int], *, may_search: bool) -> None:
-        """A guest is not told the folder of a file. So each changed file gets a watched one in which it was seen."""
+        """Give each changed file without a known folder a watched folder in which it was seen.
+
+        This is for guests, whom the metaserver does not tell the folder of a file.
+        """
         rows, lacking = self._ledger.rows, {was.ino for was in self._inodes.values() if not was.parent}
         places = {ino: self._places[ino] for ino in lacking if self._is_still_at(ino)}
         places = {ino: place for ino, place in places.items() if not watched.isdisjoint((ino, place.folder))}

@@ -30,7 +30,10 @@ class Kind(StrEnum):
 
 
 class Event(NamedTuple):
-    """``inode`` is the former one if it was removed. ``to`` and ``target``: where it was moved, and what was there."""
+    """One change for watchers. For a removal, ``inode`` is the removed inode.
+
+    For a move, ``to`` is the new place, and ``target`` is the inode that it has replaced there.
+    """
 
     kind: Kind
     place: Place
@@ -54,7 +57,8 @@ def events_between(before: State, now: State) -> list[Event]:
         target = there.get(move.to)
         is_gone = target is not None and target.ino not in moved and target.is_dir == move.inode.is_dir
         events.append(move._replace(target=target if is_gone else None))
-        if _number(there[move.place]) == move.inode.ino:  # or the places were exchanged
+        # In an exchange, another inode has been moved to the old place already.
+        if _number(there[move.place]) == move.inode.ino:
             there[move.place] = None
         there[move.to] = move.inode
     for place, inode in now.items():
@@ -62,7 +66,7 @@ def events_between(before: State, now: State) -> list[Event]:
         if _number(was) != _number(inode):
             events += _changed_name(place, was, inode)
     for move in moves:
-        was = before[move.place]  # it has no times if its attributes were not known
+        was = before[move.place]  # this inode has no times if its attributes were not known
         if move.to and was and was.ctime_ns and difference(was, move.inode) == Kind.WRITTEN:
             events.append(Event(Kind.WRITTEN, move.to, move.inode))
     return events
@@ -116,7 +120,7 @@ def _moves(before: State, now: State) -> list[Event]:
 
 
 def _in_order(moves: list[Event]) -> Iterable[Event]:
-    """A place is left before something else is moved there, unless places were exchanged."""
+    """Order the moves so that each place is vacated before another file moves there, unless places were exchanged."""
     waiting = {move.place: move for move in moves}
     while waiting:
         first = next((move for move in waiting.values() if move.to not in waiting), None)

@@ -11,7 +11,7 @@ from cloudverge_client.otherdevices.ownchanges import OWN_MAX
 
 
 class FormerListing(NamedTuple):
-    """``names`` is None if the folder was not known as a whole."""
+    """A folder as it was. ``names`` is None if this mount did not know all of them."""
 
     mtime_ns: int
     names: frozenset[bytes] | None
@@ -25,7 +25,7 @@ class FormerListings:
         self._own: set[Place] = set()
 
     def note_own(self, names: Iterable[tuple[int, bytes]]) -> None:
-        """The kernel has told of these changes, because a program on this device has made them."""
+        """Note names that a program on this device has changed. The kernel has told the watchers of these already."""
         if len(self._own) < OWN_MAX:
             self._own.update(Place(*each) for each in names if each[0] in self.folders)
 

@@ -14,9 +14,10 @@ T = TypeVar("T")
 
 
 class KernelFiles(Layer):
-    """Until a folder has a successor, calls are passed on as they are. ``make_real``: see ``RealSnapshots``.
+    """Translates the numbers of folders in each call. Until a folder has a successor, calls are passed on unchanged.
 
-    ``present`` is ``files`` without the layers that change only calls on inodes of the past and of the trash.
+    ``present`` is a shortcut: ``files`` without the layers that matter only for inodes of snapshots and of the trash.
+    For ``make_real``, see ``RealSnapshots``.
     """
 
     def __init__(
@@ -60,7 +61,7 @@ class KernelFiles(Layer):
         return call
 
     def _by_age(self, present: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
-        """``_either`` for a call that takes the short way if the inode in its first argument is of the present."""
+        """A call that takes the shortcut if its first argument is a present inode, and no folder has a successor."""
 
         def call(*arguments: P.args, **options: P.kwargs) -> T:
             ino: Any = arguments[0]
@@ -75,7 +76,10 @@ class KernelFiles(Layer):
         translated: Callable[P, Coroutine[Any, Any, T]],
         at: int = 0,
     ) -> Callable[P, Coroutine[Any, Any, T]]:
-        """``_by_age`` for a call that writes to the inode in its argument with the index ``at``."""
+        """Like ``_by_age``, for a call that writes to the inode in argument number ``at``.
+
+        If that inode is a virtual folder ``.snapshots``, it is made real first.
+        """
 
         async def in_snapshots(*arguments: P.args, **options: P.kwargs) -> T:
             if not (isinstance(name := arguments[at + 1], bytes) and is_of_file_manager(name)):

@@ -3,6 +3,10 @@
 The mount keeps the leases of the files and names of that operation, and *lends* the folder. Once the bytes are stored,
 it asks for the folder again. Meanwhile, ``RemoteChanges`` fits the operation to what others do there. Mounts of earlier
 releases know no leases of names, so if one of them takes the new name, there is a conflict copy.
+
+Example: Ann saves video.mp4 by writing video.tmp and renaming it. The rename waits for the upload. When Bob wants to
+create a file in the folder, Ann's laptop returns the folder's lease, and keeps only that of the file and of its two
+names.
 """
 
 from typing import Final
@@ -21,7 +25,8 @@ from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.touched import names_met
 
-WAITING_MAX: Final = 1500  # operations; a reply to a recall could not name the units of many more
+# With more waiting operations, no folder is lent: the answer to a recall could not list all their units.
+WAITING_MAX: Final = 1500
 RETRY: Final = RetryPolicy(0.5, 2.0, retries=lambda error: True)
 
 
@@ -45,9 +50,10 @@ class LentFolders:
         ledger.on_held = self._keep_locked
 
     def _keep_locked(self, held: Held) -> None:
-        """A deletion that waits also keeps the files that are locked in its folder.
+        """Make a waiting deletion also keep the leases of the locked files in its folder.
 
-        Otherwise, sqlite on another device would get the lock, find the journal, and roll a committed transaction back.
+        sqlite commits by deleting its journal. While that deletion waits, sqlite on another device could otherwise get
+        the lock, find the journal, and roll the committed transaction back.
         """
         if held.overlap.after is not None and self._locks.rules:
             rows = (self._ledger.entries.row(key.ino) for key, _ in self._locks.rules.owners())
@@ -59,7 +65,7 @@ class LentFolders:
         return units.union(self._guard.name_unit(*place) for place in names_met(held.op))
 
     def lend(self, held: Held) -> set[int]:
-        """Returns the units that the mount must keep for a waiting operation."""
+        """Lend the folders of a waiting operation if possible. Returns the units that the mount must keep for it."""
         if not self._may_lend(held):
             return {unit for ino in held.met for unit in self._guard.unit_known(ino)}
         held.is_lent = True
@@ -70,7 +76,10 @@ class LentFolders:
         return locked | {key if isinstance(key, int) else self._guard.name_unit(*key) for key in held.keys}
 
     def _may_lend(self, held: Held) -> bool:
-        """The rules for an operation on a folder read more than its names."""
+        """Whether the folders of this operation can be lent.
+
+        Not if it moves or removes a folder, because its checks then read more than its own names.
+        """
         if held.is_lent or len(self._ledger.holding) > WAITING_MAX:
             return held.is_lent
         rows = (self._ledger.entries.row(key) for key in held.keys if isinstance(key, int))

@@ -21,7 +21,8 @@ from cloudverge_protocol.moments import PRESENT_END
 
 STEP_BYTES: Final = 1024 * 1024
 
-# A file of others, with a text that it may contain, or with an own file and its ctime.
+# A question about a file of other devices: whether it contains a text (inode, text, 0), or whether it equals a file of
+# this device (inode, own inode, ctime of the own inode).
 Question = tuple[int, bytes | int, int]
 
 
@@ -62,12 +63,12 @@ class MergeFacts:
         return self._open.get(ino, False)
 
     def new_id(self) -> int:
-        """An id that is valid if ``had_ids``."""
+        """An id for a new inode or name. It is only a placeholder if ``had_ids`` returns False afterwards."""
         self._used += 1
         return self._ids[self._used - 1] if self._used <= len(self._ids) else PRESENT_END - self._used
 
     async def had_ids(self) -> bool:
-        """Whether there were enough ids for the last plan. There are for the next one."""
+        """Whether there were enough ids for the last plan. If not, get enough for the next one."""
         lacking = self._used - len(self._ids)
         for _ in range(lacking):
             await self._ledger.rights.ensure_ids(1)
@@ -93,11 +94,10 @@ class MergeFacts:
         return bool(self._asked)
 
     async def find_out(self) -> None:
-        """Read the files. If one cannot be read, both versions are kept."""
+        """Answer the open questions by reading the files. If one cannot be read, the answer keeps both versions."""
         others = {other for other, _, _ in self._asked}
-        await self._writer.drop(
-            others - self._ledger.pendings.keys(), set()
-        )  # the rows may be of an earlier version
+        # Drop the local rows of these files, which may be of an earlier version.
+        await self._writer.drop(others - self._ledger.pendings.keys(), set())
         await self._loader.inodes(sorted(others))
         for question in sorted(self._asked, key=lambda question: question[0]):
             other, wanted, _ = question
@@ -124,9 +124,8 @@ class MergeFacts:
                 if data != await self._read(wanted, at, length):
                     return False
             at += STEP_BYTES
-            if at < size and not data.strip(
-                b"\0"
-            ):  # reading the holes of a large sparse file would take days
+            # Skip holes, because reading those of a large sparse file would take days.
+            if at < size and not data.strip(b"\0"):
                 at = min([await self._next_data(ino, at, size) for ino in inos])
         return isinstance(wanted, int)
 

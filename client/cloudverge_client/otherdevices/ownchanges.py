@@ -1,6 +1,7 @@
 """Keeps the changes of this device out of the comparison that finds those of other devices. Pure.
 
-The kernel has told watchers of them already. So they become part of the state from before the foreign changes.
+The kernel has told watchers of this device's changes already. So they are applied to the *former state*, which is the
+state from before the foreign changes, and the comparison finds no difference for them.
 """
 
 from collections.abc import Iterable
@@ -17,7 +18,10 @@ WRITTEN: Final = ("size", "mtime_ns", "ctime_ns")
 
 
 def attributes_set_by(op: Operation) -> tuple[str, ...]:
-    """Only these are taken over, so that a chmod on this device does not hide a write on another one."""
+    """The attributes that an operation sets.
+
+    Only these are applied to the former state, so that a chmod on this device does not hide a write on another one.
+    """
     if isinstance(op, Write | Truncate | PunchHole | CloneRange):
         return WRITTEN
     if isinstance(op, Setattr):
@@ -52,7 +56,7 @@ class OwnChanges:
         for place in self._names & names.keys():
             del names[place]
         if self._attributes:
-            # An inode without times was not known, and stays so.
+            # An inode without times is a placeholder for one whose row was not known. Leave it so.
             names |= {place: self._updated(was) for place, was in names.items() if was and was.ctime_ns}
             inodes |= {ino: self._updated(inodes[ino]) for ino in self._attributes.keys() & inodes.keys()}
 
@@ -60,5 +64,5 @@ class OwnChanges:
         return replace(was, **self._attributes[was.ino]) if was.ino in self._attributes else was
 
     def clear(self) -> None:
-        """All former states have been updated."""
+        """Forget the noted changes. Call it when all former states have been updated."""
         self._names, self._attributes = set(), {}

@@ -1,6 +1,6 @@
 """Postpones the event of a closed file until its upload has ended, because programs cannot open it earlier. Pure.
 
-Otherwise a watcher would hear of one save twice: the mark of the upload changes the size, and its bytes the time.
+Otherwise a watcher would hear of one save twice: the upload mark changes the size, and the bytes then change the mtime.
 """
 
 from collections.abc import Iterable, Mapping
@@ -13,7 +13,7 @@ POSTPONED_MAX: Final = 20_000  # further files are told at once
 
 
 class PostponedWrites:
-    """It keeps the place of each file, which a later change of the inode does not tell."""
+    """The postponed events. Each keeps the name of its file, because a later change of the inode does not tell it."""
 
     def __init__(self) -> None:
         self._events: dict[int, Event] = {}
@@ -34,7 +34,7 @@ class PostponedWrites:
         return due
 
     def clear(self) -> None:
-        """Nobody will be told of these files."""
+        """Drop all postponed events."""
         self._events.clear()
         self._due.clear()
 
@@ -57,7 +57,7 @@ class PostponedWrites:
         if not inode.upload or len(self._events) >= POSTPONED_MAX:
             return True
         self._events[inode.ino] = event
-        # A busy log may never lose its mark, so each further append is told.
+        # A busy log may never lose its upload mark, so report each further append.
         return (
             earlier is not None and earlier.inode.size != inode.size and Upload.unpack(inode.upload).is_usable
         )

@@ -12,19 +12,21 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 class RealSnapshots:
-    """For the calls of a kernel. The page, WebDAV and the API use paths (``Files.folder_for_changes``)."""
+    """Serves only the calls of a kernel. The page, WebDAV and the API do this in ``Files.folder_for_changes``."""
 
     def __init__(self, ledger: Ledger, names: Names, view: InodeView) -> None:
         self._ledger, self._names, self._view = ledger, names, view
 
     async def make(self, virtual: int) -> None:
-        """Raises Denied if a real one exists: the program has then reached this folder by its other name."""
+        """Replace the virtual folder by a real one.
+
+        Raises Denied if a real one exists already: the program has then reached the virtual folder by its other name.
+        """
         try:
             real = await self._names.make_real_snapshots(virtual)
         except Refused as error:
             raise (past_is_fixed() if error.code == Code.EXISTS else error) from None
         self._ledger.subscribers.succeeded({virtual: real.ino})
-        self._view.drop_in_kernel(
-            [virtual, real.parent], []
-        )  # the kernel does not know that their lists have changed
+        # The kernel does not know that the listings of these two folders have changed.
+        self._view.drop_in_kernel([virtual, real.parent], [])
         await self._view.settled(real.parent)

@@ -1,16 +1,30 @@
-"""Answers the metaserver when another mount needs some units: commits the changes in them, and returns the leases.
+"""Answers recalls: commits this mount's changes in the units that another mount needs, and returns their leases.
 
-The answer waits for servers and for time only, never for a request of the kernel or for a lease of another mount.
-Otherwise two mounts could wait for each other for ever. An operation gets a limited time to use a new lease.
+The holder of a lease changes its unit locally and commits later, so it must commit before another mount may use the
+unit. But an upload can take hours, and the other mount must not wait that long for unrelated files. A recall has one of
+three kinds:
 
-The mount returns the units that the other mount needs, and all that it does not use at the moment. First it commits
-while programs go on. Then it holds back new changes in these units for a moment, and commits the rest. A file that
-takes longer, because the line is slow or a program writes faster than it, is *kept*. So is a file that is open for
-writing when its folder is returned. Other mounts read an open one as it is committed, and wait for a closed one.
+- LET_READ: the other mount wants to read. This mount returns the lease, and may go on reading.
+- GIVE_UP: the other mount wants to change the unit. This mount also makes the kernel forget the unit's names.
+- STOP_READING: the other mount is about to change a unit that nobody holds, and this mount must stop trusting its copy.
 
-After a time without the servers, uncommitted changes may lack leases. If the mount cannot get these soon, it returns
-the units without committing. The changes are then fitted to those of the other mount, like others that were made
-offline (``RemoteChanges``). Otherwise two mounts that were offline could wait for each other's leases for ever.
+For the first two, ``_commit`` uploads and commits for up to COMMIT_WITHIN_S while programs go on. Then it blocks new
+changes in the units, and commits the rest within the same limit. The mount returns these units, and all others that it
+is not using. In three cases it keeps the lease of a single file, but still returns the file's folder:
+
+- A program has the file open for writing. Other mounts read it as far as it is committed.
+- The file is still dirty. It gets an upload mark, which makes its readers wait, and it is *late*: further answers do
+  not wait for it. Only if a mount asks again to change a unit that was kept from it does the answer wait for slow
+  files, too (it is *patient*), and only until other work arrives.
+- A rename of the file waits for its upload (see ``lentfolders``).
+
+Example: Ann's laptop holds /docs, and has unsent bytes of report.odt and of a large video. Bob's desktop lists /docs,
+so the laptop gets a LET_READ. It commits report.odt, gives the video an upload mark, and returns /docs without the
+video. Bob can read report.odt at once. If he opens the video, he waits for its upload.
+
+Two rules prevent deadlocks. An answer waits only for servers and for time, never for a request of the kernel or for a
+lease of another mount. And after a time offline, changes may lack leases (they are *doubtful*): if the mount cannot get
+these leases soon, it returns the units without committing, and ``RemoteChanges`` reconciles the changes later.
 """
 
 from collections import defaultdict
@@ -43,33 +57,41 @@ from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE, Change, Recall
 from cloudverge_protocol.messages.leases import AWAITED_MAX, NAME_UNITS
 from cloudverge_protocol.operations import Rename
 
-COMMIT_WITHIN_S: Final = 1.0  # or the mount keeps what is not committed
+COMMIT_WITHIN_S: Final = 1.0  # the limit for each of the two phases of a commit
 STORE_RETRY: Final = RetryPolicy(0.2)
-TURN_S: Final = 0.05  # a mount may use a new lease for this time
-IDLE_S: Final = 0.002  # but not longer than it has something to do
-PREPARE_S: Final = 0.5  # an operation may load rows for this time before it uses a new lease
-RECONCILE_S: Final = 3.0  # the same for a lent folder, which takes more round trips
-REST_AFTER_S: Final = 60.0  # without a request, if other devices use the space
-ALONE_AFTER_S: Final = REST_AFTER_S + 10  # without a recall
+TURN_S: Final = 0.05  # a recall waits this long, so that programs can use a lease that has just arrived
+IDLE_S: Final = 0.002  # that wait ends early if no program has used a lease for this long
+# A recall waits this long for an operation that is loading rows in order to use a new lease.
+PREPARE_S: Final = 0.5
+RECONCILE_S: Final = 3.0  # replaces PREPARE_S while a folder is lent, which takes more round trips
+# If other devices use the space, a mount that is idle for this long returns all leases.
+REST_AFTER_S: Final = 60.0
+# After this time without a recall, the mount tries to get the whole space.
+ALONE_AFTER_S: Final = REST_AFTER_S + 10
 LOOK_EVERY_S: Final = 1.0
-HELD_MAX: Final = 4000  # units; with more, the mount returns those that it does not use
-KEPT_MAX: Final = UNITS_MAX * 8 // 10  # with more files, the mount keeps their folders instead
-RECENT: Final = 200  # entries whose folders count as used
+HELD_MAX: Final = 4000  # with more units, the mount returns those that it does not use
+# If an answer would keep more files, it keeps their folders instead, so that it fits into one message.
+KEPT_MAX: Final = UNITS_MAX * 8 // 10
+RECENT: Final = 200  # this many of the newest dirty files and entries count as being in use
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
-COPY_BYTES: Final = 512 << 10  # these files have more dirty bytes than this
+COPY_BYTES: Final = 512 << 10  # those files also have more dirty bytes than this, in total
 TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
-QUICK_BYTES: Final = (
-    256 << 10
-)  # the most bytes of saves by rename that the names or folders of a recall advance
-LOG_CHANGES: Final = 2  # of a late file that is opened for each line; one can be a further save
+# The most dirty bytes of waiting renames that a recall moves to the front of the uploads.
+QUICK_BYTES: Final = 256 << 10
+# A late file counts as a log once this many answers have found it changed. One change can be just another save.
+LOG_CHANGES: Final = 2
 UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
 
-KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # see ``Vfs.names_in``
+# Gives the names that this mount knows in a folder: see ``Vfs.names_in``.
+KnownNames = Callable[[int], Iterable[Collection[bytes]]]
 _log = structlog.get_logger()
 
 
 class _Late(NamedTuple):
-    """A file that an answer could not commit, its time at the last answer, and how many answers found it changed."""
+    """A file that an answer could not commit.
+
+    ``mtime_ns`` is its mtime at the last answer, and ``changes`` counts the answers that found a new mtime.
+    """
 
     pending: Pending
     mtime_ns: int | None
@@ -93,7 +115,10 @@ class KernelCaches(Protocol):
 
 
 class Recalls:
-    """Implements ``LeaseHolder``. ``known`` gives what the kernel may have cached."""
+    """Answers recalls one at a time, and returns unused leases unasked. Implements ``LeaseHolder``.
+
+    ``known`` gives the names that the kernel may have cached.
+    """
 
     def __init__(
         self,
@@ -117,7 +142,8 @@ class Recalls:
         self._leases, self.locks, self._known = leases, locks, known
         self._turn = trio.Lock()
         self._committed_moves = 0
-        self._asked_at = trio.current_time()  # by another mount, or this one has asked for the whole space
+        # When another mount last asked for a unit, or this one for the whole space.
+        self._asked_at = trio.current_time()
         self._refused: set[int] = set()  # units that were kept, although another mount wanted to change them
         self._late: dict[int, _Late] = {}
         self.kernel: KernelCaches | None = None
@@ -142,7 +168,10 @@ class Recalls:
                 await self._try(partial(leases.acquire, (), (ROOT_INODE,)))
 
     def _may_be_alone(self) -> bool:
-        """Whether the others seem to rest. Any request then gets the whole space, and the kernel may cache for long."""
+        """Whether the other mounts seem to be idle.
+
+        If they are, the metaserver answers any request with the whole space, and the kernel may cache for long.
+        """
         leases = self._leases
         if self.kernel is None or leases.has_all or leases.session.contact.is_away:
             return False
@@ -154,7 +183,8 @@ class Recalls:
         """Return all rights now. Then no other device waits for this process, even if it is killed."""
         leases = self._leases
         if leases.known.held and not leases.has_all:
-            # Units that were made or kept here have newer versions than this mount knows. Any grant tells the newest.
+            # Units that this mount has created or kept have newer lease versions than it knows, and a release with an
+            # old version would not count (L3). The reply to any request for a lease tells the newest version.
             await self._try(partial(leases.acquire, (), (next(iter(leases.known.held)),)))
         if leases.known.held or leases.known.reads:
             await self._return(Leaving(set(), is_all=True), rests=True)
@@ -164,7 +194,8 @@ class Recalls:
         ledger = self._ledger
         async with self._turn:
             if ledger.cover.is_doubtful and (len(ledger.outbox) or len(ledger.holding) or ledger.pendings):
-                return  # the commit would wait for leases, and no grant counts until it ends
+                # The commit would wait for leases, but no lease that arrives can be used before the commit ends.
+                return
             try:
                 kept = await self._commit(leaving, {WHOLE_SPACE} if rests else set())
                 if leaving.is_all and not await self.locks.report():
@@ -201,7 +232,8 @@ class Recalls:
         leases, asked = self._leases, set[int](recall.units)
         await self._use_turn()
         await self._shorten()
-        # A file without a lease of its own here is committed only with its folder.
+        # A file without a lease of its own is committed only together with its folder, so that folder must be returned,
+        # too.
         above = {unit for ino in asked - leases.known.held.keys() for unit in self._guard.unit_known(ino)}
         used = set() if WHOLE_SPACE in asked else self._used() - asked - above
         unused = set[int](leases.known.held) - used - {WHOLE_SPACE}
@@ -211,7 +243,9 @@ class Recalls:
             kept = await self._commit(leaving, asked, lets_read=recall.kind == LET_READ)
         if kept is not None and len(kept | used) >= UNITS_MAX:
             kept = None
-        if self._ledger.cover.is_doubtful:  # perhaps only since then
+        # The changes are doubtful, perhaps only since the commit began. Keep nothing, or two mounts that were offline
+        # could wait for each other's leases for ever.
+        if self._ledger.cover.is_doubtful:
             kept = set()
         if kept is None:
             return await leases.report(recall.number, (), kept=asked)
@@ -224,7 +258,8 @@ class Recalls:
             kept |= leaving.units
         if leases.has_all and not await self.locks.report():
             return await leases.report(recall.number, (), kept=asked)
-        if not self._ledger.cover.is_doubtful:  # a file may have moved to a folder that was not committed
+        # Keep a requested file that has moved to a folder which this mount still holds and has not committed.
+        if not self._ledger.cover.is_doubtful:
             kept |= {ino for ino in asked if self._stays(ino, leaving)}
         held = leases.give_back(recall, unused - kept, kept)
         if recall.kind != LET_READ:
@@ -232,15 +267,18 @@ class Recalls:
         await leases.report(recall.number, {*asked, *unused, WHOLE_SPACE}, kept=held)
 
     def _may_share_folder(self, unit: int) -> bool:
-        """Whether a guest would take this unit for a part of its folder. It knows the folders of its new files."""
+        """Whether this unit is a file whose folder the mount knows, and would take for the file's unit.
+
+        A guest knows the folder only for the files that it has created.
+        """
         row = self._ledger.entries.row(unit) if 0 < unit < NAME_UNITS else None
         return row is not None and not row.is_dir and bool(row.parent)
 
     async def _stop_reading(self, recall: Recall) -> None:
-        """Another mount is about to change units without a lease.
+        """Stop trusting the local copy of units that nobody holds, because another mount is about to change them.
 
-        One of them can be a file in a folder that this mount holds, and may have changed. From now on, such a file is a
-        unit of its own here, too.
+        Such a unit can be a file that this mount has changed under the lease of its folder. These changes are committed
+        first. From then on, this mount treats the file as a unit of its own, too.
         """
         leases, asked = self._leases, set[int](recall.units)
         await self._shorten()
@@ -265,7 +303,7 @@ class Recalls:
         return any(self._leases.known.may_change(InodeId(unit)) for unit in units)
 
     def is_quick(self, recall: Recall) -> bool:
-        """See ``LeaseHolder``."""
+        """Whether the recall can be answered without committing anything. See ``LeaseHolder``."""
         if recall.kind != STOP_READING or WHOLE_SPACE in recall.units or self._leases.has_all:
             return False
         is_held = any(
@@ -311,7 +349,8 @@ class Recalls:
         leases = self._leases
         if self.kernel is None:
             return
-        if not (leases.others or leases.session.confined):  # a guest is not told of others
+        # A guest is never told of other mounts, so it assumes that there are some.
+        if not (leases.others or leases.session.confined):
             self.kernel.lengthen()
         elif not leases.has_all:
             self.kernel.shorten(self._known)
@@ -351,12 +390,15 @@ class Recalls:
         return set(self._ledger.pendings).union(*lent).intersection(self._leases.known.held)
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
-        """The files that programs are writing, and whose folder is returned, except those that are asked for."""
+        """The files in ``leaving`` that programs have open for writing. The mount keeps their leases.
+
+        A file that another mount has asked to change is left out, because its lease must be returned.
+        """
         written = self._handles.written() - (set() if lets_read else asked)
         return {ino for ino in written if self._meets((ino,), leaving) and self._holds(ino)}
 
     def _holds(self, ino: int) -> bool:
-        """An open file may belong to another mount by now, although this one still holds its folder."""
+        """Whether this mount may change the inode. Another mount may hold an open file in a folder of this one."""
         return all(self._leases.known.may_change(InodeId(unit)) for unit in self._guard.unit_known(ino))
 
     def _stays(self, ino: int, leaving: Leaving) -> bool:
@@ -375,12 +417,16 @@ class Recalls:
             kept = set[int]() if WHOLE_SPACE in asked else self._writers(leaving, asked, lets_read=lets_read)
             wanted = self._singled_out(asked, lets_read=lets_read)
             self._advance(asked, wanted)
-            # After a quick answer, the other mount asks again. Further ones would only keep the network busy.
+            # A mount that was refused a unit asks again. Another quick answer would only keep the network busy, so this
+            # one waits for slow files, too.
             is_patient = not lets_read and not asked.isdisjoint(self._refused)
             self._count_changes()
             logs = self._logs(wanted) if is_patient else set()
-            self._appends.pause(logs)  # beyond this answer: readers do not wait for one that takes long
-            # Waiting for these would delay all other recalls. Their readers wait for the marks to end instead.
+            # Block writes to logs, or their upload would never end. The block can outlast this answer, so that other
+            # recalls need not wait for a slow upload.
+            self._appends.pause(logs)
+            # Do not wait for late files, which would delay all other recalls. Their readers wait for the upload marks
+            # to end instead.
             late = self._backlog() - logs
             store = self._store_patiently if is_patient else self._store
             with trio.move_on_after(COMMIT_WITHIN_S):
@@ -396,7 +442,9 @@ class Recalls:
             self._note_late(dirty - kept)
             kept |= dirty | awaited
             if len(kept | self._kept_before()) > KEPT_MAX:
-                # A folder covers its files, except those that were asked for, or whose move to it is not committed.
+                # Too many units for one message: keep the folders instead of their files. Also keep the files that were
+                # asked for, and those whose move to the folder is not committed, because the folder's lease does not
+                # cover them.
                 folders = (self._guard.unit_known(unit) or {unit} for unit in kept - awaited)
                 kept = awaited.union(kept & asked, *folders)
             if await self._try(self._shipper.send_marks):
@@ -406,7 +454,8 @@ class Recalls:
     def _singled_out(self, asked: set[int], *, lets_read: bool) -> set[int]:
         """The dirty files that a program on another device waits for.
 
-        A recall of all of them names none. It comes from a guest's first request, or from an older guest.
+        A recall of all dirty files singles out none: it comes from a guest's first request, or from a guest of an
+        earlier release.
         """
         dirty = self._ledger.pendings.keys()
         wanted = asked & dirty
@@ -416,8 +465,9 @@ class Recalls:
     def _advance(self, asked: set[int], wanted: set[int]) -> None:
         """Move the uploads that another mount needs to the front.
 
-        A reader of an existing name may ask only for its folder. New names count only one by one, or a walk through a
-        tree would put all of it first.
+        A reader of an existing name may ask only for its folder, so renames that replace a file there go first. A
+        rename to a new name goes first only if that name is asked for, or a walk through a tree would put all uploads
+        first.
         """
         listed = self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked)
         named = self._quick_saves(lambda op: self._guard.name_unit(op.new_parent, op.new_name) in asked)
@@ -427,7 +477,7 @@ class Recalls:
             self._content.hurry(InodeId(ino))
 
     def _quick_saves(self, is_asked: Callable[[Rename], bool]) -> set[int]:
-        """The files whose bytes must arrive before these renames do, if they have few in all."""
+        """The files for whose uploads the selected renames wait. Empty if they have more than QUICK_BYTES in all."""
         waiting = self._ledger.holding.held.values()
         renames = (held for held in waiting if isinstance(held.op, Rename) and is_asked(held.op))
         files = {ino for held in with_earlier(renames) for ino in held.sources}
@@ -453,7 +503,11 @@ class Recalls:
         return self._tiny(files & (again | self._handles.written()))
 
     def _backlog(self) -> set[int]:
-        """The late files. If small ones are among them, the other files of a large copy would be late, too."""
+        """The files for which an answer does not wait: the late ones, and perhaps those of a large copy.
+
+        If even a small file is late, the uploads have a backlog, and the other files of a large copy would be late,
+        too.
+        """
         late, folders = set(self._still_late()), defaultdict[int, set[int]](set)
         if not late or late <= self._slow_files():
             return late
@@ -477,7 +531,10 @@ class Recalls:
         return {ino for ino in self._ledger.pendings if self._content.dirty_size(InodeId(ino))[0] > most}
 
     async def _store_patiently(self, leaving: Leaving, kept: set[int], slow: set[int]) -> None:
-        """``_store``, and the slow files, too, until other work waits: recalls are answered one at a time."""
+        """Like ``_store``, but then wait for the slow files, too.
+
+        Recalls are answered one at a time, so this wait ends as soon as it delays another recall or a new lease.
+        """
 
         def can_wait(recall: Recall) -> bool:
             return recall.kind == GIVE_UP and self._refused.issuperset(recall.units)

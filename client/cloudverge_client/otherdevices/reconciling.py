@@ -1,9 +1,22 @@
-"""Reconciles offline work with the changes of other devices: the requests and records around ``journal/merging``.
+"""Combines this device's offline work with what other devices have done meanwhile.
 
-The local rows stay this device's view until everything is decided. One journal record then stores the decision. So a
-kill or a lost network at any time before it changes nothing, and the next attempt finds the same.
+Without leases, both sides may have changed the same files and names, and neither side's work may be lost.
+``journal/merging`` decides how, without any I/O. This module loads what it needs, and carries out its decision. ``run``
+repeats these steps until a plan is complete:
 
-If the rules refuse the plan, all unsent work goes to the recovery folder, and the mount shows the state of the servers.
+1. *Survey*: compare the result of the unsent operations (``mine``) with the rows on the servers (``theirs``).
+2. *Fork*: if this device's version of a file cannot keep its inode, copy it to a new one (``conflictcopies``), and
+   survey again. Afterwards, only names are left to decide.
+3. *Plan*: decide about each name. If that depends on file contents, read them (``mergefacts``), and plan again.
+4. Carry out: rewrite the unsent operations with one journal record, and rebuild the rows.
+
+Until step 4, the rows show this device's own view. So a kill or a lost network before it loses nothing, and the next
+attempt comes to the same result. If the rules of the file system refuse the plan (``NoPlan``), all unsent work goes to
+the recovery folder, and the mount shows the state of the servers.
+
+Example: Ann edits report.odt on a train, while Bob edits it on his desktop. When her laptop is online again, the survey
+finds that both have written to one inode. Ann's version is forked, and the plan gives the new file the name of a
+conflict copy. Bob's version stays report.odt, and ``cv conflicts`` lists both names.
 """
 
 import os
@@ -49,7 +62,8 @@ from cloudverge_protocol.operations import Operation, Rename
 from cloudverge_protocol.touched import Touched
 
 STEPS_AT_ONCE: Final = 500
-ROUNDS_MAX: Final = 20  # of copying and comparing; only programs that keep writing cause more than a few
+# The most rounds of forking and comparing. Only programs that keep writing cause more than a few.
+ROUNDS_MAX: Final = 20
 NO_PLAN: Final = "this device's changes cannot be combined with those of other devices"
 
 
@@ -58,7 +72,7 @@ class NoPlan(Exception):
 
 
 class Reconciling:
-    """Nothing may be sent while its methods run."""
+    """Runs the steps above. No batch may be sent while its methods run."""
 
     def __init__(
         self,
@@ -103,9 +117,11 @@ class Reconciling:
     async def restore_view(
         self, others: Others, doubtful: Touched, unsaved: Sequence[Operation] = ()
     ) -> None:
-        """Rebuild these rows and those of uncommitted operations, as this device's programs saw them last.
+        """Rebuild the ``doubtful`` rows and those of uncommitted operations, as this device's programs saw them last.
 
-        ``unsaved``: see ``Replay``. If others have changed such a file since, the servers lack that state, too.
+        ``unsaved`` is ``Replay.unsaved``: committed changes of contents that the local database lacks. If others have
+        changed such a file since, its row cannot be loaded from the servers either, so these operations are applied to
+        the local row.
         """
         rows, mine = self._ledger.rows, self._outcome(others)
         view, theirs = self._view(mine, others), TheirRows(mine.created)
@@ -143,9 +159,13 @@ class Reconciling:
     # --- deciding ----------------------------------------------------------------------------------------
 
     async def run(self, others: Others, *, must_rebuild: Callable[[], bool]) -> bool:
-        """Returns whether the rows were rebuilt, which is not needed if the changes do not meet."""
+        """Reconcile.
+
+        Returns whether the rows were rebuilt, which is not needed if the two sides' changes are unrelated.
+        """
         facts = self._new_facts()
-        tried: set[int] = set()  # a fork is impossible if the bytes of the file are gone
+        # The files that were given to ``fork``, which cannot copy one whose bytes are gone.
+        tried: set[int] = set()
         unpacked: set[PackedRef] = set()
         for _ in range(ROUNDS_MAX):
             async with self._gate.shut():
@@ -174,9 +194,10 @@ class Reconciling:
         raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
 
     async def run_on_names(self, others: Others) -> bool:
-        """``run`` before the file contents work. Returns False, and changes nothing, if they are needed.
+        """Like ``run``, for a start in which file contents cannot be read yet.
 
-        Raises NoPlan, too, because only ``run`` can copy files to the recovery folder.
+        Returns False, and changes nothing, if contents are needed. Raises NoPlan instead of setting the work aside,
+        because only ``run`` can copy files to the recovery folder.
         """
         facts = self._new_facts()
         survey = await self._survey(others)
@@ -191,7 +212,8 @@ class Reconciling:
         rows = (view.row(ino) for ino in mine.written if not view.names(ino))
         if folders := {row.parent for row in rows if row is not None and row.nlink and row.parent}:
             await self._loader.inodes(sorted(folders))
-            for folder in folders:  # the local database is new
+            # A new local database lacks the names of these files, so list their folders.
+            for folder in folders:
                 await self._loader.load(NotLoaded(folder=folder))
             view = self._view(mine, others)
         for ino in (*mine.inodes, *locked):
@@ -201,7 +223,8 @@ class Reconciling:
         await self._load(theirs, mine)
         while True:
             survey = Survey(mine, view, theirs, others, locked)
-            survey.forks(), list(hidden_refs(survey))  # to learn which rows they need
+            # Called only to record in ``theirs.missing`` the rows that they need.
+            survey.forks(), list(hidden_refs(survey))
             if not await self._load(theirs, mine):
                 return survey
 
@@ -213,7 +236,8 @@ class Reconciling:
                 for step, _ in enumerate(plan.decide(), 1):
                     if not step % STEPS_AT_ONCE:
                         await trio.lowlevel.checkpoint()  # the session must be renewed meanwhile
-                self._listed(plan, survey)  # the paths need rows, too
+                # Called only to record the rows that the paths of the conflicts need.
+                self._listed(plan, survey)
             except Refused as error:
                 if not await self._load(survey.theirs, survey.mine):
                     raise NoPlan(error.message) from error
@@ -239,7 +263,11 @@ class Reconciling:
         return has_any
 
     def _stop_programs(self, survey: Survey, forks: Collection[int]) -> None:
-        """Databases find their logs by name, and trust their caches, so they cannot go on with a copy."""
+        """Make further writes and locks fail for programs that cannot safely go on with their open files.
+
+        A database finds its logs by name and trusts its cache, so it cannot continue with a conflict copy. Nor may a
+        program continue whose lock another device has ignored, if that device has changed the file.
+        """
         handles = self._handles
         handles.fence(survey.database_files())
         handles.fence(forks, lambda handle: handle.locks_ranges)
@@ -266,7 +294,8 @@ class Reconciling:
             self._ledger.writes.forget_content(InodeId(ino))
         if is_revised:
             self._guard.doubt()
-            self._shipper.retire((), self._shipper.old_orphans)  # new operations may name their orphans
+            # Delay the end of earlier incarnations, because the new operations may refer to their orphans.
+            self._shipper.retire((), self._shipper.old_orphans)
         successors = placing.revived | placing.united
         self._handles.move_folders(successors)
         self._ledger.subscribers.succeeded(
@@ -276,24 +305,28 @@ class Reconciling:
         return True
 
     async def _set_aside(self, survey: Survey, error: Refused) -> None:
-        """If this fails, the journal and the rows stay as they are, and the next attempt finds the same."""
+        """Move all unsent work to the recovery folder.
+
+        If this fails, the journal and the rows stay as they are, so the next attempt comes to the same result.
+        """
         mine, others = survey.mine, survey.others
         self._guard.doubt()  # nothing may be sent after a failure
         await self._load_paths(survey)
         survey = await self._survey(others)
         for ino in to_copy(survey):
-            if not survey.is_taken(ino):  # the servers' extents would not fit this device's row
+            # If others have changed the file, the servers' extents would not match this device's row.
+            if not survey.is_taken(ino):
                 await self._rebase.load_whole(ino)
         work = unsent_work(survey)
         await self._aside.everything(others, work, error)
         self._handles.fence({*mine.inodes, *work.paths})
-        self._shipper.progress.notify()  # barriers wait for entries that are settled now
+        self._shipper.progress.notify()  # wake each fsync that waits for the entries that were set aside
         others.touched.include(mine.inodes, mine.after)
         self._ledger.unbuilt = others.touched
         await self._rebuild(survey)
 
     async def _load_paths(self, survey: Survey) -> None:
-        """A new local database lacks the names of the folders above the changes."""
+        """Load the names of the folders above the changes, which a new local database lacks."""
         mine = survey.mine
         level, seen = {*to_copy(survey), *(folder for folder, _ in mine.after)}, {int(ROOT_INODE)}
         while level := level - seen:
@@ -319,7 +352,10 @@ class Reconciling:
                 self._orphans.freed(ino)
 
     def _added(self, plan: Plan) -> Iterator[Added]:
-        """Moves of folders keep their order, because the rules read all folders above the new place."""
+        """The new operations of the plan, each with the inodes whose earlier operations it must follow.
+
+        Moves of folders must keep their order, because the check for loops reads all folders above the new place.
+        """
         earlier = plan.moved_folders
         for op in plan.added:
             if isinstance(op, Rename) and op.parent != op.new_parent and plan.placing.chain(op.ino):
@@ -329,7 +365,10 @@ class Reconciling:
                 yield Added(op)
 
     def _install(self, theirs: TheirRows) -> None:
-        """Use the rows on which the decision rests: the network may be gone, and others may have gone on."""
+        """Store the rows on which the plan was based.
+
+        Loading them again could fail, or give newer rows that the plan does not fit.
+        """
         rows = self._ledger.rows
         for ino, row in theirs.inodes.items():
             if rows.node(ino) is not None:

@@ -1,16 +1,19 @@
-"""Takes in what other devices have changed.
+"""Applies the changes of other devices to this mount's rows, which are its local copy of the metadata.
 
-The metaserver tells a mount that shares the space which rows others have changed. A mount for reading, and one that has
-missed something, read the oplog instead. The mount forgets these rows, and loads again those that it knew. No
-uncommitted operation of this mount meets them, because another mount could change them only without this one having
-the right to. After a time without the servers this is not certain, nor in a lent folder (``lentfolders``): then all
-uncommitted operations are applied again (``journal/rebuild``).
+The rows are correct up to ``Ledger.seq``. The metaserver tells a mount that shares the space which rows others have
+changed since. A read-only mount, and one that has missed a message, read the oplog instead. There are three cases:
 
-Very many changes, or all rows if the oplog has a gap, are ``StaleRows``. Nothing is forgotten until the oplog has been
-read to its end. Then the rebuilding forgets them in parts, and only after the last one does ``Ledger.seq`` move on.
+- Usually, leases ensure that no uncommitted operation of this mount touches a changed row. ``_renew`` forgets the
+  changed rows, and loads again those that the mount knew.
+- After a time without the servers, or in a lent folder (``lentfolders``), both sides may have changed a row. Sending
+  pauses, ``reconciling`` combines the changes, and all uncommitted operations are applied again (``journal/rebuild``).
+- If the oplog has a gap, all rows count as changed. Very many changed rows are ``StaleRows``, and are forgotten in
+  parts. That begins only when the oplog has been read to its end, and ``Ledger.seq`` advances only after the last part.
 
-Until the kernel has dropped the pages of a changed file, ``InodeView.fresh_row`` delays requests for its attributes.
-Otherwise the kernel would show zeroes between the old last page and a new, longer size.
+Example: Bob's desktop appends to report.odt and commits. Ann's laptop is told the file's inode, replaces its row, and
+makes the kernel drop the file's pages. Until the kernel has done so, ``InodeView.fresh_row`` delays requests for the
+attributes. Otherwise the kernel would show zeroes between the old last page and the new, longer size. If Ann had edited
+report.odt offline meanwhile, her version would become a conflict copy.
 """
 
 from collections import Counter
@@ -53,19 +56,24 @@ from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met, names_met, nothing_touched
 
 RETRY: Final = RetryPolicy(1.0)
-PAUSE_S: Final = 0.2  # between two looks at the changes of others
-NAMES_MAX: Final = 200  # changed names of a folder; with more, its listing is loaded again
-PAST_AT_ONCE: Final = 10_000  # rows that are forgotten
+PAUSE_S: Final = 0.2  # the pause between two rounds of ``follow``
+# If more names of a folder have changed, its whole listing is loaded again.
+NAMES_MAX: Final = 200
+PAST_AT_ONCE: Final = 10_000  # rows of snapshots and of the trash that are forgotten in one step
 GAP_ROWS_MAX: Final = 50_000  # known rows that are renewed at once after a gap; more are ``StaleRows``
-ROWS_MAX: Final = 2000  # loaded again at once
-NOTED_MAX: Final = 5000  # batches of others; with more, the oplog is read
+# The most rows that ``_renew`` loads again; with more, it loads only those of files in use.
+ROWS_MAX: Final = 2000
+NOTED_MAX: Final = 5000  # the most reported batches to remember; with more, the oplog is read instead
 CHANGED_ELSEWHERE: Final = "the space was changed elsewhere meanwhile"
 
 _log = structlog.get_logger()
 
 
 class RemoteChanges(Subscriber):
-    """It moves ``Ledger.seq`` on. ``expose_locks``: see ``Locking.expose``."""
+    """Takes in the changes of other devices, and advances ``Ledger.seq``.
+
+    For ``expose_locks``, see ``Locking.expose``.
+    """
 
     def __init__(
         self,
@@ -91,14 +99,17 @@ class RemoteChanges(Subscriber):
         self.rebase = rebase
         self._catch_up, self.conflicts = catch_up, conflicts
         self.reconciling = reconciling
-        self._acknowledged = ledger.seq  # this mount has the replies for all its changes up to it
-        self._told = ledger.seq  # the space has reached it
+        self._acknowledged = ledger.seq  # this mount has the replies for all its changes up to this seq
+        self._told = ledger.seq  # the highest seq that the metaserver has named
         self._lock = trio.Lock()
         self._behind = trio.Event()
-        self._noted: dict[int, Change] = {}  # by their first seq
+        # The changes that the metaserver has reported, by their first seq.
+        self._noted: dict[int, Change] = {}
         self._unsettled = nothing_touched()  # rows that an unfinished reconciling has to rebuild
-        self._stale: StaleRows | None = None  # further such rows
-        self._has_all_names = True  # of the folders that others have changed
+        # Further rows to rebuild, if they are too many for ``_unsettled``.
+        self._stale: StaleRows | None = None
+        # False after a gap in the oplog, when it is not known which names have changed.
+        self._has_all_names = True
         self.is_outdated = False  # the session was opened again, and changes by others are not read yet
         self._in_use: set[int] = set()  # see ``spare_databases``
         self._expose_locks = expose_locks
@@ -113,7 +124,7 @@ class RemoteChanges(Subscriber):
 
     async def follow(self) -> None:
         """Take in changes soon after they are reported; runs until cancelled."""
-        # The session of a reader sets its pace.
+        # A read-only mount needs no pause, because it hears of changes only when its session is renewed.
         async for _ in Rounds(0 if self._ledger.rights.read_only else PAUSE_S, at_once=True):
             await self._behind.wait()
             self._behind = trio.Event()
@@ -121,9 +132,8 @@ class RemoteChanges(Subscriber):
                 async with self._lock:
                     before, told = self._ledger.seq, self._told
                     await self._take_in(0)
-                if (
-                    before < self._ledger.seq < told
-                ):  # not all changes were noted: the next look reads the oplog
+                # Not all changes were reported, so the next round reads the oplog.
+                if before < self._ledger.seq < told:
                     self._behind.set()
             except CloudVergeError as error:
                 _log.warning("the oplog could not be read", reason=error.message)
@@ -153,7 +163,7 @@ class RemoteChanges(Subscriber):
         self._behind.set()
 
     def rebuild(self) -> None:
-        """Rows lack uncommitted operations of this mount: rebuild them when the servers answer."""
+        """Ask ``follow`` to rebuild the rows that lack uncommitted operations of this mount, if the servers answer."""
         if not self._ledger.rights.contact.is_away:
             self._behind.set()
 
@@ -181,22 +191,24 @@ class RemoteChanges(Subscriber):
             await self._writer.note_seq()
 
     async def _from_oplog(self) -> tuple[Touched, int]:
-        """What others have changed, but for what the uncommitted operations of this mount were fitted to.
+        """Read the oplog, and reconcile if necessary. Returns the rows that must still be renewed, and the last seq.
 
-        With a valid session, no uncommitted operation meets such a change. But all of them must be applied again if the
-        oplog does not tell the changes, because then all rows are forgotten.
+        With a valid session, no uncommitted operation touches a row that others have changed. But if the oplog has a
+        gap, all rows are forgotten, so all uncommitted operations must be applied again.
         """
         if not self._must_fit():
             others = await self._foreign(may_be_long=False)
             if others is not None and self._leases.is_valid() and not self._meets_unleased(others.touched):
                 return others.touched, others.seq
-            # Then it does not tell whether the last batch was committed.
+            # An oplog with a gap does not tell whether our last batch was committed, so get the reply to a batch first.
             if others is None and not self._must_fit():
                 await self._shipper.ship_once()
-        async with self._shipper.paused():  # no operation may be on its way while they are changed
+        # No batch may be in flight while reconciling changes the uncommitted operations.
+        async with self._shipper.paused():
             others = await self._read_oplog()
             if not others.is_complete:
-                # The oplog says nothing about the time before. A later batch may have lost its reply.
+                # The oplog says nothing about the time before the gap. A batch after that may have lost its reply, so
+                # do not skip further.
                 self._acknowledged = min(others.seq, self._ledger.rights.seq_now)
             others.written |= self._in_use
             others.touched.inodes.update(self._in_use)
@@ -220,7 +232,11 @@ class RemoteChanges(Subscriber):
         return any(not touched.inodes.isdisjoint((ino, *self._guard.unit_known(ino))) for ino in exposed)
 
     async def spare_databases(self, is_used_elsewhere: Callable[[int], Awaitable[bool]]) -> None:
-        """A database that is open on another device counts as changed there: a change would damage it."""
+        """Treat a database as changed elsewhere if another device has it open, and this one has unsent changes of its
+        logs.
+
+        Sending these changes would damage the database under the other device's program.
+        """
         async with self._lock:
             self._in_use = {ino for ino in self.reconciling.databases() if await is_used_elsewhere(ino)}
             if self._in_use:
@@ -255,23 +271,27 @@ class RemoteChanges(Subscriber):
         for part in () if others.stale.is_all else others.stale.parts(self._ledger.rows.replica):
             self._ledger.subscribers.note(part)
             await trio.lowlevel.checkpoint()
-        others.touched.inodes.update(self._own_inodes())  # the reconciling does not look into the parts
+        # Reconciling does not search the stale rows, so count all inodes with uncommitted changes as changed by others.
+        others.touched.inodes.update(self._own_inodes())
 
     async def _load_open_files(self) -> None:
-        """Keep those that others have deleted. Without its row, an open file would also count as changed."""
+        """Load the rows of open files again, and turn those that others have deleted into orphans.
+
+        Without its row, an open file would also count as changed elsewhere.
+        """
         wanted = self._handles.all_to_reap() - self._ledger.rows.orphans
-        with suppress(CloudVergeError):  # the changes are taken in, and must not be reconciled again
+        # Ignore errors, because the changes are already taken in and must not be reconciled again.
+        with suppress(CloudVergeError):
             await self._loader.inodes(sorted(wanted))
             self._orphans.deleted_elsewhere(wanted - self._ledger.rows.orphans)
 
     async def begin(self, others: Others) -> None:
-        """After a start with this device's own view: reconcile now, or as soon as the file contents work."""
+        """Reconcile the unsent work that a start has found: at once, or in ``follow`` if that needs file contents."""
         with suppress(NoPlan):
             if await self.reconciling.run_on_names(others):
                 self._ledger.seq = others.seq
-                self._guard.contact_changed(
-                    self._ledger.rights.contact.is_away
-                )  # nothing may be left to doubt
+                # Reconciling may have left no doubtful operation.
+                self._guard.contact_changed(self._ledger.rights.contact.is_away)
                 return
         self._unsettled, self._stale, self.is_outdated = others.touched, others.stale, True
         self._behind.set()
@@ -279,15 +299,16 @@ class RemoteChanges(Subscriber):
     async def fit_own(
         self, others: Others, label: bytes, copies: Mapping[int, bytes], kept: Collection[int] = ()
     ) -> None:
-        """Rebuild rows, but not those of ``kept`` inodes, and fit the uncommitted operations of this mount to them.
+        """Rebuild rows, except those of ``kept`` inodes, and adapt the uncommitted operations of this mount to them.
 
-        ``copies``: see ``again`` of ``Reconciler``.
+        ``copies`` is the argument ``again`` of ``Reconciler``.
         """
         own = list(uncommitted(self._ledger, others))
         reconciler = Reconciler(others, own, label, self._above(own), copies)
         refused = await self.rebase.rebase(others.touched, reconciler, kept, stale=others.stale)
         amend(self._ledger, reconciler.entries, reconciler.held)
-        if reconciler.entries or reconciler.held:  # the kernel knows the results of the old operations
+        # Operations have changed. The kernel has cached the results of the old ones, so their names count as changed.
+        if reconciler.entries or reconciler.held:
             others.touched.names.update(place for op in own for place in names_met(op))
             others.touched.names.update(new for _, new in reconciler.renamed)
         self._tell(reconciler)
@@ -319,7 +340,7 @@ class RemoteChanges(Subscriber):
         return above
 
     def _noted_changes(self) -> tuple[Touched, int]:
-        """What the metaserver has told without a gap since ``seq``."""
+        """The rows that were reported as changed since ``Ledger.seq``, up to the first gap, and the last seq."""
         touched, last = nothing_touched(), self._ledger.seq
         while (change := self._noted.pop(last + 1, None)) is not None:
             if change.session != self._ledger.rights.session:
@@ -329,12 +350,15 @@ class RemoteChanges(Subscriber):
         return touched, last
 
     async def forget_past(self) -> None:
-        """Rows of the past never change, so they are cached for good. A purge is the exception."""
+        """Forget the cached rows of snapshots and of the trash.
+
+        They never change, but a purge or thinning removes them.
+        """
         await self._writer.write()
         known, places = self._ledger.rows.cached()
         names = {place for place in places if PRESENT_END <= place[0] < VIRTUAL_START}
         inodes = {ino for ino in known if PRESENT_END <= ino < VIRTUAL_START}
-        # A restore can have read millions.
+        # Forget them in parts, because a restore can have read millions of rows.
         for stored in self._ledger.rows.replica.rows_in_parts(PAST_AT_ONCE, PRESENT_END, VIRTUAL_START):
             await self._forget_past_rows(*stored)
             inodes, names = inodes - stored[0], names - stored[1]
@@ -366,10 +390,11 @@ class RemoteChanges(Subscriber):
     async def _bridge_gap(self) -> Others:
         _log.warning("the oplog does not contain all changes by others: reading everything again")
         latest = (await self._loader.look((ROOT_INODE,), ())).seq
-        self._loader.generation += 1  # replies that are under way may be older
+        # Discard the replies that are in flight, which may be older than the changes.
+        self._loader.generation += 1
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
-        # From the seq of the last renewal, each look would find the same gap again. But a restore of the servers
-        # must stay a gap, until the session has been opened anew.
+        # Advance to the latest seq, or each round would find the same gap again. But a jump that comes from a restore
+        # of the servers must stay a gap until the session has been reopened.
         if not await self._compare(others) and others.seq < latest < others.seq + RESTORE_JUMP:
             others.seq = latest
         await self._touch_all(others)
@@ -398,7 +423,7 @@ class RemoteChanges(Subscriber):
         self._ledger.subscribers.missed(others.touched)
 
     def _own_inodes(self) -> set[int]:
-        """Those that uncommitted operations of this mount need."""
+        """The inodes that uncommitted operations of this mount need."""
         own = set(self._ledger.pendings)
         for item in self._ledger.outbox:
             own.update(inodes_met(entry_of(item).op))
@@ -442,8 +467,8 @@ class RemoteChanges(Subscriber):
         # A folder that has been loaded meanwhile would count as complete without the dropped names.
         await self._writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         self._loader.generation += 1
-        # A recall makes the kernel forget names. But readers get none, nor does a mount that was asleep or offline,
-        # and a restore of the servers sends none.
+        # Usually a recall has made the kernel forget these names already. But a read-only mount gets no recalls, nor
+        # does one that was asleep or offline, and a restore of the servers sends none.
         was_away = self.is_outdated or not self._leases.is_valid()
         was_recalled = self._has_all_names and not (was_away or self._ledger.rights.read_only)
         self._view.drop_in_kernel(known, () if was_recalled else names)

@@ -1,4 +1,4 @@
-"""Ends the doubt about operations that were accepted without leases (see ``journal/leasecover``)."""
+"""Gets the leases for operations that were accepted without any, so that they may be sent (``journal/leasecover``)."""
 
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.operations.leaseguard import LeaseGuard
@@ -9,7 +9,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 
 class Securing:
-    """``locks`` is None if no other mount can change the space."""
+    """Takes in the changes of others, and then asks for the leases. ``locks`` is None if the space is not shared."""
 
     def __init__(
         self,
@@ -29,7 +29,8 @@ class Securing:
             units = self._guard.units_uncommitted()
             if not all(map(self._leases.may_change, units)):
                 await self._leases.acquire(units)
-                units = self._guard.units_uncommitted()  # changes by others can have led to more
+                # Reconciling with the changes of others can have added units.
+                units = self._guard.units_uncommitted()
             if self._locks is not None and units:
                 await self._changes.spare_databases(self._locks.is_used_elsewhere)
                 units = self._guard.units_uncommitted()

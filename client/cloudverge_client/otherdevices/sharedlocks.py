@@ -1,14 +1,23 @@
 """File locks of a space that several mounts use: the metaserver decides about them.
 
-While the mount holds the whole space and the metaserver has no locks, the mount decides alone, without messages. It
-reports its locks before it returns the space. It also decides alone while no server answers. Locks of other devices
-do not count then, and the mount reports its locks as soon as the servers answer.
+A lock must exclude programs on all devices, and its next owner must see what the last one wrote. But sqlite locks for
+each transaction, so a mount that is alone should need no messages. The mount is in one of four states:
 
-``own`` always contains the locks that programs of this mount have. Ending a lock never waits: ``run`` reports it, and
-the next request waits for that.
+- Shared: it asks the metaserver for each lock. An unlock never waits: ``run`` *reports* it in the background, and the
+  next request waits for that report.
+- Alone: it holds the whole space, and the metaserver has no locks. It decides without messages, and reports its locks
+  before it returns the space.
+- Isolated: no server answers. It decides alone, and ignores the locks of other devices. It reports its locks when the
+  servers are back, and may then hear that another device has taken one.
+- Failover: the metaserver is away, but another server answers. Requests wait (I31). Programs that have a lock go on,
+  and their changes stay on this device. So a lock that they end *lingers*: it stays held until these changes are
+  committed.
 
-During a failover, requests wait. Programs that have a lock go on, and their changes stay on this device. So their locks
-*linger* until these changes are committed: the next owner must see them.
+In each state, ``own`` contains the locks that programs of this mount have.
+
+Example: Ann's laptop is alone, and sqlite has locked notes.db there. Bob's desktop asks for the same lock. The laptop
+gets a recall, and reports its lock before it returns the space, so Bob waits. When sqlite unlocks, the laptop reports
+that, and Bob gets the lock. Before Bob's program goes on, his mount has the laptop commit its changes of notes.db.
 """
 
 import math
@@ -45,15 +54,17 @@ from cloudverge_protocol.messages import (
     OwnedLocks,
 )
 
-WAIT_S: Final = 5.0  # until the metaserver answers a request that waits
+WAIT_S: Final = 5.0  # the metaserver answers a blocking request after this time at the latest
 WAITING_MAX: Final = 64  # requests that wait at the metaserver at the same time
-OWNERS_AT_ONCE: Final = 40  # in one report
+OWNERS_AT_ONCE: Final = 40  # the most ranges in one report
 RETRY: Final = RetryPolicy(0.2)
 WHILE_BUSY: Final = RetryPolicy(0.2, retries=lambda error: error.code == Code.BUSY)
-PATIENCE_S: Final = 25.0  # for the metaserver, of requests that do not wait for other programs
-LINGER_S: Final = 10.0  # after the servers are back
+PATIENCE_S: Final = 25.0  # how long a non-blocking request waits for the metaserver
+LINGER_S: Final = 10.0  # after a failover, lingering locks wait at most this long for the commit
 
-Part = tuple[Key, int, int, int, int]  # file, owner, start, end, and the request that ended there, or 0
+# A range whose locks must be reported: the file, the owner, the start, the end, and the number of a request for this
+# range that was given up (or 0).
+Part = tuple[Key, int, int, int, int]
 _log = structlog.get_logger()
 
 
@@ -65,7 +76,10 @@ class LockSource(Protocol):
 
 
 class SharedLocks:
-    """Implements ``LockTable``. ``on_lost`` hears of each owner whose lock another device has now."""
+    """The locks of one mount. Implements ``LockTable``.
+
+    ``on_lost`` is called for each owner whose lock another device has taken.
+    """
 
     def __init__(
         self,
@@ -83,12 +97,15 @@ class SharedLocks:
         self._barriers, self._shipper = barriers, shipper
         self._leases, self._source = leases, source
         self.own = MountLocks()
-        self._alone_since: int | None = None  # version of the lease with which this mount decides alone
-        self._unreported: dict[Part, None] = {}  # in the order of their changes
+        # While this mount is alone: the version of its lease of the whole space. Otherwise None.
+        self._alone_since: int | None = None
+        self._unreported: dict[Part, None] = {}  # the ranges to report, in the order of their changes
         self._changed, self._reported = trio.Event(), trio.Event()
         self._slots = trio.CapacityLimiter(WAITING_MAX)
         self._number = self._asking = 0
-        self._asked: dict[int, tuple[Key, int]] = {}  # requests whose owner was not reported since
+        # The file and owner of each open request, by its number. A report about that owner removes the request, because
+        # the report ends a lock that the metaserver has granted meanwhile.
+        self._asked: dict[int, tuple[Key, int]] = {}
         self._lingering: list[tuple[Key, int, int, int]] = []
         self._must_linger = False
         self._lingered = Signal()
@@ -199,14 +216,14 @@ class SharedLocks:
         )  # fmt: skip
         try:
             found = (await self._source.lock(request)).in_the_way
-        except Refused:  # not in the folder of a guest any more
+        except Refused:  # this mount is a guest, and the file has left the shared folder
             return False
         return found is not None and found.pid not in {claim.pid for claim in own}
 
     # --- requests ----------------------------------------------------------------------------------------
 
     def _contact_changed(self, is_away: bool) -> None:
-        """Programs that began to wait without the servers must wait for other devices from now on."""
+        """When the servers are back, make waiting programs ask again, because other devices may have their lock."""
         self._must_linger |= self._ledger.rights.contact.is_failing_over
         if not is_away and self._alone_since is None:
             self.own.rules.end_waits()
@@ -220,7 +237,8 @@ class SharedLocks:
 
     async def _request(self, key: Key, claim: Claim, *, waits: bool) -> bool:
         """Ask the metaserver. Returns False if the lock is taken, or if this mount decides alone now."""
-        # A request keeps this mount from deciding alone, and sqlite sends the next one before each report is answered.
+        # Wait for the report of the last unlock first. Its reply lets this mount decide alone again, but only if no
+        # request is open. sqlite locks again at once, so one would always be open.
         await self._report_done()
         number, is_settled = 0, False
         self._asking += 1
@@ -228,7 +246,8 @@ class SharedLocks:
             while not self._decides_alone():
                 async with self._slots if waits else nullcontext():
                     await self._report_done()
-                    if not number:  # it must be newer than the reports that were sent during the wait
+                    # Number the request only now, so that it is newer than the reports that were sent during the wait.
+                    if not number:
                         number = self._next()
                         self._asked[number] = key, claim.owner
                     reply = await self._ask(key, claim, number, waits=waits)
@@ -303,7 +322,8 @@ class SharedLocks:
     def _check_latest(self, ino: int) -> None:
         """Raise NotHeld if another mount may have changes of this file that are not committed.
 
-        The last owner of the lock may have written them. To read the file is not enough: its holder goes on storing.
+        The last owner of the lock may have written them. Being allowed to read the file is not enough: a mount that
+        keeps the lease of an open file lets others read the committed state while it goes on uploading.
         """
         if self._ledger.rights.contact.is_isolated:
             return
@@ -322,7 +342,7 @@ class SharedLocks:
             await self._lingered.wait()
 
     async def outlast_failovers(self) -> None:
-        """End the locks that linger after each one; runs until cancelled."""
+        """After each failover, commit the changes and then end the lingering locks; runs until cancelled."""
         contact = self._ledger.rights.contact
         while True:
             await contact.changed.until(lambda: contact.is_failing_over or self._must_linger)
@@ -340,9 +360,10 @@ class SharedLocks:
     # --- reports -----------------------------------------------------------------------------------------
 
     async def report(self) -> bool:
-        """Report all locks, before other mounts may use the space. False: the servers went away first."""
+        """Report all locks, before other mounts may use the space. Returns False if the servers went away first."""
         self.report_all()
-        # No answer may let this mount decide alone again, just before it returns the space.
+        # Count as an open request. Otherwise the reply could let this mount decide alone again, just before it returns
+        # the space.
         self._asking += 1
         try:
             await self._report_done()
@@ -351,12 +372,15 @@ class SharedLocks:
         return not (self._unreported or self._is_sending)
 
     async def restore(self) -> None:
-        """The metaserver has lost the locks of the space."""
+        """Report all locks again, because the metaserver has lost those of the space."""
         if not self._decides_alone():
             await self.report()
 
     def report_all(self) -> None:
-        """Begin to report all locks. The metaserver has none of a session that was opened again."""
+        """Stop deciding alone, and queue a report of all locks.
+
+        This is also needed when the session is reopened, because the metaserver then forgets its locks.
+        """
         self._alone_since = None
         for key, owner in self.own.rules.owners():
             self._note(key, Claim(owner, 0, END_MAX, exclusive=False, pid=0))
@@ -401,16 +425,19 @@ class SharedLocks:
             _log.info("locks could not be reported", reason=error.message)
             if isinstance(error, Denied):
                 self._leases.session.doubt()
-            if isinstance(error, Refused) and len(part) > 1:  # one of them is the reason
+            # One of the parts has caused the refusal, so send them one by one.
+            if isinstance(error, Refused) and len(part) > 1:
                 return all([await self._send((one,)) for one in part])
-            return isinstance(error, Refused)  # there are too many: they hold on this device only
+            # A refusal means that there are too many locks. Do not retry: these locks then hold on this device only.
+            return isinstance(error, Refused)
         if reply.term != term:
             self._leases.begin_term(reply.term)
             return False
         for lost in reply.lost:
             _log.warning("another device has taken a file lock of this one", inode=lost.ino)
             key = Key(lost.ino, lost.is_flock)
-            self.take_away(key, lost.owner)  # it may have others
+            # End all locks of this owner on the file, not only the lost one.
+            self.take_away(key, lost.owner)
             self._on_lost(key, lost.owner)
         if reply.is_alone and not (self._unreported or self._asking or self.own.rules):
             self._alone_since = since if since == self._leases.whole_since else None

@@ -39,7 +39,7 @@ class Successors(Subscriber):
         self._old = {new: old for old, new in reversed(self._new.items())}
 
     def real(self, ino: int) -> int:
-        """The number in the space for one of the kernel."""
+        """The inode number in the space for a number that the kernel uses."""
         return self._new.get(ino, ino)
 
     def known(self, ino: int) -> int:
@@ -56,14 +56,14 @@ class Successors(Subscriber):
         return replace(inode, ino=InodeId(self._old[inode.ino])) if inode.ino in self._old else inode
 
     def found(self, inode: Inode) -> Inode:
-        """``shown`` for an inode that the space has now."""
+        """Like ``shown``, for an inode that exists in the space. If it had a successor, it is back, so drop that."""
         if inode.ino in self._new:
             self._translate({old: new for old, new in self._new.items() if old != inode.ino})
         return self.shown(inode)
 
 
 class TranslatedCaches(Subscriber):
-    """``KernelCaches`` for the numbers of the space. It subscribes after ``successors``."""
+    """Wraps ``KernelCaches``, and translates the space's inode numbers for it. Subscribe it after ``successors``."""
 
     def __init__(self, kernel: KernelCaches, successors: Successors) -> None:
         self._kernel, self._successors = kernel, successors
