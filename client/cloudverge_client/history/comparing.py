@@ -27,12 +27,12 @@ def same_contents(ledger: Ledger, content: FileData, then: Inode, now: Inode) ->
 
 
 def same_attributes(ledger: Ledger, view: InodeView, then: Inode, now: Inode) -> bool:
-    """Whether mode, owner, mtime and extended attributes are equal. An attempt."""
+    """Whether mode, owner, mtime and extended attributes are equal. An attempt for ``Runner.retry``."""
     return then.mtime_ns == now.mtime_ns and traits_of(ledger, view, then.ino) == traits_of(
         ledger, view, now.ino
     )
 
 
 def same_state(ledger: Ledger, view: InodeView, content: FileData, then: Inode, now: Inode) -> bool:
-    """Whether contents and attributes are equal. An attempt."""
+    """Whether contents and attributes are equal. An attempt for ``Runner.retry``."""
     return same_attributes(ledger, view, then, now) and same_contents(ledger, content, then, now)

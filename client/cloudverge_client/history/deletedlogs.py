@@ -1,7 +1,12 @@
-"""Decides which deleted logs belong to a database.
+"""Decides which deleted logs (``-wal``, ``-journal``) must be restored together with a sqlite database.
 
-The trash has two kinds of them. A log that was deleted with its database has a part of the rows, or the pages that
-take back half of a transaction. A log that its program has deleted is outdated, and sqlite would still apply it.
+The trash has two kinds of logs. One that a user deleted together with its database has a part of the rows, or the pages
+that roll back half of a transaction, so the database needs it. One that sqlite itself deleted is outdated, but sqlite
+would apply it if it came back, and damage the database.
+
+Example: Ann deletes notes.db and notes.db-wal after a crash of their program. That log belongs to the database. If the
+program had ended cleanly, it would have copied the log into notes.db and deleted it, and the log must stay in the
+trash.
 """
 
 from collections.abc import Sequence
@@ -25,35 +30,39 @@ class LogSource(Protocol):
 
 
 def belongs(log: Version, database: Version, history: Sequence[Version], *, is_named: bool = False) -> bool:
-    """Whether a version of a log fits one of a database. Pure.
+    """Whether this version of a log goes with this version of a database. Pure.
 
-    ``history``: all versions of the database's name. ``is_named``: the user has asked for just this log.
+    ``history`` has all versions of the database's name. ``is_named`` says that the user has asked for just this log.
     """
-    last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a moment
+    last_s = log.ended_s or log.at_s  # a log that lived for less than a minute is only in a snapshot
     if last_s < database.at_s or present(_owner(log, history).inode.ino) != present(database.inode.ino):
         return False
     if any(_is_between(each, database, last_s) for each in history):
         return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
-        return True  # it has newer rows, or has outlived the database
-    is_by_user = log.is_trashed or _was_left_behind(log, database)  # earlier releases do not tell
+        return True  # the log has newer rows than the database, or has outlived it
+    # Earlier releases do not record ``is_trashed``, so the time of the deletion counts, too.
+    is_by_user = log.is_trashed or _was_left_behind(log, database)
     if not is_by_user or log.ended_seq <= database.inode.version:
         return False
-    # The user has deleted it: with the database, by mistake, or after copying another database over this one.
+    # A user has deleted the log: together with the database, by mistake, or after copying another database over this
+    # one. It belongs if its deletion is nearer to the database's deletion than to the database's last change. If the
+    # database was not deleted, the user must have asked for the log.
     return database.ended_s - log.ended_s <= log.ended_s - database.at_s if database.ended_s else is_named
 
 
 def _was_left_behind(log: Version, database: Version) -> bool:
-    """Whether the log was deleted long after the last change of the database.
+    """Whether the log was deleted long after the last change of the database, and so not by its program.
 
-    Both clocks must say so: on the device, a slow fsync can lie between the two, and on the server a time offline.
+    Both the device's and the server's times must say so. On the device, a slow fsync can separate the two events, and
+    on the server, a time offline can.
     """
     on_device_s = (log.unlinked_ns - database.inode.ctime_ns) / 1e9 if log.unlinked_ns else inf
     return min(on_device_s, log.ended_s - database.at_s) > FINISH_S
 
 
 def _is_between(other: Version, database: Version, until_s: float) -> bool:
-    """Whether the database had changed to this other version by then."""
+    """Whether ``other`` is a later, different version of the database that existed by ``until_s``."""
     is_later = (
         present(other.inode.ino) == present(database.inode.ino)
         and other.inode.version > database.inode.version
@@ -69,7 +78,7 @@ def _owner(log: Version, history: Sequence[Version]) -> Version:
 
 
 class DeletedLogs:
-    """For one restore. ``root``: the number of this mount's root for the members."""
+    """Finds the logs for one restore. ``root`` is the inode number that members use for this mount's root."""
 
     def __init__(self, meta: LogSource, space: SpaceId, root: int) -> None:
         self._meta, self._space, self._root = meta, space, root
@@ -92,14 +101,17 @@ class DeletedLogs:
         return found
 
     async def is_outdated(self, log: Inode, name: bytes, database: Inode, *, is_named: bool = False) -> bool:
-        """Whether a log of the past does not fit a database. One of the two can be back already."""
+        """Whether a log of the past does not go with a database.
+
+        Either the log or the database may be restored already.
+        """
         if name.endswith(INDEX):
             return False
         folder = self._folder_of(log if moment_of(log.ino) else database)
         versions = _like(log, await self._versions(folder, name))
         earlier = [each for each in versions if each.ended_s or moment_of(log.ino)]
         if not earlier:
-            return False  # it was never deleted, or had another name
+            return False  # the log was never deleted, or had another name
         history = await self._versions(*database_of((folder, name)))
         pairs = product(earlier, _like(database, history))
         return not any(belongs(*pair, history, is_named=is_named) for pair in pairs)
@@ -113,7 +125,10 @@ class DeletedLogs:
 
 
 def _like(inode: Inode, versions: Sequence[Version]) -> list[Version]:
-    """A restored file is a new one with the size and mtime of its source."""
+    """The versions with the size and mtime of this inode.
+
+    A restored file is a new inode, but has those of its source.
+    """
     return [
         each for each in versions if (each.inode.size, each.inode.mtime_ns) == (inode.size, inode.mtime_ns)
     ]

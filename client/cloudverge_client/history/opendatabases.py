@@ -1,4 +1,17 @@
-"""Keeps programs out of the databases that a restore or an undo changes, with the lock that sqlite itself uses."""
+"""Keeps programs out of the sqlite databases that a restore or an undo changes, with the lock that sqlite itself uses.
+
+A database consists of its file and its logs (``-wal``, ``-journal``), which a restore changes one after the other. A
+program that used them meanwhile would mix old and restored pages. Replacing the file by a rename is no safer: a program
+that has it open would commit into the replaced file. So a database that is in use, on any device, is refused with BUSY.
+Any other one is locked, in one of two ways:
+
+- for the current *step*, which restores one file;
+- until the end of the restore, if the database has been changed and its logs must still follow.
+
+Example: Ann restores a folder with notes.db and notes.db-wal. If Bob's desktop has notes.db open, both files stay as
+they are. Otherwise notes.db is locked and replaced. The new file is locked, too, and stays so until its log is back.
+Before the unlock, the kernel forgets the old pages and names.
+"""
 
 import os
 from collections.abc import Callable, Mapping
@@ -25,10 +38,11 @@ SQLITE_HEADER: Final = b"SQLite format 3\0"
 
 
 class OpenDatabases:
-    """For one restore or undo, which must call ``unlock`` in the end.
+    """The locks of one restore or undo, which must call ``unlock`` in the end.
 
-    ``there``: an attempt that gives the present file of a name. ``made``: the source of each file that the restore
-    has made. ``is_system_call``: the kernel waits for the restore, and can forget no name until its end.
+    ``there`` is an attempt that returns the present file of a name. ``made`` maps each file that the restore has
+    created to its source. ``is_system_call`` says that the kernel is waiting for the restore, and so cannot be asked to
+    forget names before it ends.
     """
 
     def __init__(
@@ -46,8 +60,8 @@ class OpenDatabases:
         self._runner, self._view, self._handles, self._locking = runner, view, handles, locking
         self._there, self._made, self._is_system_call = there, made, is_system_call
         self._content, self._owner = content, locking.new_owner()
-        self._locked: dict[int, Place] = {}  # for the current step
-        self._kept: dict[int, Place] = {}  # until the end
+        self._locked: dict[int, Place] = {}  # the databases that are locked for the current step
+        self._kept: dict[int, Place] = {}  # the databases that stay locked until the restore ends
 
     async def present_logs(self, parent: int, name: bytes) -> dict[Place, Inode]:
         places = logs_of((parent, name))
@@ -55,9 +69,9 @@ class OpenDatabases:
         return {place: log for place, log in found.items() if log is not None and log.is_file}
 
     async def lock(self, parent: int, name: bytes) -> None:
-        """Lock a database, or that of a log. Raises Refused if a program uses it: it would mix old and restored pages.
+        """Lock the database with this name, or the database of the log with this name.
 
-        A new file at the name is no safer: without a journal on the disk, sqlite commits into the replaced one.
+        Does nothing if there is no such database. Raises Refused if a program uses it.
         """
         database = database_of((parent, name))
         there = await self._runner.retry(self._there, *database)
@@ -67,14 +81,14 @@ class OpenDatabases:
         await self._runner.retry(self._check_same, database, there.ino)
 
     async def lock_new(self, parent: int, name: bytes) -> None:
-        """If the restore has just made this database, no program must see it without its logs."""
-        with suppress(CloudVergeError):  # the turn of the log reports that
+        """Lock a database that the restore has just created, so that no program sees it without its logs."""
+        with suppress(CloudVergeError):  # the job of the log locks again, and reports the error
             there = await self._runner.retry(self._there, parent, name)
             if there is not None and there.ino in self._made:
                 await self.lock(parent, name)
 
     async def lock_file(self, ino: int, database: Place) -> None:
-        """``lock`` for a file that may have another name by now."""
+        """Lock a database by its inode, which may have another name by now. Raises Refused if a program uses it."""
         try:
             logs = await self.present_logs(*database)
         except Refused as error:
@@ -83,7 +97,9 @@ class OpenDatabases:
             logs = {}
         has_log = any(log.ino not in self._made for log in logs.values())
         if ino in self._kept:
-            return  # it has been changed, so its logs must follow; programs that came since wait for the lock
+            # The database is locked and already changed, so its logs must follow. Do not refuse because a program has
+            # opened it since: that program waits for the lock.
+            return
         is_open = f"a program has the database {os.fsdecode(database[1])} open"
         if has_log and ino not in self._made and self._handles.has_writer(ino):
             raise Refused(Code.BUSY, is_open)
@@ -95,16 +111,23 @@ class OpenDatabases:
         self._locked[ino] = database
 
     async def _has_connection(self, ino: int) -> bool:
-        """An idle connection of sqlite has no lock. It would go on with its cached pages, or with the replaced file."""
+        """Whether the file is a sqlite database that a program has open for writing, or has open on another device.
+
+        An idle connection holds no lock, but would go on with its cached pages, or with the replaced file.
+        """
         if self._handles.has_writer(ino) or await self._locking.locks.is_open_elsewhere(ino):
-            with trio.move_on_after(READ_PATIENCE_S), suppress(CloudVergeError):  # lost bytes need a restore
+            # Ignore read errors, or a damaged database could never be restored.
+            with trio.move_on_after(READ_PATIENCE_S), suppress(CloudVergeError):
                 return (
                     b"".join(await self._content.views(InodeId(ino), 0, len(SQLITE_HEADER))) == SQLITE_HEADER
                 )
         return False
 
     def _check_same(self, database: Place, ino: int) -> None:
-        """A new file had no lock until now. If a program has written to it, the logs of its source would damage it."""
+        """Raise Refused if the database was replaced, or if it is a restored copy and has been written since.
+
+        Such a copy had no lock until now. If a program has written to it, the logs of its source would damage it.
+        """
         there = self._there(*database)
         if there is None or there.ino != ino:
             raise changed_meanwhile(database)
@@ -113,7 +136,10 @@ class OpenDatabases:
             raise changed_meanwhile(database)
 
     async def end_step(self, *, keeps: bool) -> None:
-        """Unlock the databases of one step. ``keeps``: they stay locked, because their logs will change, too."""
+        """Unlock the databases of the current step.
+
+        With ``keeps``, they stay locked, because their logs will change, too.
+        """
         if keeps:
             self._kept.update(self._locked)
             self._locked = {}
@@ -129,9 +155,8 @@ class OpenDatabases:
             return
         locked, self._locked = self._locked, {}
         with trio.CancelScope(shield=True):
-            if (
-                not self._is_system_call
-            ):  # the next transaction must not get old pages or names from the kernel
+            # The next transaction must not get old pages or names from the kernel.
+            if not self._is_system_call:
                 names = [place for database in locked.values() for place in (database, *logs_of(database))]
                 self._view.drop_in_kernel(locked, names)
                 with trio.move_on_after(KERNEL_PATIENCE_S):

@@ -9,15 +9,20 @@ from cloudverge_protocol.messages import Version, Versions
 
 
 def is_other_file(version: Version, versions: Sequence[Version]) -> bool:
-    """Whether it belongs to another file than the newest one of ``versions``. Pure.
+    """Whether ``version`` belongs to another file than the newest one of ``versions``. Pure.
 
-    Only regular files keep their item when they are replaced, so all that had the name of a symlink is its history.
+    Only regular files keep their item when they are replaced. So for a symlink, all versions of its name count as its
+    own.
     """
     return versions[0].inode.is_file and version.item != versions[0].item
 
 
 class OwnVersions:
-    """For restores in place. The metaserver takes them for edits, which keep the shares and links of a file."""
+    """Checks that a restore in place writes only a file's own versions into it.
+
+    The metaserver takes such a restore for an edit, so the file's shares and links would give out the restored
+    contents.
+    """
 
     def __init__(self, meta: LogSource, space: SpaceId) -> None:
         self._meta, self._space = meta, space

@@ -1,4 +1,4 @@
-"""Finds files and folders of the past by their path."""
+"""Finds files and folders of the past by their path. The code calls an automatic or named snapshot a *moment*."""
 
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
@@ -47,7 +47,7 @@ from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
 SAVING_S = 60
-RENEW_HOLD_S = 60.0  # the servers wait for five minutes
+RENEW_HOLD_S = 60.0  # the servers pause thinning for five minutes after each request of ``holding``
 
 T = TypeVar("T")
 
@@ -60,22 +60,23 @@ class VersionSource(PastSource, Protocol):
 
 
 class Source(NamedTuple):
-    """An inode of the past, and the name to which it belongs."""
+    """An inode of the past, and the path to which it is restored by default."""
 
     path: tuple[bytes, ...]
     inode: Inode
     at_s: float = 0.0  # the time of this version; 0: it is from the trash
-    name: bytes = b""  # beside the other files of its time; empty: the last one of ``path``
+    # Its name at that time, by which its logs are found. Empty if that is the last name of ``path``.
+    name: bytes = b""
 
 
 class _Found(NamedTuple):
     versions: tuple[Version, ...]
     moved: set[InodeId]  # see ``own_versions``
-    items: set[int]  # whose versions under earlier names are included
+    items: set[int]  # the items whose versions under earlier names are included
 
 
 class PastFiles:
-    """``path`` consists of the names below the root of the space."""
+    """Looks up versions, snapshots and the trash. Each ``path`` consists of the names below the root of the space."""
 
     def __init__(
         self, ledger: Ledger, runner: Runner, view: InodeView, names: Names, meta: VersionSource
@@ -98,7 +99,7 @@ class PastFiles:
             nursery.start_soon(renew)
             try:
                 return await action()
-            except Exception as error:  # the nursery would put it into a group
+            except Exception as error:  # raise it outside, or the nursery would wrap it in an exception group
                 failure = error
             finally:
                 nursery.cancel_scope.cancel()
@@ -114,7 +115,7 @@ class PastFiles:
             ) from None
 
     async def now(self, path: Sequence[bytes], root: int = ROOT_INODE) -> Inode | None:
-        """The file or folder at this path; None: it does not exist. With another ``root``, in the past."""
+        """The file or folder at this path, or None if there is none. With a ``root`` of a snapshot, it looks there."""
         inode = await self._runner.retry(self._view.row, root)
         for name in path:
             try:
@@ -123,12 +124,13 @@ class PastFiles:
                 if error.code not in (Code.NOT_FOUND, Code.NOT_DIR):
                     raise
                 return None
-        return None if path and is_snapshots(inode.ino) else inode  # a real one may have been deleted there
+        # The virtual folder ``.snapshots`` does not count, so that a deleted real one of that name can be restored.
+        return None if path and is_snapshots(inode.ino) else inode
 
     async def at(self, path: Sequence[bytes], at_s: float) -> Source:
-        """What was at this path at a time, or what a list shows with this time. Raises Refused(NOT_FOUND).
+        """What was at this path at a time, or the version that a list shows with this time. Raises Refused(NOT_FOUND).
 
-        If nothing had the path then, it is the version that the file had under its earlier name.
+        If nothing had the path then, the result is the version that the file had under its earlier name.
         """
         version = _version_at(await self._versions_or_none(path, follows=True), at_s)
         if version is None or not version.earlier_path:
@@ -153,7 +155,7 @@ class PastFiles:
             if not version.inode.is_dir:
                 if is_named or (is_newer and not 0 < version.ended_s <= at_s):
                     return source
-            elif is_named and is_newer:  # the first state in which the folder was like this
+            elif is_named and is_newer:  # use the first snapshot that has this version of the folder
                 moment = next((each for each in kept if each.at_s >= version.at_s), None)
                 if moment is None or 0 < version.ended_s <= moment.at_s:
                     return source
@@ -169,9 +171,11 @@ class PastFiles:
         return found
 
     async def in_moment(self, path: Sequence[bytes], moment: Moment) -> Source:
-        """What a folder ``.snapshots`` on the way shows for this path. Raises Refused(NOT_FOUND).
+        """What this path was in a snapshot. Raises Refused(NOT_FOUND).
 
-        The folder of a snapshot comes first, then the root, then folders that may have had another path.
+        The path is resolved from each of its present folders, as that folder's ``.snapshots`` would show it: first from
+        the snapshot's own folder, then from the root, then from the others, which may have had another path at that
+        time.
         """
         own, number = present(moment.inode.ino), moment_of(moment.inode.ino)
         for depth, folder in sorted(enumerate(await self._way(path)), key=lambda each: each[1] != own):
@@ -181,7 +185,10 @@ class PastFiles:
         raise Refused(Code.NOT_FOUND, f"{shown(path)} did not exist at that time: see cv history")
 
     async def recorded(self, current: Source) -> Source:
-        """The current version in a moment, because only the past can be copied. Raises Refused(NOT_FOUND)."""
+        """The current version as the last snapshot has it, because only the past can be copied.
+
+        Raises Refused(NOT_FOUND).
+        """
         for moment in (await self._moments(current.inode.ino))[-1:]:
             if moment.seq >= current.inode.version:
                 return current._replace(inode=moment.inode)
@@ -190,11 +197,11 @@ class PastFiles:
         )
 
     async def is_recorded(self, current: Inode) -> bool:
-        """Whether a moment has this version."""
+        """Whether a snapshot has this version."""
         return any(each.seq >= current.version for each in (await self._moments(current.ino))[-1:])
 
     async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:
-        """The moment with this name in ``.snapshots``; of several snapshots, the nearest one above ``path``."""
+        """The snapshot with this name in ``.snapshots``. If several have the name, the nearest one above ``path``."""
         if self._ledger.rights.confined:
             return None
         named = (await self._meta.snapshot(Snapshot(self._space))).snapshots
@@ -248,12 +255,15 @@ class PastFiles:
     async def versions(self, path: Sequence[bytes], *, follows: bool = True) -> tuple[Version, ...]:
         """All kept versions of this path, the newest first. Raises Refused(NOT_FOUND).
 
-        ``follows``: also those that its file had under earlier names.
+        With ``follows``, this includes the versions that the file had under earlier names.
         """
         return (await self._walk(path, is_strict=False, follows=follows)).versions
 
     async def own_versions(self, path: Sequence[bytes]) -> tuple[tuple[Version, ...], set[InodeId]]:
-        """Those by name, without the folders at or above the path that have moved since; and these folders."""
+        """The versions of this path, and the folders at or above it that have been moved since.
+
+        The versions leave out these folders with their contents, and the earlier names of a file.
+        """
         return (await self._walk(path, is_strict=True))[:2]
 
     async def items(self, path: Sequence[bytes]) -> set[int]:
@@ -266,7 +276,10 @@ class PastFiles:
         return next((each.name for each in versions if each.inode.ino == version.ino), b"")
 
     async def periods(self, path: Sequence[bytes]) -> dict[InodeId, Period | None]:
-        """The inodes among ``versions``. For those that a folder has taken along: when they had this path."""
+        """The inodes among ``versions``.
+
+        Each whose folder has moved comes with the period in which it had this path.
+        """
         return {present(each.inode.ino): each.period for each in await self._versions_or_none(path)}
 
     async def taken_along(self, path: Sequence[bytes]) -> set[InodeId]:
@@ -312,7 +325,10 @@ class PastFiles:
     async def _folders_among(
         self, versions: Sequence[Version], *, follows_moves: bool
     ) -> dict[InodeId, Period | None]:
-        """The present folder and the deleted ones before it. One that was renamed has taken its history along."""
+        """The folders among these versions in which to look further: the present one, and the deleted ones before it.
+
+        A folder that was renamed has taken its history along, and counts only with ``follows_moves``.
+        """
         periods = {present(each.inode.ino): each.period for each in versions}
         inos = dict.fromkeys(each.inode.ino for each in versions if each.inode.is_dir)
         newest = dict.fromkeys(map(present, inos))
@@ -323,7 +339,8 @@ class PastFiles:
     async def _versions_in(
         self, folders: dict[InodeId, Period | None], name: bytes, *, follows: bool
     ) -> tuple[list[Version], set[int]]:
-        """Those of a name in folders that may be deleted, and the followed items.
+        """The versions of a name in these folders, which may be deleted, and the items whose earlier names were
+        followed.
 
         If deleting a folder took a while, its last kept state may lack files. So this looks at all states.
         """
@@ -339,7 +356,8 @@ class PastFiles:
         items = {item for _, reply in replies for item in reply.followed}
         found: list[Version] = []
         for period, reply in replies:
-            repeated = items.difference(reply.followed)  # the reply about another folder has their versions
+            # Skip these items, because the reply about another folder has their versions.
+            repeated = items.difference(reply.followed)
             found += (
                 replace(each, period=_overlap(period, each.period or period)) if period else each
                 for each in reply.versions
@@ -348,7 +366,10 @@ class PastFiles:
         return found, items
 
     async def in_trash(self, path: Sequence[bytes]) -> Inode | None:
-        """What the trash lists with this missing path, or has there in a listed folder. The metaserver chooses."""
+        """The deleted file or folder with this path: an entry of the trash, or something inside a deleted folder.
+
+        None if the path is an existing folder. If several entries have the name, the metaserver chooses one.
+        """
         way = await self._way(path)
         if len(way) > len(path):
             return None
@@ -360,7 +381,7 @@ class PastFiles:
         return None if found is None or is_placeholder(found) else found
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
-        """What was deleted at this path last. When the trash has forgotten it, a moment may still have it."""
+        """What was deleted at this path last. When the trash has forgotten it, a snapshot may still have it."""
         if (listed := await self.in_trash(path)) is not None:
             return listed
         own, _ = await self.own_versions(path)
@@ -390,7 +411,7 @@ class PastFiles:
         return ScratchList([await self._last_version(path, now)])
 
     async def _last_version(self, path: Sequence[bytes], now: Inode | None) -> Source:
-        """For a file that exists, or a path that the trash does not list."""
+        """The version to restore without a time, for a file that exists, or for a path that the trash does not list."""
         own = (await self.own_versions(path))[0] if now is None else ()
         if item := _last_deleted(own):
             found = [item]
@@ -401,7 +422,8 @@ class PastFiles:
                 found = _of_this_file(path, found, versions)
         if not found:
             raise Refused(Code.NOT_FOUND, f"there is no earlier version of {shown(path)}")
-        # A program that saves in place empties the file first, and a moment can lie in between.
+        # Skip empty versions: a program that saves in place empties the file first, and a snapshot can catch that
+        # state.
         while now is not None and len(found) > 1 and _is_half_saved(found[0].inode, now):
             del found[0]
         return Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)
@@ -429,7 +451,10 @@ class PastFiles:
     async def _older_trash(
         self, path: Sequence[bytes], folder: InodeId, earlier: Inode
     ) -> ScratchList[Deleted]:
-        """What the trash still lists in a folder when all of the ``earlier`` one with its path is back."""
+        """The entries of the trash in ``folder``, which has replaced the deleted folder ``earlier`` at this path.
+
+        Empty if the trash still lists a part of ``earlier``, because that part is restored first.
+        """
         listed, pages = ScratchList[Deleted](), TrashPages(self._meta, Trash(self._space))
         async for page in pages:
             for place, each in page:
@@ -441,7 +466,11 @@ class PastFiles:
         return listed if pages.reply.is_complete else ScratchList()
 
     async def _last_deletion(self, folder: InodeId, deleted: Iterable[Deleted]) -> float:
-        """Programs delete the logs of their databases all the time. That must not hide what the user has deleted."""
+        """The time of the last deletion in a folder, not counting the logs of existing databases if there is another
+        one.
+
+        Programs delete these logs all the time, which must not hide what the user has deleted.
+        """
         by_user = by_anyone = 0.0
         async for each in paced(deleted):
             by_anyone, (_, database) = max(by_anyone, each.at_s), database_of((folder, each.name))
@@ -465,7 +494,7 @@ def _overlap(one: Period, other: Period) -> Period:
 
 
 def _last_deleted(versions: Sequence[Version]) -> Version | None:
-    """The last deletion that was not restored. None: the last contents of the path were renamed away."""
+    """The last deletion that was not restored. None if the last file with this path was renamed, not deleted."""
     deleted = sorted((each for each in versions if each.ended_s), key=lambda each: -each.ended_seq)
     if deleted and deleted[0].is_restored and (left := [each for each in deleted if not each.is_restored]):
         return left[0]
@@ -475,13 +504,17 @@ def _last_deleted(versions: Sequence[Version]) -> Version | None:
 def _of_this_file(
     path: Sequence[bytes], earlier: list[Version], versions: Sequence[Version]
 ) -> list[Version]:
-    """Only the user may choose another file that had the name, because the present one loses its shares by that."""
+    """The earlier versions that a restore without a time may choose: those of the present file.
+
+    The user must ask explicitly for another file that had the name, because restoring it ends the present file's
+    shares.
+    """
     if own := [each for each in earlier if _is_earlier_state(each, versions[0])]:
         return own
     if not any(is_other_file(each, versions) for each in earlier):
         return earlier
     if folders := [each for each in earlier if each.inode.is_dir]:
-        return folders  # without a time, a folder replaces nothing
+        return folders  # a restore without a time replaces nothing with a folder, so these are safe
     raise Refused(
         Code.NOT_FOUND,
         f"there is no earlier version of {shown(path)}, but other files had this name: "
@@ -490,7 +523,7 @@ def _of_this_file(
 
 
 def _is_earlier_state(version: Version, current: Version) -> bool:
-    """Whether it is one of the same item, and not just the current contents under an earlier name."""
+    """Whether ``version`` is of the current item, and is neither half saved nor just an earlier name of it."""
     then, now = version.inode, current.inode
     is_renamed = bool(version.earlier_path) and (then.size, then.mtime_ns) == (now.size, now.mtime_ns)
     return version.item == current.item and not is_renamed and not _is_half_saved(then, now)

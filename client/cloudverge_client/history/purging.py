@@ -17,7 +17,7 @@ from cloudverge_protocol.messages import Purge, PurgeStep
 from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
 
-AT_ONCE: Final = 100  # files and folders, so that each request ends in time
+AT_ONCE: Final = 100  # files and folders in one request, so that it ends in time
 
 Send = Callable[[Purge], Awaitable[None]]
 
@@ -46,19 +46,19 @@ async def purge_in_steps(meta: PurgeSource, request: Purge, on_step: Callable[[P
 
 @dataclass(slots=True)
 class PurgePlan:
-    """What has had a path."""
+    """The files and folders that have had a path, and whose history a purge of that path removes."""
 
     path: Sequence[bytes]
     found: set[InodeId]
-    items: tuple[int, ...] = ()  # of the files whose last name this is
-    elsewhere: dict[InodeId, Period | None] = field(
-        default_factory=dict
-    )  # they lost the path with their folder
-    unreached: int = 0  # the same, but that folder still exists
+    items: tuple[int, ...] = ()  # the items of the files whose last name this is
+    # Inodes that lost the path when their folder was moved, each with the period in which it had the path.
+    elsewhere: dict[InodeId, Period | None] = field(default_factory=dict)
+    # The number of further such inodes, which the purge does not reach because their moved folder still exists.
+    unreached: int = 0
 
     @classmethod
     async def of(cls, files: PastFiles, path: Sequence[bytes]) -> Self:
-        """Raises Refused(NOT_FOUND)."""
+        """Find all that has had this path. Raises Refused(NOT_FOUND)."""
         now, (versions, moved) = await files.now(path), await files.own_versions(path)
         found = {present(version.inode.ino) for version in versions} | ({now.ino} if now else set())
         if not found and not moved:
@@ -74,22 +74,22 @@ class PurgePlan:
         return plan
 
     async def run(self, send: Send, form: Purge) -> tuple[int, int]:
-        """Returns how many inodes were purged, and how many keep their past. ``form``: a request without inodes."""
+        """Send the requests. Returns how many inodes were purged, and how many keep their past.
+
+        ``form`` is the template of each request, without inodes.
+        """
         spared = 0
         for period in sorted(set(self.elsewhere.values()), key=lambda each: each or (0, 0)):
             inos = [ino for ino, own in self.elsewhere.items() if own == period]
             try:
                 await _send_all(send, replace(form, period=period), inos)
-            except (
-                Refused,
-                ProtocolFault,
-            ) as error:  # the latter: too many files to check them for the period
+            except (Refused, ProtocolFault) as error:
+                # ProtocolFault means that there are too many files to check against the period.
                 if error.code not in (Code.NOT_EMPTY, Code.BAD_REQUEST):
                     raise
                 spared += len(inos)
-        for start in range(
-            0, len(self.items), AT_ONCE
-        ):  # first, because only the path leads to the earlier names
+        # Send these first, because only the path leads to the earlier names.
+        for start in range(0, len(self.items), AT_ONCE):
             await send(replace(form, items=self.items[start : start + AT_ONCE]))
         await _send_all(send, form, list(self.found))
         if not (count := len(self.found) + len(self.elsewhere) - spared):
@@ -107,7 +107,7 @@ async def _send_all(send: Send, form: Purge, inos: list[InodeId], at_once: int =
         part = inos[start : start + at_once]
         try:
             await send(replace(form, inodes=tuple(part)))
-        except ProtocolFault:  # very many files are below them
+        except ProtocolFault:  # very many files are below these inodes, so send half as many at a time
             if len(part) == 1:
                 raise
             await _send_all(send, form, part, (len(part) + 1) // 2)

@@ -27,7 +27,10 @@ def _no_trash() -> Refused:
 
 
 class RealTrash(Layer):
-    """``throw_away`` takes the arguments of a rename."""
+    """The layer that refuses or redirects such calls.
+
+    ``throw_away`` moves to the trash, with the arguments of a rename.
+    """
 
     def __init__(
         self,
@@ -37,7 +40,8 @@ class RealTrash(Layer):
     ) -> None:
         super().__init__(files)
         self._files, self._view, self._throw_away = files, view, throw_away
-        # A new description tells a move to the trash from other renames. For its target: the folder info, and the user.
+        # A file manager writes info/NAME.trashinfo before it moves a file to files/NAME, which tells that move from
+        # other renames. This maps each expected target to its folder ``info`` and to the user.
         self._described: LRUCache[tuple[int, bytes], tuple[int, int]] = LRUCache(DESCRIBED_MAX)
         self.mkdir, self.create, self.rename = self._mkdir, self._create, self._rename
 
@@ -61,7 +65,7 @@ class RealTrash(Layer):
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller
     ) -> tuple[int, Inode]:
         if name.endswith(INFO_SUFFIX) and parent < PRESENT_END:
-            with suppress(Refused):  # a part of a trash is missing
+            with suppress(Refused):  # the folders around this file are no complete trash
                 await self._note(parent, name.removesuffix(INFO_SUFFIX), ctx.uid)
         return await self._files.create(parent, name, mode, flags, ctx)
 
@@ -76,7 +80,8 @@ class RealTrash(Layer):
         if (new_parent, new_name) not in self._described or parent == new_parent:
             return await self._files.rename(parent, name, new_parent, new_name, flags)
         info, uid = self._described.pop((new_parent, new_name))
-        if uid != self._view.owners.uid:  # the right to move a folder is no right to delete what is in it
+        # Refuse other users: the right to move a folder is no right to delete what is in it.
+        if uid != self._view.owners.uid:
             raise _no_trash()
         await self._throw_away(parent, name, new_parent, new_name, flags)
         with suppress(CloudVergeError):  # the file is in the trash in any case

@@ -1,13 +1,31 @@
-"""Brings files and folders back from the past, without moving their bytes.
+"""Brings files and folders back from snapshots or from the trash, without moving their bytes.
 
-Each file is one ordinary operation: a ``Create`` that is ``like`` an inode of the past. So other devices, quotas and
-the journal see nothing special, and a restore can itself be undone. The history keeps all that is replaced.
+Each restored file is one ordinary operation: a ``Create`` that is ``like`` an inode of the past, and shares its chunks.
+So other devices, quotas and the journal see nothing special. The history keeps all that is replaced (I11), so a restore
+can itself be undone. A restore is not atomic: it does what it can, returns the rest, and can be run again.
 
-An existing file is replaced by a rename. It is rewritten in place if its hard links need that, or if the quota has no
-room for both versions. But another file is never written into it, because that would get its shares and links (I39).
-What does not fit is tried again when the other files have made room.
+``Restoring.run`` takes jobs, each of which puts one *source* of the past at one name. A folder yields a job for each of
+its names, and present files that the source lacks stay. In this file, ``row`` is the source, and ``there`` is what has
+the name now. Unless ``Manner.replaces`` is false, ``put_file`` chooses one of these ways:
 
-The kernel does not know of these changes: ``notices`` tells it. All that grows with the number of files is in
+- The name is free: create the copy. For a further hard link of a source, link to its first copy (the *twin*).
+- The present file has the same contents: leave it, and restore only its attributes.
+- Usually: create the copy under a temporary name, and rename it over the present file.
+- Rewrite the present file in place, if its hard links, a writing program or ``Manner.in_place`` need the same inode, or
+  if the quota cannot take both versions. A file never gets the contents of another item in this way, because its shares
+  and links would then reveal them (I39).
+- Remove the present one first, if it is a folder, or if the copy fits the quota only then.
+
+Jobs that fail for the quota are tried again when others have freed space. Folders get their attributes last. A file
+whose upload never ended is restored only where it replaces nothing.
+
+A sqlite database is damaged by a log (``-wal``, ``-journal``) of another time. So the database is locked, and refused
+if a program uses it (``opendatabases``). Its present logs are removed, and its own logs follow it (``restoredlogs``).
+
+Example: Ann restores /docs to yesterday. Since then, she has deleted plan.txt, edited report.odt and added new.txt.
+plan.txt is created again, report.odt is replaced by a rename, and new.txt stays. Today's report.odt is in the history.
+
+The kernel does not see these changes, so ``notices`` tells it. All that grows with the number of files is in
 ``scratch`` maps and lists, so a restore of any size needs little memory.
 """
 
@@ -83,18 +101,19 @@ class LacksFiles(Refused):
 class Manner(NamedTuple):
     """How a restore treats the files that exist, and what it leaves out."""
 
-    replaces: bool = True  # False: they stay
-    relinks: bool = False  # a name that was a hard link of one of them is one again
-    in_place: bool = False  # they keep their numbers, by which apps know them
-    is_announced: bool = True  # to programs that watch files; False: the kernel tells them
-    only: Deletion | None = None  # for an undo: the other names in deleted folders stay in the trash
+    replaces: bool = True  # False: existing files stay as they are
+    relinks: bool = False  # a restored name that was a hard link of an existing file becomes one again
+    in_place: bool = False  # existing files keep their inode numbers, by which apps know them
+    is_announced: bool = True  # tell programs that watch files; False if the kernel does that
+    # For an undo of one deletion: restore only the names that it deleted. The others stay in the trash.
+    only: Deletion | None = None
 
 
 PLAIN: Final = Manner()
 
 
 class Restoring:
-    """One restore. ``count``: the files and folders that were brought back. ``stayed``: what was not replaced.
+    """One restore. ``count`` is the number of restored files and folders, and ``stayed`` has the paths not replaced.
 
     For ``on_begin``, see ``Notices``.
     """
@@ -137,13 +156,18 @@ class Restoring:
             runner, view, content, handles, locking, self._there, self.made, is_system_call=in_call
         )
         self._new_folders = ScratchMap[int, None]()
-        self._folders = ScratchMap[int, Job]()  # they get their attributes last: new names change their times
-        self._copies = ScratchMap[int, InodeId]()  # of each source, for its other names
-        self._reused = ScratchMap[int, None]()  # existing files among these copies
-        self._links = ScratchMap[int, dict[bytes, InodeId]]()  # of deleted folders, to files that exist
-        self._unchanged: dict[Place, Inode] = {}  # sources of the databases with logs that needed no change
-        self._cut: set[Place] = set()  # files that lack their end, or whose log does
-        self._parts: list[tuple[Job, CloudVergeError]] = []  # files that are back without their end
+        # The folders that get their attributes at the end, because each new name changes a folder's times.
+        self._folders = ScratchMap[int, Job]()
+        # The copy of each source, to which its other names are linked.
+        self._copies = ScratchMap[int, InodeId]()
+        self._reused = ScratchMap[int, None]()  # the values of ``_copies`` that existed before the restore
+        # By deleted folder: its names that were hard links of files which still exist elsewhere.
+        self._links = ScratchMap[int, dict[bytes, InodeId]]()
+        # The sources of the databases that needed no change, but whose logs are still to be restored.
+        self._unchanged: dict[Place, Inode] = {}
+        # The databases for which the upload of the file itself, or of a log, never ended.
+        self._cut: set[Place] = set()
+        self._parts: list[tuple[Job, CloudVergeError]] = []  # files of which only the uploaded part is back
 
     @property
     def whole(self) -> int:
@@ -151,7 +175,7 @@ class Restoring:
         return self.count - len(self._parts)
 
     def note(self, parent: int, name: bytes) -> None:
-        """This name is about to change."""
+        """Call this before a name changes, so that the kernel and watchers are told."""
         self.notices.name(parent, name, is_new=parent in self._new_folders)
 
     def _note_inode(self, ino: int) -> None:
@@ -174,9 +198,9 @@ class Restoring:
             raise error
 
     async def run(self, jobs: ScratchList[Job]) -> Leftovers:
-        """Do as much as possible. Returns what is left."""
+        """Do as many jobs as possible. Returns those that have failed, or were not reached."""
         left, self._total = Leftovers(), len(jobs)
-        waiting = [iter(jobs)]  # the jobs of each folder on the way to the present one
+        waiting = [iter(jobs)]  # a stack: the remaining jobs of each folder on the way to the current one
         try:
             logs = await self.logs.fitting_among(jobs)
             if not logs and all(map(is_log, jobs)):
@@ -225,13 +249,13 @@ class Restoring:
         try:
             row = await self._runner.retry(self._view.row, job.source)
         except Refused:
-            return None  # its turn reports that
+            return None  # the job fails with this error when its turn comes
         if row.upload and logs and (not is_log(job) or job in logs):
             self._cut.add(database_of((job.parent, job.name)))
         if row.is_dir and moment_of(job.source) == DELETED:
             return await self._load_links(job.source)
         if row.is_dir:
-            self._total = 0  # nobody has counted the files of this state
+            self._total = 0  # the total is unknown, because nothing counts the files of a snapshot
         return None
 
     async def _load_links(self, source: int) -> Refused | None:
@@ -257,7 +281,8 @@ class Restoring:
                 waiting.pop()
                 continue
             if error := refused.get(database_of((job.parent, job.name))):
-                left.add(job, error)  # it must not come beside the database that has stayed
+                # The database of this log was not restored, and the log would damage the present one.
+                left.add(job, error)
                 continue
             has_logs = bool(self.logs.places) and not self.logs.places.isdisjoint(
                 logs_of((job.parent, job.name))
@@ -279,7 +304,7 @@ class Restoring:
                 await trio.lowlevel.checkpoint()
 
     async def _do(self, job: Job) -> Iterator[Job] | None:
-        """Returns the jobs below a folder."""
+        """Do one job. For a folder, returns the jobs for its names."""
         (source, parent, name, path) = job
         row = await self._runner.retry(self._view.row, source)
         if (row.upload and moment_of(source)) or (
@@ -311,12 +336,15 @@ class Restoring:
         is_checked = not may_be_in_use or await self._check_change(job, row)
         if may_be_database(row):
             await self._remove_other_logs(job, row, there)
-        if not is_checked:  # its program can have changed it meanwhile
+        if not is_checked:  # check again, because a program can have changed the database meanwhile
             await self._check_change(job, row)
         await self.put_file(row, job.parent, job.name)
 
     async def _check_change(self, job: Job, row: Inode) -> bool:
-        """Returns whether a database or log must change. Only then must it be closed."""
+        """Returns whether a database or log must change, and if so locks the database.
+
+        Raises Refused if that is in use.
+        """
         there = await self._runner.retry(self._there, job.parent, job.name)
         is_same = there is not None and await self._runner.retry(
             same_state, self._ledger, self._view, self._content, row, there
@@ -326,14 +354,18 @@ class Restoring:
                 self._unchanged[job.parent, job.name] = row
             return False
         self._unchanged.pop((job.parent, job.name), None)
-        if there is not None and not is_same:  # programs need not be locked out during this wait
+        # Wait for the leases before taking the lock, so that programs are not locked out during the wait.
+        if there is not None and not is_same:
             await self._runner.change(self._check_replaceable, job.parent, job.name, there.ino)
         await self.databases.lock(job.parent, job.name)
         await self._runner.retry(self._check_unchanged, database_of((job.parent, job.name)))
         return True
 
     def _check_unchanged(self, database: Place) -> None:
-        """Logs come last in their folder, and must not come beside a database that was written since its turn."""
+        """Raise Refused if a database that needed no change has been written since.
+
+        Its logs are restored last in their folder, and would damage the newer database.
+        """
         if (row := self._unchanged.get(database)) is not None:
             there = self._there(*database)
             if there is None or not same_contents(self._ledger, self._content, row, there):
@@ -345,7 +377,7 @@ class Restoring:
         links = self._links.get(source, {})
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
-                continue  # ``_load_links`` has counted it
+                continue  # a file that the trash has lost; ``_load_links`` has counted it
             if each not in links and self._is_wanted(source, each, inode.ino):
                 below.append((each, inode.ino))
             if inode.upload:
@@ -377,7 +409,11 @@ class Restoring:
         return only is None or only.brings_back(present(folder), name, present(ino))
 
     async def _put_part(self, row: Inode, job: Job) -> None:
-        """A part of a file may be all that there is, but it must replace nothing. A database and its logs are one."""
+        """Restore a file whose upload never ended, or another file of its database, but only if that replaces nothing.
+
+        The part may be all that is left of the file, but it must not replace a whole one. So for a database, neither
+        the database nor any of its logs may exist.
+        """
         refuse_placeholder(row)
         database = database_of((job.parent, job.name))
         for place in (database, *logs_of(database)):
@@ -391,7 +427,10 @@ class Restoring:
             self._parts.append((job, CutShort("only a part of it is back, or a mix of old and new bytes")))
 
     async def _remove_other_logs(self, job: Job, row: Inode, there: Inode | None) -> None:
-        """sqlite would apply another log to the restored database. The history keeps it with its own one."""
+        """Remove the present logs of a database that is being restored, because sqlite would apply them to it.
+
+        The history keeps them together with the database to which they belong.
+        """
         logs = await self.databases.present_logs(job.parent, job.name)
         if not logs:
             return
@@ -422,9 +461,9 @@ class Restoring:
         self.count += len(logs.keys() - self.logs.places)
 
     async def _prepare_replacement(self, job: Job, row: Inode, ino: int) -> bool:
-        """Do all that can take long or fail, because a database that cannot be replaced must keep its logs.
+        """Do all that can take long or fail before the logs are removed. A database that stays must keep its logs.
 
-        Returns whether ``row`` fits only in the room that the logs free.
+        Returns whether ``row`` fits the quota only after the logs are removed.
         """
         if is_tight := not self._fits(row):
             await self.make_room(job.parent)
@@ -456,7 +495,9 @@ class Restoring:
             self._copies[row.ino] = there.ino
             self._reused[there.ino] = None
             return
-        if there is not None:  # another device may be uploading it, and then nothing must be left behind
+        # Get the leases before the first change. Another device may be uploading the present file, and a failure then
+        # must leave no temporary file behind.
+        if there is not None:
             await self._runner.change(self._check_replaceable, parent, name, there.ino)
         self.note(parent, name)
         if there is not None and (there.is_dir or not (twin or self._fits(row))):
@@ -477,7 +518,10 @@ class Restoring:
         self._guard.check_name(parent, name, changes=True)
 
     async def _survivor(self, row: Inode, there: Inode | None) -> InodeId | None:
-        """The file itself, if it has only lost names."""
+        """The present inode of ``row``, if it is unchanged except that it has lost hard links.
+
+        It can be linked again.
+        """
         if not self._manner.relinks or row.nlink < 2:
             return None
         if (
@@ -499,7 +543,10 @@ class Restoring:
         )
 
     async def _reuse(self, row: Inode, parent: int, name: bytes, there: Inode) -> bool:
-        """Make ``there`` equal to ``row``, if that is better than a new file."""
+        """Make the present file equal to ``row``, if that is better than a new file.
+
+        Returns whether it is equal now.
+        """
         is_itself = present(row.ino) == there.ino
         if there.ino in self._reused:
             return False
@@ -524,17 +571,19 @@ class Restoring:
         return is_better
 
     async def _is_rewritten_with_links(self, row: Inode, there: Inode) -> bool:
-        # Its other names change, too, which is wrong for links that were made since.
+        # A rewrite changes the file under all its names. That is wrong if it has gained hard links since, or if it has
+        # become another item.
         is_wanted = present(row.ino) == there.ino and there.nlink <= row.nlink and self._manner.relinks
         return is_wanted and not await self._own_versions.has_other_item(row)
 
     async def has_other_item(self, state: Inode, folder: int) -> bool:
-        """See ``OwnVersions``. The metaserver first gets the renames and removals in ``folder``."""
+        """Commit the changes in ``folder``, and then ask the metaserver with ``OwnVersions.has_other_item``."""
         await self._barriers.fsync_folder(folder)
         return await self._own_versions.has_other_item(state)
 
     def _needs_same_inode(self, row: Inode, there: Inode) -> bool:
-        # After a rename, a program that has the file open would save into one without a name.
+        # If a rename replaced a file that a program has open, the program would go on writing to an inode without a
+        # name.
         return self._manner.in_place or not self._fits(row) or self._handles.has_writer(there.ino)
 
     def _fits(self, row: Inode) -> bool:
@@ -542,9 +591,8 @@ class Restoring:
 
     async def _clear(self, row: Inode, twin: int | None, parent: int, name: bytes, there: Inode) -> None:
         """Remove ``there`` with all that is in it, unless ``row`` would not fit even then."""
-        found = ScratchMap[
-            int, tuple[int, bytes, Inode]
-        ]()  # the keys fall, so each folder follows its contents
+        # The keys decrease, so a folder is removed after its contents.
+        found = ScratchMap[int, tuple[int, bytes, Inode]]()
         found[0], keys, folders = (
             (parent, name, there),
             itertools.count(-1, -1),
@@ -579,7 +627,10 @@ class Restoring:
         await self._let_go(there.ino)
 
     async def _let_go(self, ino: int) -> None:
-        """The kernel never forgets an inode that it has not seen, so it would count for the quota until the unmount."""
+        """Release a removed inode.
+
+        The kernel sends no FORGET for an inode that it has not seen, so it would count for the quota until the unmount.
+        """
         self.notices.inodes.add(ino)
         await self._names.forget([(ino, 1)])
 
@@ -635,7 +686,8 @@ class Restoring:
         differs = row.is_file and not await self._runner.retry(
             same_contents, self._ledger, self._content, row, now
         )
-        if differs:  # nothing may fail after the first change
+        # Do all that can fail before the first change, so that the file is not left half rewritten.
+        if differs:
             await self._runner.retry(_load_extents, self._ledger, row)
             await self.check_rewrite(row, now)
         await self._runner.change(self._preserver.keep_state, ino)

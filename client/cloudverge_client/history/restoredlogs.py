@@ -18,12 +18,15 @@ from cloudverge_protocol.moments import DELETED, moment_of
 
 
 def logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
-    """The jobs that are no logs, and then ``logs``: a log must stay away if its database cannot come back."""
+    """The jobs that are no logs, and then ``logs``. A log must not be restored if its database could not be."""
     return itertools.chain(itertools.filterfalse(is_log, jobs), logs)
 
 
 class RestoredLogs:
-    """For one restore. ``there``: an attempt that gives the present file of a name. ``replaces``: as in ``Manner``."""
+    """The logs of one restore.
+
+    ``there`` is an attempt that returns the present file of a name. ``replaces`` is ``Manner.replaces``.
+    """
 
     def __init__(
         self,
@@ -36,15 +39,15 @@ class RestoredLogs:
     ) -> None:
         self._runner, self._view, self._deleted_logs = runner, view, deleted_logs
         self._there, self._replaces = there, replaces
-        self.places: set[Place] = set()  # of the logs that are restored
+        self.places: set[Place] = set()  # the names of the logs that are restored
         self.outdated: list[Job] = []  # logs that stay in the trash
 
     async def jobs_for(self, job: Job, old_name: bytes) -> list[Job]:
-        """The jobs for the logs of an item of the trash, if it is a database: they have a part of its rows."""
+        """The jobs for the logs of an item of the trash, if it is a database. They can hold a part of its rows."""
         try:
             row = await self._runner.retry(self._view.row, job.source)
         except Refused:
-            return []  # its turn reports that
+            return []  # the job fails with this error when its turn comes
         if not may_be_database(row):
             return []
         logs = await self._deleted_logs.of(row, old_name)
@@ -60,17 +63,23 @@ class RestoredLogs:
         ]
 
     async def has_stayed(self, log: Inode, name: bytes, database: Inode) -> bool:
-        """Whether a present log goes with a database from the trash. It can be an outdated one that was restored."""
+        """Whether a present log goes with a database from the trash.
+
+        It may instead be an outdated log that was restored.
+        """
         return not await self._deleted_logs.is_outdated(log, name, database)
 
     def refused(self, jobs: Iterable[Job]) -> Leftovers:
-        """After the restore: those of these jobs that were left out."""
+        """The jobs among these that were left out as outdated logs, each with its error. Call it after the restore."""
         outdated = set(self.outdated)
         left_out = dict.fromkeys(job for job in jobs if job in outdated) if outdated else {}
         return Leftovers((job, _outdated(job)) for job in left_out)
 
     async def fitting_among(self, jobs: ScratchList[Job]) -> list[Job]:
-        """The logs to restore, of the jobs of one folder or the whole restore. sqlite would apply an outdated one."""
+        """The jobs among these that are logs and may be restored.
+
+        Outdated logs are left out: sqlite would apply them.
+        """
         logs = list({job: None async for job in paced(jobs) if is_log(job)})
         if not logs:
             return []
@@ -86,39 +95,42 @@ class RestoredLogs:
         return fitting
 
     async def _is_cut_index(self, job: Job, sources: Mapping[Place, int]) -> bool:
-        """sqlite builds its index again, so a part of one must not keep the database from coming back."""
+        """Whether the job is for an index (``-shm``) whose upload never ended.
+
+        It is left out, so that it does not keep the database from being restored. sqlite builds the index again.
+        """
         database = sources.get(database_of((job.parent, job.name)))
         if database is None or not job.name.endswith(INDEX):
             return False
         try:
             index, row = [await self._runner.retry(self._view.row, ino) for ino in (job.source, database)]
         except Refused:
-            return False  # its turn reports that
+            return False  # the job fails with this error when its turn comes
         return bool(index.upload) and may_be_database(row)
 
     async def _is_outdated(self, job: Job, sources: Mapping[Place, int], *, is_named: bool) -> bool:
         place = database_of((job.parent, job.name))
         if moment_of(job.source) != DELETED and place in sources:
-            return False  # both are from one moment
+            return False  # the log and its database are from one snapshot
         try:
             log = await self._runner.retry(self._view.row, job.source)
             database = await self._runner.retry(self._there, *place)
             if place in sources and (database is None or self._replaces):
                 database = await self._runner.retry(self._view.row, sources[place])
         except Refused:
-            return False  # its turn reports that
+            return False  # the job fails with this error when its turn comes
         if database is None or not log.is_file or not may_be_database(database):
             return False
         return await self._deleted_logs.is_outdated(log, job.name, database, is_named=is_named)
 
 
 def may_be_database(row: Inode) -> bool:
-    """Whether a file consists of whole pages."""
+    """Whether a file can be a sqlite database, because its size is a multiple of the smallest page."""
     return row.is_file and row.size > 0 and not row.size % PAGE_BYTES_MIN
 
 
 def is_log(job: Job) -> bool:
-    """Whether its name can be that of a database's log."""
+    """Whether the name of this job can be that of a database's log."""
     return job.name.endswith(LOGS)
 
 

@@ -8,7 +8,10 @@ from cloudverge_protocol.errors import CloudVergeError, NoRoom
 
 
 class Job(NamedTuple):
-    """Put ``source`` at a name. Without a name, it is a folder that ``parent`` shall equal."""
+    """Put the inode ``source`` of the past at ``name`` in the folder ``parent``. ``path`` is for messages.
+
+    With an empty name, ``source`` is a folder, and is restored into ``parent`` itself.
+    """
 
     source: int
     parent: int

@@ -15,9 +15,10 @@ UNTOLD_MAX: Final = cap(5_000, tiny=3)  # names and inodes
 
 
 class Notices:
-    """For one restore. ``on_begin`` is called just before the first change, and can prevent it by an error.
+    """The changed names and inodes of one restore.
 
-    Without ``is_announced``, the restore is the answer to a system call, and the kernel tells the programs.
+    ``on_begin`` is called just before the first change, and can prevent it by raising an error. Without
+    ``is_announced``, the restore is the answer to a system call, and the kernel tells the programs.
     """
 
     def __init__(

@@ -1,7 +1,7 @@
 """Deletes items of ``.Trash-UID/files``, for programs that use unlink and rmdir.
 
-An item goes only as a whole. What a program deletes in a folder is hidden in this mount, and the rmdir of the item
-deletes it all. A purge of each file would be slow, and would take its hard links out of other items.
+An item is purged only as a whole. What a program deletes inside a folder is merely hidden in this mount, and the rmdir
+of the item then purges it all. A purge of each file would be slow, and would take its hard links out of other items.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,7 +21,7 @@ from cloudverge_protocol.moments import DELETED, PRESENT_END, moment_of
 
 
 class TrashEmptying(Layer):
-    """``erase``: see ``TrashFolder``."""
+    """The layer that handles these calls. ``erase`` is ``TrashFolder.erase``."""
 
     def __init__(
         self,
@@ -34,7 +34,8 @@ class TrashEmptying(Layer):
         super().__init__(files)
         self._files, self._view, self._handles, self._listing = files, view, handles, listing
         self._erase = erase
-        self._hidden: ScratchMap[bytes, int] = ScratchMap()  # by ``_key``: the inode, if it is a folder
+        # The hidden names, by ``_key``. The value is the inode for a folder, and otherwise 0.
+        self._hidden: ScratchMap[bytes, int] = ScratchMap()
         self.lookup, self.listdir, self.readdir = self._lookup, self._listdir, self._readdir
         self.unlink, self.rmdir = self._unlink, self._rmdir
 
@@ -81,7 +82,7 @@ class TrashEmptying(Layer):
                 await self._show_again(folder)
 
     async def _show_again(self, top: int) -> None:
-        """The folder is gone now, or still has files."""
+        """Stop hiding the names below a folder. Either it has been purged, or it still has these files."""
         folders = [top]
         for folder in folders:
             async for key, below in paced(self._hidden.between(_key(folder), _key(folder + 1))):

@@ -38,7 +38,7 @@ from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START, present
 from cloudverge_protocol.operations import RENAME_EXCHANGE
 
 FAILED_MAX: Final = 64
-SETTLED_S: Final = 0.02  # then the kernel has got the answer, and can forget it
+SETTLED_S: Final = 0.02  # the time in which the kernel processes the answer to a rename
 
 
 class TrashFolder(Layer):
@@ -58,12 +58,12 @@ class TrashFolder(Layer):
         self._files, self._view, self._folders = files, view, folders
         self._trashing, self._purge, self._restoring = trashing, purge, restoring
         self._returns = returns
-        # Restores that have failed halfway, by their item and the folder that they have made for it.
+        # The errors of restores that have failed halfway, by the item and by the folder that the restore has created.
         self._failed: LRUCache[tuple[int, int], tuple[Code, str]] = LRUCache(FAILED_MAX)
         self.setattr, self.rename = self._setattr, self._rename
 
     async def _setattr(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
-        """Programs make sure that their trash is private, which it is."""
+        """Accept a chmod to 0700 and ignore it. Programs use it to make their trash private, which this one is."""
         is_chmod = TRASH <= ino <= EXPUNGED and changes == SetattrRequest(changes.mode, fh=changes.fh)
         if is_chmod and stat.S_IMODE(changes.mode or 0) == stat.S_IRWXU:
             return await self._files.getattr(ino)
@@ -86,7 +86,7 @@ class TrashFolder(Layer):
     async def throw_away(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
     ) -> None:
-        """Move something to the trash in place of this rename."""
+        """Delete a name instead of renaming it into the trash. The arguments are those of the rename."""
         if parent >= PRESENT_END or flags & RENAME_EXCHANGE:
             raise past_is_fixed()
         inode = await self._files.lookup(parent, name)
@@ -110,19 +110,22 @@ class TrashFolder(Layer):
         trio.lowlevel.spawn_system_task(self._forget, names, deleted)
 
     async def _forget(self, names: Collection[tuple[int, bytes]], deleted: int = 0) -> None:
-        """The kernel believes that the inode itself has moved, as soon as it has got the answer."""
+        """Make the kernel forget both names of a move to or from the trash, once it has processed the answer.
+
+        The kernel assumes that the inode itself has moved, but the file has another inode at its new name.
+        """
         await trio.sleep(SETTLED_S)
         self._view.drop_in_kernel([parent for parent, _ in names], names)
-        # The kernel keeps an outdated name until its next use, and its file would count for the quota.
+        # The kernel keeps an outdated name until its next use, and the deleted file would count for the quota until
+        # then. So release the inode here.
         if deleted:
             for parent, _ in names:
                 await self._view.settled(parent)
             await self._files.forget([(deleted, 1)])
 
     async def _item(self, name: bytes) -> Deleted:
-        if (
-            name == MORE and name not in self._folders.items
-        ):  # emptying a part of the trash must not look complete
+        # MORE stands for the unlisted entries; emptying only the listed ones must not look complete.
+        if name == MORE and name not in self._folders.items:
             raise Denied(Code.FORBIDDEN, MORE_TEXT)
         if name not in self._folders.items:  # the kernel may know newer names than the last list has
             await self._folders.load(FILES)
@@ -133,21 +136,23 @@ class TrashFolder(Layer):
 
     async def _bring_back(self, name: bytes, parent: int, new_name: bytes) -> None:
         item = await self._item(name)
-        # After a failure, mv finds a folder at its target, and moves the item into that folder.
+        # After a failed restore, mv finds the half restored folder at its target, and tries to move the item into that
+        # folder. Refuse that with the first error.
         if failure := self._failed.get((item.inode.ino, parent)):
             raise make_error(failure[0], f"{failure[1]}: cv restore brings back the rest of the folder")
         is_copy = (parent, new_name) != (item.parent, item.name)
         undone = None if is_copy else self._returns.undone_by(present(item.inode.ino))
         is_whole = undone is not None and present(item.inode.ino) in undone
         restoring = self._restoring(Manner(is_announced=False, only=undone if is_whole else None))
-        with trio.CancelScope(shield=True):  # the trash does not list a folder of which one half is back
+        # Do not let a cancellation stop halfway: the trash does not list a folder that is half restored.
+        with trio.CancelScope(shield=True):
             try:
                 await restoring.bring_back(item.inode.ino, item.name, parent, new_name)
             except CloudVergeError as error:
                 for ino, source in restoring.made.between():
                     if source.ino == item.inode.ino:
                         self._failed[source.ino, ino] = error.code, error.message
-                # The kernel takes it that nothing has changed, but a part may be back.
+                # After an error, the kernel assumes that nothing has changed, but a part may be restored.
                 self._folders.outdated(FILES, INFO)
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise

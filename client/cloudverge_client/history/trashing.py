@@ -1,7 +1,7 @@
 """Deletes a file or folder so that the trash has all of it, or refuses.
 
 The trash has only committed contents. A deletion drops the unsent ones, and reconciling makes no conflict copy of a
-file without a name. So while the servers are away, a file with unsent contents stays, and so does a folder with one.
+file without a name. So while the servers are away, a file with unsent contents is refused, and so is a folder with one.
 """
 
 import contextlib
@@ -54,7 +54,7 @@ class Trashing:
         if contact.is_away:
             await self._check_tree(inode)
         deletion = self._returns.trashed(inode.ino)
-        # A merge can drop unsent renames, and delete other names instead.
+        # Reconciling can drop unsent renames and delete other names instead, so the recorded names may be incomplete.
         deletion.may_lack_names |= contact.is_away and any(isinstance(op, Rename) for op in self._unsent())
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
@@ -68,7 +68,10 @@ class Trashing:
         return (*(entry.op for entry in entries), *(each.op for each in held))
 
     async def _check_tree(self, top: Inode) -> None:
-        """Fail before the first deletion, also for a folder whose names this device does not know."""
+        """Raise Refused, before anything is deleted, if a file in this tree has unsent contents.
+
+        This also fails for a folder whose names this device does not know.
+        """
         written = {ino for op in self._unsent() for ino in content_changed(op)}
         todo, pace = [top], Pace()
         while todo:

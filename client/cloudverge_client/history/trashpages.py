@@ -24,9 +24,9 @@ class Entry(NamedTuple):
 
 
 class TrashPages(AsyncIterator[list[Entry]]):
-    """The entries of each page. No generator, because trio warns of one that a loop leaves early.
+    """Iterates over the pages. It is no generator, because trio warns of a generator that a loop leaves early.
 
-    ``reply``: the last page. ``seq``: of the space's last change before the first page.
+    ``reply`` is the last page, and ``seq`` is that of the space's last change before the first page.
     """
 
     def __init__(self, meta: TrashSource, request: Trash) -> None:

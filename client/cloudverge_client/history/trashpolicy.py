@@ -30,9 +30,10 @@ from cloudverge_protocol.messages import (
 from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.retention import retention_of
 
-NOTE: Final = "keeps-no-trash"  # an empty file in the cache folder, for a start without servers
+# This empty file in the cache folder tells a start without servers that the space keeps no trash.
+NOTE: Final = "keeps-no-trash"
 LISTED_MAX: Final = cap(30_000, tiny=2_100)  # entries in memory; a note says if there are more
-FORGET_AFTER_S: Final = 1.0  # a file manager empties the trash file by file
+FORGET_AFTER_S: Final = 1.0  # wait this long before forgetting, because a file manager purges file by file
 
 
 class TrashSource(PurgeSource, Protocol):
@@ -44,8 +45,9 @@ class TrashSource(PurgeSource, Protocol):
 
 
 class TrashPolicy:
-    """While the servers are away, their last answer counts. Without any answer, the space is taken to keep a trash.
+    """Asks the metaserver whether the space keeps a trash, lists the trash, and purges its entries.
 
+    While the servers are away, their last answer counts. Without any answer, the space is assumed to keep a trash.
     ``forget_past`` makes this mount drop the earlier states that it has read. ``steps`` grows during a long purge.
     """
 
@@ -59,7 +61,10 @@ class TrashPolicy:
         self.mounted = trio.Event()
 
     async def run(self) -> None:
-        """Ask once in a mount, because its first move to the trash may be offline. Then forget what it purges."""
+        """Forget the cached past after each purge; runs until cancelled.
+
+        First, a mount asks whether the space keeps a trash, because it may be offline at its first move to the trash.
+        """
         await self.mounted.wait()
         with suppress(CloudVergeError):
             await self._learn()
@@ -73,17 +78,22 @@ class TrashPolicy:
                 self._purged.set()
 
     async def check(self) -> None:
-        """Raise Refused if the space keeps no trash. A move there would erase a file without a question."""
-        if not self.mounted.is_set():  # the API and the web server have been asked to delete the file
+        """Raise Refused if the space keeps no trash. A move to the trash would then erase the file without warning."""
+        # The API and the web server need no check, because their user has asked to delete the file.
+        if not self.mounted.is_set():
             return
-        if trio.current_time() >= self._fresh_until:  # file managers move a selection file by file
+        # Reuse the answer for a while: file managers move files one by one.
+        if trio.current_time() >= self._fresh_until:
             await self._learn()
             if not self._has_trash:
                 raise Refused(Code.NOT_SUPPORTED, "this space keeps no trash: see cv retention")
             self._fresh_until = trio.current_time() + FRESH_S
 
     async def listed(self) -> TrashReply | None:
-        """The items; None while the servers are away. The trash of a machine token takes files, and looks empty."""
+        """The entries of the trash, or None while the servers are away.
+
+        A machine token may delete files but not list the trash, so its trash looks empty.
+        """
         if self._rights.contact.is_away:
             return None
         pages, deleted, folders = (
@@ -119,7 +129,10 @@ class TrashPolicy:
             self._purged.set()
 
     async def _is_own(self, request: Purge) -> bool:
-        """All parts of a folder are checked before the first one is purged, so that it stays whole."""
+        """Whether this device has deleted all that the request would purge.
+
+        All parts of a folder are checked before the first one is purged, so that a folder is never purged in part.
+        """
         after: Cursor | None = START
         while after is not None:
             try:
@@ -144,7 +157,8 @@ class TrashPolicy:
         try:
             reply = await self._meta.retention(Retention(self._rights.space, dry_run=True))
         except CloudVergeError as error:
-            if error.code == Code.NOT_FOUND or self._rights.contact.is_away:  # released servers tell no guest
+            # Servers of earlier releases answer a guest with NOT_FOUND.
+            if error.code == Code.NOT_FOUND or self._rights.contact.is_away:
                 return
             raise
         self._has_trash = retention_of(reply.policy).trash_s > 0

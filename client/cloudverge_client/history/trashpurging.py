@@ -15,7 +15,7 @@ from cloudverge_protocol.moments import present
 
 
 async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
-    """Purge each entry that was deleted up to ``form.until``. ``form``: a request without inodes."""
+    """Purge each entry that was deleted up to the seq ``form.until``. ``form`` is a template without inodes."""
     before = None
     while True:  # the trash lists one item for each name, so a purge can bring an older one to light
         listed, refusal = (0, 0), None
@@ -42,7 +42,7 @@ async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
 
 
 def entries_named(form: Purge, entries: Sequence[Deleted]) -> Purge:
-    """The request for these entries. Their items tell hard links apart."""
+    """The request to purge these entries. It names their items, too, because hard links share an inode."""
     inodes = tuple(present(each.inode.ino) for each in entries)
     return replace(form, inodes=inodes, items=tuple(each.item for each in entries))
 

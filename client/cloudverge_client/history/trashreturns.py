@@ -26,8 +26,9 @@ class Return(NamedTuple):
 
 
 class TrashReturns:
-    """``waiting``: the restores whose rights nobody has looked at, the oldest first. ``arrived`` is set for each.
+    """Remembers the recent moves to the trash, and the restores from it.
 
+    ``waiting`` has the restores whose shares have not been checked yet, the oldest first, and each sets ``arrived``.
     The ``clock`` must run while the machine sleeps, or a restore on the next morning would count as an undo.
     """
 
@@ -36,11 +37,14 @@ class TrashReturns:
         self._moves: dict[int, tuple[float, Deletion]] = {}  # by the inode of the item, the oldest first
         self._wanted: dict[int, Deletion] = {}
         self.waiting: list[Return] = []
-        self.arrived: trio.Event | None = None  # None: nobody would take them
+        self.arrived: trio.Event | None = None  # None while no task reads ``waiting``
 
     @contextmanager
     def recording(self, item: int, deletion: Deletion) -> Iterator[None]:
-        """Meanwhile, a move of this item to the trash fills ``deletion``. For callers that offer their own undo."""
+        """Within this block, a move of the item to the trash fills ``deletion``.
+
+        For callers that offer their own undo.
+        """
         self._wanted[item] = deletion
         try:
             yield
@@ -48,9 +52,9 @@ class TrashReturns:
             self._wanted.pop(item, None)
 
     def trashed(self, item: int) -> Deletion:
-        """A move to the trash begins. It adds each name to the result as it goes.
+        """Note that a move to the trash begins. Returns the ``Deletion`` to which the caller adds each deleted name.
 
-        The names of an attempt that has stopped halfway are not included: the folder may have been shared since.
+        It lacks the names of an earlier move that stopped halfway, because the folder may have been shared since.
         """
         self._expire()
         deletion = self._wanted.get(item) or Deletion()

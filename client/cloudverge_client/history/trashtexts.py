@@ -30,12 +30,12 @@ SIZES: Final = b"directorysizes"
 
 
 def _is_text(parent: int, name: bytes) -> bool:
-    """Other names are refused, because a file that a user puts here would be lost."""
+    """Whether programs may create this name. Others are refused, because a file that a user puts here would be lost."""
     return (parent == INFO and INFO_SUFFIX in name) or (parent == TRASH and SIZES in name)
 
 
 class TrashTexts(Layer):
-    """Writes come here only through the handles of texts."""
+    """The layer that keeps these files in memory. It sees writes only through the handles that it has opened."""
 
     def __init__(
         self, files: FileSystem, rows: Rows, view: InodeView, handles: Handles, folders: VirtualFolders
@@ -49,12 +49,15 @@ class TrashTexts(Layer):
         self.setattr, self.unlink, self.rename = self._setattr, self._unlink, self._rename
 
     def outlast(self, item: bytes) -> None:
-        """This item has left the trash. Programs delete its description next, and some fail if that is missing."""
+        """Keep the description of an item that has left the trash.
+
+        Programs delete it next, and some fail if it is missing.
+        """
         if (ino := self._folders.info_numbers.get(item + INFO_SUFFIX)) is not None:
             self._named[INFO, item + INFO_SUFFIX] = ino
 
     def end(self, item: bytes) -> None:
-        """This item has entered the trash, which describes it from now on."""
+        """Drop the description that a program wrote for an item. The item is in the trash now, which has its own."""
         self._named.pop((INFO, item + INFO_SUFFIX), None)
 
     def _lookup(self, parent: int, name: bytes) -> Coroutine[Any, Any, Inode]:

@@ -1,12 +1,13 @@
 """Undoes what a device has done since a time, as ordinary changes (``cv undo``).
 
-The oplog tells which inode each changed name had, and in which moment each inode is as it was. ``undoparts`` divides
-that into parts, ``undoplanner`` plans each, and ``undosteps`` does its steps. All parts are planned before the first
-change, and only the frame and one other part are in memory at a time.
+The oplog tells which inode each changed name had, and which snapshot has the earlier state of each inode. ``undoparts``
+divides these changes into parts, ``undoplanner`` plans each, and ``undosteps`` does its steps. The first part, the
+*frame*, has the changes of folders. All parts are planned before the first change, and only the frame and one other
+part are in memory at a time.
 
-Example: ``rm -r photos`` has deleted 200,000 files. The frame brings back the folders, and then each of a hundred
-parts its files. With a new folder it is the other way round: the frame can remove it only after the other parts have
-emptied it. So the parts take turns until no step succeeds any more.
+Example: ``rm -r photos`` has deleted 200,000 files. The frame brings back the folders, and then each of a hundred parts
+its files. With a new folder it is the other way round: the frame can remove it only after the other parts have emptied
+it. So the parts take turns until no step succeeds any more.
 """
 
 import os
@@ -41,7 +42,7 @@ from cloudverge_protocol.ids import InodeId
 
 __all__ = ["LEFT_ALONE", "Kind", "Place", "Step", "Summary", "Undo"]
 
-SHOWN_MAX: Final = 1_000  # steps, and paths that stay
+SHOWN_MAX: Final = 1_000  # the most steps, and the most paths that stay, in a summary
 NOT_KEPT: Final = "its state of that time is not kept"
 LISTED: Final = "cv history lists those that are"
 MISMATCH: Final = (
@@ -52,9 +53,10 @@ MISMATCH: Final = (
 
 @dataclass(slots=True)
 class Summary:
-    """How many steps there are, and how many files stay because of others; and the first ones of both.
+    """What an undo will do: ``count`` steps, while ``theirs`` files stay because other devices have changed them.
 
-    ``names_top``: whether the last name of the user's path is among the changed ones.
+    ``steps`` and ``staying`` list the first ones of each. ``names_top`` says whether the last name of the user's path
+    is among the changed names.
     """
 
     count: int = 0
@@ -81,10 +83,10 @@ class Undo:
     ) -> None:
         rows = self._rows = UndoRows(runner, view, guard, names, listing)
         self._restoring, self._summary = restoring, Summary()
-        self._successors: dict[int, int] = {}  # of deleted folders
-        self._mtimes: dict[int, int] = {}  # that folders get in the end
+        self._successors: dict[int, int] = {}  # the new inode of each deleted folder that is back
+        self._mtimes: dict[int, int] = {}  # the mtime that each folder gets in the end
         self._frame, self._others = Plan(), ScratchMap[int, Plan](1)
-        self._order: list[int] = []  # of the parts
+        self._order: list[int] = []  # the numbers of the parts, in the order in which they run
         self._planner = partial(
             Planner,
             rows,
@@ -105,18 +107,22 @@ class Undo:
         while True:
             emptied = await self._plan_others(parts, scope, folders._replace(needed=()))
             self._frame, names = await planner(frame, own, emptied).plan()
-            # A deleted folder may get its name only because other parts empty a new folder. Then its files return, too.
+            # A deleted folder may get its name back only because other parts empty a new folder with that name. Then
+            # its files must return, too, so plan again.
             if not parts.others or names.restored_folders() <= set(folders.returning):
                 break
             folders = folders._replace(returning=names.restored_folders().union(folders.returning))
-        # The newest changes are undone first: what they have added may take the room that earlier deletions had freed.
+        # Undo the newest changes first: what they have added may use the quota that earlier deletions had freed.
         self._order = [FRAME, *reversed(parts.others)]
         async for plan in paced(self._plans()):
             self._sum_up(plan)
         return self._summary
 
     async def _plan_others(self, parts: UndoParts, scope: Scope, folders: Folders) -> Counter[int]:
-        """Returns by how many names they make each folder shorter."""
+        """Plan all parts but the frame.
+
+        Returns how many names they remove from each folder, less those that they add.
+        """
         emptied, progress = Counter[int](), begin_work("comparing", len(parts.others) + 1)
         for number in parts.others:
             changed = await parts.part(number)
@@ -190,7 +196,10 @@ class Undo:
                 await self._restoring.make_room()
 
     async def _move_aside(self, numbers: list[int], progress: Progress) -> bool:
-        """Parts can wait for each other's names, if a folder takes the contents of a deleted one with its name."""
+        """Rename files that occupy names for which steps of any part wait. Returns whether a file was renamed.
+
+        Parts can wait for each other's names if a folder takes the contents of a deleted folder with the same name.
+        """
         needed, has_moved = set[Place](), False
         async for number in paced(numbers):
             needed |= self._stepping(self._plan_of(number), progress).needed_names()

@@ -32,7 +32,10 @@ def concerns_database(step: Step) -> bool:
 
 
 class Mismatches:
-    """``named`` gives the present file of a name, and ``earlier`` the state to which an inode would return."""
+    """Finds the databases that an undo would leave with logs of another time.
+
+    ``named`` gives the present file of a name, and ``earlier`` the state to which an inode would return.
+    """
 
     def __init__(
         self,
@@ -73,7 +76,7 @@ class Mismatches:
         }
 
     async def _is_database(self, place: Place, steps: Iterable[Step]) -> bool:
-        """Whether this name has one after the undo."""
+        """Whether this name has a database after the undo."""
         own = [step for step in steps if places_of(step, self._old_places)[1] == place]
         if own:
             return any(step.kind != "remove" and concerns_database(step) for step in own)
@@ -108,7 +111,7 @@ class Mismatches:
         return start, min(end, name_end) if start < name_end else end
 
     async def _since(self, place: Place) -> float:
-        """Since when a name without a step has had its present state. An empty log is like none."""
+        """The seq since which a name that no step changes has had its present state. An empty log counts as no log."""
         now, (old, _) = await self._named(*place), self._names.get(place, (0, 0))
         if now is None or not now.is_file:
             return await self._absent_since(place)
@@ -117,11 +120,12 @@ class Mismatches:
             return self._spans.get(present(then.ino), (0, 0))[0]
         if not now.size and now.ino in self._blank_logs:
             return await self._absent_since(place)
-        committed = await self._loader.look((now.ino,), ())  # a mount's own changes leave no seq in its rows
+        # Ask the metaserver, because the local rows lack the seqs of this mount's own changes.
+        committed = await self._loader.look((now.ino,), ())
         return max((row.version for row in committed.inodes), default=math.inf)
 
     async def _absent_since(self, place: Place) -> float:
-        """Since when this name has had no log with contents that must stay; 0: always."""
+        """The seq since which this name has had no log with contents that must stay. 0 if it never had one."""
         ino, seq = self._ended_logs.get(place, (0, 0))
         then = await self._earlier(ino) if ino else None
         return self._spans[ino][0] if then is not None and not then.size else seq

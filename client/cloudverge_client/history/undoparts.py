@@ -31,8 +31,8 @@ from cloudverge_protocol.operations import Create, Link, Operation, Setattr
 from cloudverge_protocol.undolog import NONE, Name, UndoLog, changed_names, edited_by
 
 PART_GROUPS: Final = cap(2_000, tiny=2)
-FRAME: Final = 0  # the number of that part, and of its first group
-BLOCKS_IN_MEMORY: Final = 4  # each has the operations of up to one page
+FRAME: Final = 0  # the number of the frame, and of its first group
+BLOCKS_IN_MEMORY: Final = 4  # a block has the operations of one part from one page of the oplog
 
 _decode: Final = msgspec.msgpack.Decoder(Operation).decode
 
@@ -58,13 +58,17 @@ class Groups:
     def __init__(self) -> None:
         self.count = 0
         self.folders: set[InodeId] = set()  # in which any operation has changed a name
-        self.undone_in: set[InodeId] = set()  # those in which an operation that is undone has
+        # The folders in which an operation to be undone has changed a name.
+        self.undone_in: set[InodeId] = set()
         # the group of each inode and name, and whether a name was free before the operations to undo
         self._known = ScratchMap[bytes, tuple[int, bool]]()
         self._joined = ScratchMap[int, int]()
 
     def add(self, op: Operation, *, is_undone: bool) -> int | None:
-        """The group of the next operation, for ``root``. None: it changes nothing that an undo restores."""
+        """Add the next operation, and return its group, which may later join another one (see ``root``).
+
+        Returns None if the operation changes nothing that an undo restores.
+        """
         names = changed_names(op)
         inos = {edited_by(op), op.ino if isinstance(op, Create) else NONE}.union(*names.values()) - {NONE}
         if not inos:
@@ -87,7 +91,7 @@ class Groups:
         return group
 
     def add_to_frame(self, folder: InodeId) -> None:
-        """Call it for each of ``folders``, after the last operation."""
+        """Join the group of this folder to the frame. Call it for each of ``folders``, after the last operation."""
         if found := self._known.get(_inode_key(folder)):
             self._join((FRAME, found[0]))
 
@@ -97,7 +101,8 @@ class Groups:
         while (earlier := self._joined.get(group)) is not None:
             way.append(group)
             group = earlier
-        self._joined.update((each, group) for each in way[:-1])  # the next search is short
+        # Path compression, which shortens the next search.
+        self._joined.update((each, group) for each in way[:-1])
         return group
 
     def _join(self, groups: Iterable[int]) -> int:
@@ -111,16 +116,17 @@ class Groups:
 
 
 class UndoParts:
-    """After ``read``, ``part`` gives the changes of the frame and of each of ``others``.
+    """The changes of one undo. After ``read``, ``part`` gives those of the frame and of each part in ``others``.
 
-    ``head`` has the fields of a reply that are about the whole undo. ``doubtful``: see ``_Replay``, each with
-    whether it was ``edited_elsewhere``; ``part`` adds those of its part.
+    ``head`` has the fields of a reply that are about the whole undo. Each call of ``part`` adds to ``doubtful`` the
+    inodes of ``_Replay.doubtful``, each with whether it is in ``_Replay.edited_elsewhere``.
     """
 
     def __init__(self, meta: ChangeSource, request: ChangedBy) -> None:
         self._meta, self._request = meta, replace(request, exact=True)
         self.head = ChangedByReply(0, 0.0, (), (), ())
-        self.others: list[int] = []  # in the order of their first changes
+        # The numbers of the parts but the frame, in the order of their first changes.
+        self.others: list[int] = []
         self.groups = Groups()
         self.doubtful: dict[int, bool] = {}
         self._frame = _Replay()
@@ -158,7 +164,10 @@ class UndoParts:
         self.others = sorted(with_undone)
 
     async def _distribute(self, number: int, page: list[Logged]) -> set[int]:
-        """Returns the other parts that have got an operation to undo."""
+        """Hand the operations of a page to their parts.
+
+        Returns the parts, but the frame, that got an operation to undo.
+        """
         blocks = defaultdict[int, list[Logged]](list)
         async for each in paced(page):
             if part := self.groups.root(each.group) // PART_GROUPS:
@@ -170,7 +179,7 @@ class UndoParts:
         return {part for part, block in blocks.items() if any(each.is_undone for each in block)}
 
     async def part(self, number: int) -> ChangedByReply:
-        """An exact reply about these groups alone. It has no paths yet."""
+        """The changes of one part, in the form of the metaserver's reply. It has no paths yet."""
         if not self.head.end:
             return self.head
         replay = self._frame
@@ -201,18 +210,20 @@ class UndoParts:
 
 
 class _Replay:
-    """The log of one part. ``doubtful``: the inodes that may have got another item after an edit that is undone.
+    """Replays the operations of one part into an ``UndoLog``.
 
-    That takes a new hard link, a name that another file has had, or a successor at its own former name (I39).
-    ``edited_elsewhere``: those that got new contents while they lacked one of their first names.
+    ``doubtful`` has the inodes that may have become another item after an edit that is undone. That can happen through
+    a new hard link, a move to a name that another file has had, or another file at the inode's former name (I39).
+    ``edited_elsewhere`` has the inodes that got new contents while they lacked one of their original names.
     """
 
     def __init__(self) -> None:
         self.log = UndoLog()
         self.doubtful: set[int] = set()
         self.edited_elsewhere: set[int] = set()
-        self._lost: dict[int, set[Name]] = {}  # the first names that each inode lacks now
-        self._free: dict[Name, InodeId] = {}  # each with the inode that has left it
+        self._lost: dict[int, set[Name]] = {}  # the original names that each inode lacks now
+        # The names that are free now, each with the inode that had it last.
+        self._free: dict[Name, InodeId] = {}
 
     def add(self, logged: Logged) -> None:
         op = _decode(logged.packed)
@@ -231,7 +242,10 @@ class _Replay:
                 )
 
     def drop_temporary_names(self) -> None:
-        """Another part may have a later use of such a name, whose file this part must leave alone."""
+        """Forget the names that were free before and are free again.
+
+        Another part may have a later use of such a name, whose file this part must leave alone.
+        """
         for name in self._free:
             if self.log.before.get(name) == NONE:
                 del self.log.before[name]

@@ -15,8 +15,11 @@ Place = tuple[int, bytes]
 
 
 class Step(NamedTuple):
-    """``rename`` moves ``now`` from ``place`` to its old name, and ``link`` gives it that name, too. ``remove`` deletes
-    the name. ``restore`` and ``replace`` put ``then`` there. ``rewrite`` gives ``now`` its old contents and attributes.
+    """One change of an undo, at ``name`` in ``parent``. ``then`` is the earlier state, and ``now`` the present inode.
+
+    ``rename`` moves ``now`` from ``place`` to the name, and ``link`` gives it the name in addition. ``remove`` deletes
+    the name. ``restore`` and ``replace`` put a copy of ``then`` there. ``rewrite`` gives ``now`` its old contents and
+    attributes.
     """
 
     kind: Kind
@@ -28,7 +31,10 @@ class Step(NamedTuple):
 
 
 class Wanted(NamedTuple):
-    """The inode that a name had. ``alive``: it can return itself. Otherwise the name gets a copy of ``then``."""
+    """The inode that a name had.
+
+    If it still exists, ``alive`` is its row. Otherwise the name gets a copy of ``then``.
+    """
 
     ino: int
     alive: Inode | None
@@ -40,12 +46,13 @@ class Wanted(NamedTuple):
 
 
 class NamePlan:
-    """``found``: what the names have now. ``leaving``: which of that may go. ``gone``: deleted folders with names.
+    """The changes of names that are possible. After construction, ``wanted`` and ``leaving`` have only these.
 
-    The last two arguments are about the other parts of a large undo. ``returning``: deleted folders that these bring
-    back. ``emptied``: by how many names they make each folder shorter.
+    ``wanted`` has the inode that each name should get, and ``found`` the one that it has now. ``leaving`` lists the
+    names that may lose their present inode. ``gone`` has the deleted folders that contain wanted names.
 
-    Afterwards, ``wanted`` and ``leaving`` have only what is possible.
+    The last two arguments describe the other parts of a large undo: ``returning`` has the deleted folders that they
+    bring back, and ``emptied`` the number of names that they remove from each folder.
     """
 
     def __init__(
@@ -69,7 +76,7 @@ class NamePlan:
         return {each.ino for each in self.wanted.values() if each.is_deleted_folder}
 
     def emptied(self) -> Counter[int]:
-        """By how many names this plan makes each folder shorter; negative: longer."""
+        """How many names this plan removes from each folder, less those that it adds."""
         counts = Counter(parent for parent, _ in self.leaving)
         counts.subtract(parent for parent, _ in self.wanted)
         return counts
@@ -89,7 +96,7 @@ class NamePlan:
         return bool(dropped)
 
     def _merges(self, place: Place) -> bool:
-        """A folder that stays takes the contents of the deleted one whose name it has."""
+        """Whether a deleted folder is wanted where a folder stays. The present folder then takes its contents."""
         return self.wanted[place].is_deleted_folder and self._found[place].is_dir
 
     def _drop_departures(self) -> bool:
@@ -109,7 +116,7 @@ class NamePlan:
         return len(self.leaving) < count
 
     def steps(self) -> list[Step]:
-        """Removals come first, because they make room."""
+        """The steps of the plan. Removals come first, because they free quota."""
         leaving, names, steps = dict(self.leaving), defaultdict[int, list[Place]](list), []
         for place, inode in leaving.items():
             names[inode.ino].append(place)
@@ -129,7 +136,7 @@ class NamePlan:
                 steps.append(Step("replace", *place, then, now))
             else:
                 steps.append(Step("restore", *place, then, None))
-        # What is in a folder usually has a higher number than the folder.
+        # Remove contents before their folder: they usually have higher inode numbers.
         removed = sorted(leaving.items(), key=lambda each: -each[1].ino)
         steps.sort(key=lambda step: step.parent)
         return [Step("remove", *place, None, inode) for place, inode in removed] + steps

@@ -1,7 +1,7 @@
 """Compares one part of the changes (``undoparts``) with the present, and plans the steps that lead back.
 
-What others have changed later is left alone, and so is a file whose earlier state is not kept: damaged contents never
-get the name of the good ones back. ``undoplan`` decides about the names.
+What others have changed later is left alone. So is an edited file whose earlier state is not kept: it does not even get
+its old name back, under which its damaged contents would pass for the good ones. ``undoplan`` decides about the names.
 """
 
 import os
@@ -28,17 +28,20 @@ Compare = Callable[[Inode, Inode], Awaitable[bool]]
 
 
 class Scope(NamedTuple):
-    """What the user means. ``is_below``: whether an inode is at or below the path. ``top``: the path's last name."""
+    """The path that the user wants undone.
+
+    ``is_below`` tells whether an inode is at or below the path, and ``top`` is the path's last name.
+    """
 
     is_below: Callable[[int], Awaitable[bool]]
     top: Place | None = None
 
 
 class Folders(NamedTuple):
-    """What one part must know of the others, beside ``emptied``.
+    """The folders of which one part must know because of the other parts.
 
-    ``needed``: they have names to undo. ``inside``: they were below the user's path. ``returning``: they are
-    deleted, and come back.
+    ``needed`` has the folders with names to undo, ``inside`` those that were below the user's path, and ``returning``
+    the deleted ones that come back.
     """
 
     needed: Collection[int] = ()
@@ -57,22 +60,29 @@ class Failure(NamedTuple):
 class Plan:
     """One part of an undo. It holds only values, so that it can wait on the disk."""
 
-    waiting: dict[Step, Failure | None] = field(default_factory=dict)  # in the order in which they are tried
+    # The steps that are not done, in the order in which they are tried, each with its last failure.
+    waiting: dict[Step, Failure | None] = field(default_factory=dict)
     created: set[int] = field(default_factory=set)
     old_places: dict[int, Place] = field(default_factory=dict)
-    paths: dict[InodeId, bytes] = field(default_factory=dict)  # from before the undo
-    mtimes: dict[int, int] = field(default_factory=dict)  # that folders get in the end
-    to_rewrite: set[int] = field(default_factory=set)  # files, before they get their names back
-    # the earlier states of the files that are rewritten only if their item allows it
+    paths: dict[InodeId, bytes] = field(default_factory=dict)  # the paths from before the undo
+    mtimes: dict[int, int] = field(default_factory=dict)  # the mtime that each folder gets in the end
+    # Files that must be rewritten before they get their names back.
+    to_rewrite: set[int] = field(default_factory=set)
+    # The earlier states of the files that may have become another item. They are rewritten only if they have not (I39).
     doubtful: dict[int, Inode] = field(default_factory=dict)
-    edited_elsewhere: set[int] = field(default_factory=set)  # among these; see ``UndoParts``
-    copied: set[int] = field(default_factory=set)  # those whose earlier names have got a copy instead
+    # A part of ``doubtful``; see ``undoparts._Replay``.
+    edited_elsewhere: set[int] = field(default_factory=set)
+    # The doubtful files whose earlier names have got a copy instead.
+    copied: set[int] = field(default_factory=set)
     rewritten: set[int] = field(default_factory=set)
     aside: dict[Place, bytes] = field(default_factory=dict)
-    staying: list[Place] = field(default_factory=list)  # because of others; an inode alone has an empty name
-    lost_names: list[Place] = field(default_factory=list)  # of deleted files whose earlier state is not kept
-    not_kept: dict[int, None] = field(default_factory=dict)  # existing inodes of that kind
-    mismatches: list[Place] = field(default_factory=list)  # databases
+    # What stays because other devices have changed it: a folder and a name, or an inode and an empty name.
+    staying: list[Place] = field(default_factory=list)
+    # The names of deleted files whose earlier state is not kept.
+    lost_names: list[Place] = field(default_factory=list)
+    not_kept: dict[int, None] = field(default_factory=dict)  # existing inodes whose earlier state is not kept
+    # Databases that stay, because their logs would be of another time.
+    mismatches: list[Place] = field(default_factory=list)
 
     def is_log(self, step: Step) -> bool:
         """Whether a step is about a file that will have the name of a database's log."""
@@ -81,9 +91,9 @@ class Plan:
 
 
 class Planner:
-    """For one part. ``places`` asks the metaserver for paths. ``emptied``: see ``NamePlan``.
+    """Plans one part. ``places`` asks the metaserver for paths.
 
-    ``doubtful``: see ``UndoParts``.
+    For ``emptied``, see ``NamePlan``, and for ``doubtful``, see ``UndoParts``.
     """
 
     def __init__(
@@ -109,13 +119,13 @@ class Planner:
         self._plan = Plan(created=set(changed.created), old_places=old_places)
 
     async def folders(self) -> Folders:
-        """For the frame: what the other parts can rely on."""
+        """Plan only the names of the frame, and return the folders on which the other parts can rely."""
         before = await self._meant()
         names, _ = await self._name_steps(before, set(self._changed.theirs), set(self._changed.moved))
         return self._folders._replace(inside=set(before.values()), returning=names.restored_folders())
 
     async def plan(self) -> tuple[Plan, NamePlan]:
-        """Also returns the decisions about the names, on which other parts depend."""
+        """Returns the plan of this part, and its decisions about the names, on which other parts depend."""
         changed, plan, theirs = self._changed, self._plan, set[int](self._changed.theirs)
         before = await self._meant()
         names, staying = await self._name_steps(before, theirs, set(changed.moved))
@@ -138,10 +148,12 @@ class Planner:
         return plan, names
 
     def _in_order(self, rewrites: list[Step], names: list[Step]) -> list[Step]:
-        """Rewrites come first: after a rename, the history would need another moment to keep the file.
+        """Order the steps. Rewrites come first: after a rename, the history would need another snapshot to keep the
+        file.
 
-        But a doubtful file needs its own item back first, or the links of another file would give its old contents.
-        Its rewrite follows at once, before other steps use the room. If it was edited elsewhere, only removals precede.
+        But a doubtful file must get its name, and so its item, back first. Otherwise the links of another file would
+        give out its old contents. Its rewrite follows at once, before other steps use the quota. If the file was edited
+        under another name, only the removals precede its rewrite.
         """
         plan, steps, late = self._plan, list[Step](), dict[int, Step]()
         for step in rewrites:
@@ -165,7 +177,10 @@ class Planner:
         return [*steps, *late.values()]
 
     async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:
-        """Logs come last, because they must stay as they are if their database does."""
+        """Drop the steps that would mismatch a database and its logs.
+
+        The steps for logs move to the end, because a log must stay as it is if the step for its database fails.
+        """
         mismatches = Mismatches(
             self._changed,
             self._plan.old_places,
@@ -180,7 +195,11 @@ class Planner:
         return sorted((step for step in steps if step not in left_out), key=self._plan.is_log)
 
     async def _meant(self) -> dict[Place, int]:
-        """The names below the user's path, now or then, and the other end of a folder's move out of it."""
+        """The changed names that the undo covers, each with its earlier inode.
+
+        These are the names that are or were below the user's path, and the new name of a folder that was moved out of
+        it.
+        """
         before: dict[Place, int] = {(parent, name): ino for parent, name, ino in self._changed.before}
         meant = {
             place: ino
@@ -204,7 +223,10 @@ class Planner:
         return meant
 
     async def _linked_below(self, meant: set[int]) -> set[int]:
-        """Other edited files with a name below the user's path. An inode knows only one of its folders."""
+        """The edited files outside ``meant`` that have a hard link below the user's path.
+
+        A row names only one folder.
+        """
         top, others = (
             self._scope.top,
             {ino for ino, (_, is_edited) in self._states.items() if is_edited} - meant,
@@ -216,7 +238,10 @@ class Planner:
     async def _name_steps(
         self, before: dict[Place, int], theirs: set[int], moved: set[int]
     ) -> tuple[NamePlan, dict[int, Place]]:
-        """Also returns the inodes that stay because of others, each with its place for ``_path``."""
+        """Decide about the names.
+
+        Also returns the inodes that stay because of other devices, each with a place to show.
+        """
         folders = {parent for parent, _ in before}
         gone = {folder for folder in folders if await self._rows.row(folder) is None}
         named = {place: None if place[0] in gone else await self._rows.named(*place) for place in before}
@@ -226,14 +251,15 @@ class Planner:
         for place, ino in before.items():
             if not ino or (named[place] is not None and place not in found):
                 continue
-            if moment := self._states.get(ino, (0,))[0]:  # loads all files of the folder with one request
+            # This lookup loads all files of the folder in that snapshot with one request.
+            if moment := self._states.get(ino, (0,))[0]:
                 await self._rows.named(at_moment(place[0], moment), place[1])
             alive, then = await self._rows.row(ino), await self._then(ino)
             is_elsewhere = ino not in movable and (
                 ino in theirs or ino in moved or self._scope.top is not None
             )
             if is_elsewhere and alive and then and not alive.is_dir and alive.nlink >= then.nlink:
-                alive = None  # it stays where it has gone, and the name gets a copy
+                alive = None  # the inode keeps its new name, and the old name gets a copy
             is_damaged = alive is not None and not alive.is_dir and self._states.get(ino, (0, False))[1]
             if then is None and (alive is None or is_damaged):
                 if is_damaged:
@@ -241,10 +267,12 @@ class Planner:
                 else:
                     self._plan.lost_names.append(place)
                 if ino not in folders and ino not in self._folders.needed:
-                    if place in found and found[place].ino in self._plan.created:  # perhaps its only version
+                    # Do not remove a new file that has taken this name: it may be the only version of the lost one.
+                    if place in found and found[place].ino in self._plan.created:
                         del found[place], leaving[place]
                     continue
-                then = replace(root_inode(0, 0o700), ino=InodeId(ino))  # what was in it needs a folder
+                # The folder's own state is not kept, but its contents need a folder, so make a plain one.
+                then = replace(root_inode(0, 0o700), ino=InodeId(ino))
             wanted[place] = Wanted(ino, alive, then)
         found = {place: now for place, now in found.items() if now.ino not in self._plan.not_kept}
         leaving = {place: now for place, now in leaving.items() if place in found}

@@ -19,7 +19,7 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 
 DEPTH_MAX: Final = 2_048
-LISTED_MAX: Final = 32  # folders whose names are kept
+LISTED_MAX: Final = 32  # the most folders whose names are cached
 
 
 class UndoRows:
@@ -30,11 +30,12 @@ class UndoRows:
     ) -> None:
         self._runner, self._view, self._guard = runner, view, guard
         self._names, self._listing = names, listing
-        self._names_in: LRUCache[int, ScratchMap[int, bytes]] = LRUCache(LISTED_MAX)  # by inode
+        # For each cached folder, its names by inode.
+        self._names_in: LRUCache[int, ScratchMap[int, bytes]] = LRUCache(LISTED_MAX)
         self._linked: set[int] | None = None
 
     async def row(self, ino: int) -> Inode | None:
-        """None: it has no name."""
+        """The present row of an inode, or None if the inode has no name."""
         try:
             row = await self._runner.retry(self._current, ino)
         except Refused:
@@ -46,7 +47,7 @@ class UndoRows:
         return self._view.row(ino)
 
     async def named(self, parent: int, name: bytes) -> Inode | None:
-        """None: the name is free, or its folder is gone."""
+        """The inode with this name, or None if the name is free or its folder is gone."""
         try:
             return await self.row((await self._names.lookup_real(parent, name)).ino)
         except Refused:
@@ -62,11 +63,14 @@ class UndoRows:
         return names[ino]
 
     def forget_names(self) -> None:
-        """The undo has changed names since ``name_in`` listed them."""
+        """Drop the listings that ``name_in`` has cached. Call it after the undo has changed names."""
         self._names_in.clear()
 
     async def path_now(self, ino: int) -> str:
-        """Empty if it is not known. The paths from the metaserver are outdated once a folder was renamed."""
+        """The present path of an inode, or "" if it is not known.
+
+        The paths from the metaserver cannot be used, because they are outdated once a folder was renamed.
+        """
         names: list[bytes] = []
         with suppress(CloudVergeError, KeyError):
             while ino != ROOT_INODE and len(names) < DEPTH_MAX:
@@ -77,7 +81,10 @@ class UndoRows:
         return ""
 
     async def linked_below(self, parent: int, root: Inode) -> Set[int]:
-        """The files at or below ``root``, which lies in ``parent``, whose rows name another one of their folders."""
+        """The files at or below ``root`` whose row names another folder, because they have hard links.
+
+        ``parent`` is the folder of ``root``.
+        """
         if self._linked is None:
             found: set[int] = {root.ino} if root.parent != parent else set()
             folders, pace = [root.ino] if root.is_dir else [], Pace()

@@ -39,7 +39,9 @@ LEFT_ALONE: Final = (
     Code.INVALID,  # a folder would be moved into itself, as long as its sub-folder is above it
     Code.QUOTA,
 )
-STAYS: Final = Code.STALE, Code.QUOTA  # after these, a file that moved aside might never get a name again
+# A step that failed with one of these codes does not move its file aside, because the file might never get a proper
+# name again.
+STAYS: Final = Code.STALE, Code.QUOTA
 OTHER_FILE: Final = (
     "it has become another file, whose shares and links must not give its earlier contents; "
     "cv restore --at returns them under the earlier name"
@@ -48,7 +50,10 @@ ASIDE: Final = b".cv-undo-%d-%d"
 
 
 class Stepping:
-    """It notes its results in ``plan``. ``successors``: the new folder for each deleted one; all parts share it."""
+    """Does the steps of ``plan``, and notes the results there.
+
+    ``successors`` maps each deleted folder to its new inode. All parts share it.
+    """
 
     def __init__(
         self,
@@ -75,14 +80,14 @@ class Stepping:
                 await self._restoring.make_room()
 
     async def put_back(self) -> None:
-        """In the end: give what has moved aside in vain its name again, if that is still free."""
+        """Give each file that was moved aside in vain its name again, if that is still free. Call it at the end."""
         for place, name in list(self._plan.aside.items()):
-            with suppress(Refused):  # it stays in ``aside``, and is reported
+            with suppress(Refused):  # the file then stays in ``aside``, and is reported
                 await self._rename((place[0], name), place)
                 del self._plan.aside[place]
 
     async def _try(self, waiting: dict[Step, Failure | None]) -> bool:
-        """Returns whether a step was done."""
+        """Try each waiting step once. Returns whether any was done."""
         steps, staying = list(waiting), set[Place]()
         with_logs = {place for step in steps if self._plan.is_log(step) for place in self._databases_of(step)}
         for count, step in enumerate(steps):
@@ -115,7 +120,7 @@ class Stepping:
         return set(map(database_of, places_of(step, self._plan.old_places)))
 
     def needed_names(self) -> set[Place]:
-        """Those for which steps wait, because other files have them."""
+        """The names for which steps wait, because other files have them."""
         return {
             (self._successors.get(step.parent, step.parent), step.name)
             for step, error in self._plan.waiting.items()
@@ -139,7 +144,7 @@ class Stepping:
         place = self._successors.get(step.parent, step.parent), step.name
         if now is not None:
             if kind == "remove" and await self._rows.row(now.ino) is None:
-                return  # its program has deleted it
+                return  # the file has been deleted meanwhile
             if now.ino in self._plan.copied and await self._rows.row(now.ino) is None:
                 return await self._copy_of_removed(step, now, place)
             await self._runner.change(self._check, now)
@@ -176,7 +181,8 @@ class Stepping:
     async def _may_return(self, now: Inode) -> bool:
         """Whether this inode can get an earlier name. Raises Refused if its rewrite would fail afterwards.
 
-        Contents that it has got elsewhere may be private, so they must not have that name even for a moment.
+        Contents that it got under another name may be private, so they must not appear under the earlier name, not even
+        briefly.
         """
         plan = self._plan
         if now.ino not in plan.doubtful or now.ino in plan.rewritten:
@@ -194,7 +200,7 @@ class Stepping:
         self._plan.copied.add(now.ino)
 
     async def _copy_of_removed(self, step: Step, now: Inode, place: Place) -> None:
-        """A step for a file that has given way to its copy."""
+        """Do a step for a file that was removed in favour of a copy. The step's name receives a copy instead."""
         if step.kind == "rename":
             self._plan.aside.pop(step.place, None)
         if step.kind in ("link", "rename"):
@@ -206,7 +212,10 @@ class Stepping:
                 ) from None
 
     async def _replace_by_copy(self, step: Step, now: Inode, place: Place, to: Place) -> None:
-        """The copy comes first, so that a failure leaves the file in place. But the quota may have no room for both."""
+        """Put a copy of the earlier state at ``to``, and remove the file at ``place``.
+
+        The copy comes first, so that a failure leaves the file in place, unless the quota cannot take both.
+        """
         try:
             await self._copy_back(now, to)
         except NoRoom as error:
@@ -236,7 +245,10 @@ class Stepping:
         raise Refused(Code.STALE, OTHER_FILE)
 
     async def _lock_database(self, step: Step) -> bool:
-        """A database that is in use stays as it is, and so do its logs. Returns whether the step may concern one."""
+        """Lock the database that a step may change. Returns whether there may be one.
+
+        Raises Refused if it is in use, so that it stays as it is, and so do its logs.
+        """
         parent, name = _source(step)
         place, databases = (self._successors.get(parent, parent), name), self._restoring.databases
         try:
@@ -247,7 +259,7 @@ class Stepping:
             else:
                 return False
         except Refused as error:
-            if error.code == Code.BUSY:  # that code would end the other steps, too
+            if error.code == Code.BUSY:  # BUSY would stop the whole undo, while STALE fails only this step
                 raise Refused(Code.STALE, error.message) from None
             if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
                 raise
