@@ -23,7 +23,7 @@ CACHE_ID_BYTES: Final = 16
 
 
 class Home(NamedTuple):
-    """The owner of a cache folder: one user with one space, or with one grant. ``user``: ``TicketKeeper.account``."""
+    """The owner of a cache folder: one user with one space, or with one grant. ``user`` is ``TicketKeeper.account``."""
 
     cluster: str
     space: int
@@ -35,7 +35,10 @@ class Home(NamedTuple):
 
     @property
     def is_later_account(self) -> bool:
-        """Whether a deleted user had the name before. Folders that name no user may be of that one."""
+        """Whether a deleted user had this name before.
+
+        A folder that names no user may then belong to the deleted one.
+        """
         return "~" in self.user
 
     def may_own(self, kept: str) -> bool:
@@ -46,7 +49,7 @@ class Home(NamedTuple):
 
 
 def folder_names(home: Home, *, owned: bool) -> list[str]:
-    """The name of the folder without --cache-dir, and for the owner of a space also its old name."""
+    """The default name of the folder. For the owner of a space, the name that earlier releases used follows."""
     before = f"{home.cluster[:16]}-{home.space}"
     given = f"-grant{home.grant}" if home.grant else ""
     return [
@@ -112,7 +115,10 @@ class CacheFolder:
 
 
 def _about_own_space(kept: str, home: Home) -> str:
-    """A restored user whose files were handed over has a new personal space, under the same name."""
+    """Advice for a user whose folder belongs to another space of the same account; otherwise empty.
+
+    That happens if a deleted user is restored after their files were handed over: they get a new personal space.
+    """
     match kept.split():
         case [home.cluster, space, home.user, "whole"] if not home.grant:
             return (

@@ -1,10 +1,16 @@
-"""Recognizes a folder that was copied. Two mounts with one ``cache-id`` would end each other's session.
+"""Recognizes a cache folder that was copied. Two mounts with one ``cache-id`` would end each other's session.
 
-``place`` says where the folder was used last. A copy without unsent changes gets a new id. One with unsent changes is
-refused, because only one of the two may send them.
+The file ``place`` says on which machine and at which path the folder was used last. A copy without unsent changes gets
+a new id. A copy with unsent changes is refused, because only one of the two folders may send them.
 
-A disk image or a backup comes back at the same place. There the metaserver's reply shows it: ``incarnation`` names
-the last one that this folder has opened, and only another folder can have closed it or used a later one.
+A disk image or a backup comes back at the same place, so ``place`` does not reveal it. The metaserver's reply does. The
+file ``incarnation`` names the last incarnation that this folder has opened, and only another folder can have closed
+that one, or used a later one. The file has one of three forms: the session with that incarnation; CLOSED and the same,
+after a clean unmount; or TAKEN, once a copy was detected.
+
+Example: Ann's laptop has used incarnation 5 when she takes a disk image, and goes on with incarnation 6. Later she
+restores the image. The metaserver reports entries of 6, which this folder never opened. So the mount saves its unsent
+changes in the recovery folder, and begins a new session (``OpenSpace._give_way``).
 """
 
 import contextlib
@@ -56,7 +62,10 @@ def share_an_id(folder: Path, other: Path) -> bool:
 
 
 def mark_as_copy(folder: Path, original: Path) -> None:
-    """For a copy that an earlier version has left without a ``place``."""
+    """Record that a folder is a copy of ``original``.
+
+    For copies that an earlier release has left without a ``place``.
+    """
     write_atomically(folder / "place", jsontext.encode(_place_of(original)))
 
 
@@ -85,13 +94,15 @@ def settle(folder: Path) -> None:
 
 
 def begin_anew(folder: Path, *, keeps_rows: bool = False) -> None:
-    """Drop the session of this folder. Its id goes last, because no other session can send its journal.
+    """Drop the session of this folder. The id is deleted last, because no other session could send a remaining journal.
 
-    ``keeps_rows``: the local database stays until a start replaces it, because it names the last copies (I34).
+    With ``keeps_rows``, the local database stays until a start replaces it, because it names the files of which this
+    device may have the last copies (I34).
     """
     (folder / LAST_SESSION).unlink(missing_ok=True)
     with contextlib.suppress(FileNotFoundError):
-        for segment in sorted((folder / "journal").iterdir()):  # acknowledgements outlast their entries
+        # Delete the oldest segment first. After a crash, no entry must be left without its acknowledgement.
+        for segment in sorted((folder / "journal").iterdir()):
             segment.unlink()
     for name in ("journal", "spill"):
         shutil.rmtree(folder / name, ignore_errors=True)
@@ -105,7 +116,7 @@ def begin_anew(folder: Path, *, keeps_rows: bool = False) -> None:
 
 
 def _note(path: Path, data: bytes) -> None:
-    """On a full disk, no note is better than an outdated one."""
+    """Write a file, or delete it if that fails. On a full disk, no note is better than an outdated one."""
     try:
         write_atomically(path, data)
     except OSError:
@@ -128,10 +139,13 @@ class Lineage:
         self._path = folder / "incarnation"
 
     def follow(self, reply: SessionReply, history: str, last: LastSession | None = None) -> bool:
-        """The session was opened, after ``last``. Returns False if a copy of the folder has used it meanwhile."""
+        """Record the incarnation that ``reply`` has opened. ``last`` describes the opening before.
+
+        Returns False if a copy of the folder has used the session meanwhile.
+        """
         if reply.read_only:
             return True
-        session = f"{history} {reply.session}".encode()  # a restored database has another history
+        session = f"{history} {reply.session}".encode()  # a restored database begins another database history
         high_water = {int(each): int(number) for each, number in reply.high_water}
         spare = 0 if last is None else last.spare_in(history, reply.session)
         if spare and last is not None and last.is_spare_used:
@@ -147,10 +161,12 @@ class Lineage:
         known, _, last = note.rpartition(b" ")
         if known.removeprefix(CLOSED) != session or not last.isdigit():
             return note == TAKEN
-        if known.startswith(CLOSED):  # a new id costs nothing then, so a suspicion is enough
+        # After a clean unmount, a new id costs nothing, so any incarnation in between counts as the sign of a copy.
+        if known.startswith(CLOSED):
             is_open = any(int(last) < each < incarnation for each in high_water)
             return is_open and not has_unsent(self._path.parent)
-        # Earlier versions do not keep the note, but their entries are in the journal.
+        # Earlier releases do not update the file ``incarnation``, so count the incarnations in the journal as ours,
+        # too.
         return was_continued(int(last), high_water) and was_continued(
             max(int(last), self._last_in_journal()), high_water
         )
@@ -160,6 +176,6 @@ class Lineage:
         return max((item.incarnation for item in items if item is not None), default=0)
 
     def end(self) -> None:
-        """Before this folder closes its session."""
+        """Record that this folder is about to close its session."""
         if (note := _read(self._path)) and note != TAKEN:
             _note(self._path, CLOSED + note.removeprefix(CLOSED))

@@ -15,7 +15,7 @@ from cloudverge_protocol.errors import CloudVergeError, Denied, Unavailable
 
 
 class Entry(NamedTuple):
-    """What ``OpenSpace`` and the choice of a folder need. ``names``: for ``SpaceUse``."""
+    """What ``OpenSpace`` and the choice of a cache folder need. ``names`` is for ``SpaceUse.names``."""
 
     identity: TicketKeeper
     ticket: Ticket
@@ -25,14 +25,17 @@ class Entry(NamedTuple):
 
 
 class Loss(NamedTuple):
-    """The right of an earlier session has ended."""
+    """Says that the user has lost the right to the space of an earlier session."""
 
     entry: Entry
     refusal: Denied
 
 
 async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> Entry:
-    """With ``last``, an auth server that cannot be reached is no error. Raises CloudVergeError."""
+    """Find the space that ``target`` means. Raises CloudVergeError.
+
+    If auth cannot be reached, the result is that of the ``last`` session, if there is one.
+    """
     earlier = None if last is None else continued(target, auth, last)
     if earlier is None:
         cluster = locate(target).cluster or (await STARTING.call(auth.keys)).cluster
@@ -50,7 +53,10 @@ async def enter(target: Target, auth: AuthClient, last: LastSession | None) -> E
 
 
 async def loss_of(target: Target, auth: AuthClient, last: LastSession) -> Loss | None:
-    """After ``enter`` was refused: whether that is about the space of ``last``, and not just about its name."""
+    """Call this after ``enter`` was refused. Returns a ``Loss`` if the right to the space of ``last`` has ended.
+
+    Returns None otherwise, for example if only the name of the space has changed.
+    """
     earlier = continued(target, auth, last)
     try:
         if earlier is not None:
@@ -71,7 +77,10 @@ async def _entry(target: Target, identity: TicketKeeper, ticket: Ticket) -> Entr
 
 
 def continued(target: Target, auth: AuthClient, last: LastSession) -> Entry | None:
-    """None after a sign-out, and if the folder of a cluster holds another one now."""
+    """The entry of the last session, without asking auth.
+
+    None after a sign-out, and if the target now leads to another cluster or account.
+    """
     if locate(target).cluster not in ("", last.cluster):
         return None
     identity = make_identity(target, last.cluster, auth)

@@ -35,9 +35,10 @@ NAMES_AT_ONCE: Final = 200
 
 
 class HeldFile(NamedTuple):
-    """A name of a file, folder or symlink. ``pin``: the path of the outermost pin that covers it.
+    """A name of a file, folder or symlink. ``pin`` is the path of the outermost pin that covers it.
 
-    ``version``: 0 for the file as programs see it; else the id of the last version that a pin has downloaded whole.
+    ``version`` is 0 for the file as programs see it, or else the id of the last version that a pin has downloaded
+    whole.
     """
 
     path: Path
@@ -49,7 +50,10 @@ class HeldFile(NamedTuple):
 
 @dataclass
 class HeldFiles:
-    """``content`` and ``pendings`` have the unsent bytes. Without them, ``unread`` names the files that have some."""
+    """The files of which this device has contents.
+
+    ``content`` and ``pendings`` give the unsent bytes. If they are missing, ``unread`` names the files with such bytes.
+    """
 
     rows: Rows
     store: KeptStore
@@ -81,7 +85,7 @@ class HeldFiles:
         return found
 
     def _pinned_paths(self, paths: KnownPaths) -> Iterator[Path]:
-        """Also by inode, because the list of pins can be a moment behind a rename."""
+        """The paths of all pins: as stored, and also by inode, because the list of pins can lag behind a rename."""
         for pin in self.pins:
             if pin.path:
                 yield Path(pin.path.lstrip("/"))
@@ -119,7 +123,10 @@ class HeldFiles:
         return replace(row, size=Upload.unpack(row.upload).size) if is_partial(row.upload) else row
 
     def _is_cached(self, row: Inode) -> bool:
-        """A file that consists of unsent bytes alone does not count: the journal sends it anyway."""
+        """Whether the disk cache has all stored bytes of a file.
+
+        A file that consists of unsent bytes alone does not count, because the journal sends it anyway.
+        """
         if not row.is_file:
             return stat.S_ISLNK(row.mode)
         extents = self._current_extents(row)
@@ -166,7 +173,7 @@ class HeldFiles:
     # --- one file ----------------------------------------------------------------------------------------
 
     async def extents(self, file: HeldFile) -> Extents | None:
-        """None if they are not known."""
+        """The extents of a file, or None if they are not known."""
         await self._pause()
         if file.version:
             return await self.store.read(lambda tables: tables.extents(file.version))
@@ -177,7 +184,7 @@ class HeldFiles:
         return not file.version and (file.row.ino in self.unread or any(self._dirty(file.row)))
 
     async def ranges(self, file: HeldFile) -> Ranges:
-        """Where the file has no holes."""
+        """The ranges of the file that are no holes."""
         extents = await self.extents(file)
         if extents is None or self.is_uncertain(file):
             return Ranges([(0, file.row.size)])

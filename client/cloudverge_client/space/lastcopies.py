@@ -1,8 +1,11 @@
-"""Saves the files that restored servers lack as plain ones, because this device may have the last copies (I34).
+"""Saves as plain files what restored servers lack, because this device may have the last copies (I34).
 
-Only equal extents, size and mtime prove that the servers have a file. Whether another state of theirs is older cannot
-be known, because seqs repeat after a rollback. A pin is saved as a whole, so that a repository or a database in it is
-usable by itself. The folder gets its name when all of it is durable, so a crash leaves none that is cut short.
+Only equal extents, size and mtime prove that the servers have a file. If they have another state, it is not known
+whether that is older, because seqs repeat after a rollback. So the file is saved in that case, too. A pin is saved as a
+whole, so that a repository or a database in it is usable by itself. The folder with the copies gets its final name only
+when all of it is durable, so a crash leaves no folder that looks complete and is not.
+
+``restoreguard`` has an example.
 """
 
 import errno
@@ -58,7 +61,7 @@ async def lacking_on_servers(held: HeldFiles, ask: Ask, space: SpaceId) -> list[
             if error.code != Code.NOT_FOUND:
                 raise
             return files  # the backup is older than the first mount of the space
-    # The earlier version of a file is no last copy if the servers have the one that this device shows.
+    # Do not save a pin's earlier version of a file if the servers have the version that this device shows.
     current = {file.place for file in files if not file.version and file not in differing}
     differing = {file for file in differing if not (file.version and file.place in current)}
     pins = {file.pin for file in differing} - {None}
@@ -74,7 +77,10 @@ async def _differing(held: HeldFiles, files: Sequence[HeldFile], ask: Ask, space
         return True
 
     def is_alike(file: HeldFile) -> bool:
-        """Outside of pins, a file that has only another name there is not lost."""
+        """Whether the servers' row matches.
+
+        Outside of pins, a file counts even if the servers have it under another name.
+        """
         is_in_place = file.pin is None or names.get(file.place) == file.row.ino
         return is_in_place and _is_alike(file.row, rows.get(file.row.ino))
 
@@ -137,7 +143,7 @@ async def write_copies(held: HeldFiles, files: Sequence[HeldFile], recovery: Pat
         if file.row.is_file and (file.row.ino, file.version) not in counted:
             counted.add((file.row.ino, file.version))
             needed += disk_bytes(await held.ranges(file))
-    if needed > shutil.disk_usage(recovery).free:  # a retry must not fill the disk each time
+    if needed > shutil.disk_usage(recovery).free:  # check first, or each retry would fill the disk again
         raise Shortage(needed)
     (recovery / UNFINISHED).mkdir(mode=0o700)
     try:
@@ -173,7 +179,9 @@ async def _write_tree(held: HeldFiles, files: Sequence[HeldFile], copies: Copies
                 parents=True, exist_ok=True
             )
     whole = dict[tuple[InodeId, int], Path]()
-    for is_earlier in (False, True):  # an earlier version gets the name that a partial copy has left
+    # Write earlier versions second. A partial current version is renamed to *.partial, which frees its name for the
+    # earlier one.
+    for is_earlier in (False, True):
         for file in files:
             if file.row.is_file and bool(file.version) == is_earlier:
                 await _write_file(held, file, copies, whole)
@@ -189,10 +197,10 @@ async def _write_tree(held: HeldFiles, files: Sequence[HeldFile], copies: Copies
 async def _write_file(
     held: HeldFiles, file: HeldFile, copies: Copies, whole: dict[tuple[InodeId, int], Path]
 ) -> None:
-    """``whole``: the complete copies so far, for hard links."""
+    """Write one file. ``whole`` has the complete copies so far, to which further hard links are made."""
     key = file.row.ino, file.version
     if key in whole:
-        with suppress(OSError):  # then this name gets a copy of its own
+        with suppress(OSError):  # if linking fails, this name gets a copy of its own
             return os.link(whole[key], copies.folder / file.path)
     needed = await held.ranges(file)
     with copies.new(file.path, file.row.ino) as copy:
@@ -227,7 +235,10 @@ def _is_plain_folder(top: Path, path: Path) -> bool:
 
 
 def _set_attributes(held: HeldFiles, file: HeldFile, place: Path, least_mode: int) -> None:
-    """As far as the local file system has them. Other users' files must not become this user's setuid programs."""
+    """Set the attributes, as far as the local file system supports them.
+
+    The setuid and setgid bits are dropped, or other users' files would become setuid programs of this user.
+    """
     for name, value in held.rows.xattrs(file.row.ino).items():
         if name.startswith(b"user."):
             with suppress(OSError):

@@ -1,7 +1,8 @@
 """The file ``offline.json``: what a mount knew when its session was opened last, so that it can start without servers.
 
-Its spare incarnation is replaced durably at each opening, before anything is sent. So no entry of a stored spare has
-ever left this device, and any number of offline starts can continue it.
+An offline start numbers its entries with the spare incarnation in this file. Each opening of the session replaces that
+spare durably, before anything is sent. So no entry of the stored spare has ever left this device, and any number of
+offline starts can continue it.
 """
 
 import contextlib
@@ -27,7 +28,11 @@ NAMES_MAX: Final = 16
 
 
 class LastSession(msgspec.Struct, frozen=True):
-    """``names``: each ``name_of`` a target that has led here. ``is_barred``: the right or the sign-in has ended."""
+    """The contents of the file.
+
+    ``names`` has ``name_of`` for each target that has led to this folder. ``is_barred`` says that the right or the
+    sign-in has ended.
+    """
 
     names: tuple[str, ...]
     cluster: str
@@ -50,7 +55,7 @@ class LastSession(msgspec.Struct, frozen=True):
         return not self.is_barred and not 0 < self.ticket.until_s <= now_s
 
     def spare_in(self, history: str, session: int) -> int:
-        """The spare incarnation if it is one of this session, else 0. A restored database has another history."""
+        """The spare incarnation if it belongs to this session and database history, else 0."""
         is_same = (history, session) == (self.history, self.reply.session)
         return self.reply.spare.incarnation if is_same and self.reply.spare else 0
 
@@ -69,7 +74,7 @@ def name_of(target: Target) -> str:
 
 
 def load(folder: Path) -> LastSession | None:
-    """None if the file is missing or damaged."""
+    """Read the file. None if it is missing or damaged."""
     try:
         return jsontext.decode((folder / LAST_SESSION).read_bytes(), LastSession)
     except (OSError, msgspec.DecodeError):
@@ -77,19 +82,22 @@ def load(folder: Path) -> LastSession | None:
 
 
 def store(folder: Path, last: LastSession) -> None:
-    """Raises OSError, and then leaves the earlier file."""
+    """Replace the file. Raises OSError, and then leaves the earlier file."""
     write_atomically(folder / LAST_SESSION, jsontext.encode(last))
 
 
 def supersede(folder: Path, last: LastSession) -> None:
-    """``store`` for a change after which the earlier file is wrong: on a full disk, that is removed. Raises OSError."""
+    """Like ``store``, for a change that makes the earlier file wrong. On a full disk, that file is removed.
+
+    Raises OSError if the earlier file is still there.
+    """
     try:
         store(folder, last)
     except OSError:
         with contextlib.suppress(FileNotFoundError):
             (folder / LAST_SESSION).unlink()
             sync_path(folder)
-        with contextlib.suppress(OSError):  # the room of the earlier file can be enough
+        with contextlib.suppress(OSError):  # the space that the earlier file has freed can be enough
             store(folder, last)
 
 
@@ -109,5 +117,5 @@ def find(target: Target, folders: Iterable[Path]) -> LastSession | None:
 
 
 def with_names(last: LastSession | None, names: Iterable[str]) -> tuple[str, ...]:
-    """The names for the successor of ``last``."""
+    """The names to store next: these ``names``, followed by those of ``last``."""
     return tuple(dict.fromkeys((*names, *(last.names if last else ()))))[:NAMES_MAX]

@@ -19,8 +19,9 @@ TRIM_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
 # page faults would halve the speed of streams.
 MMAP_THRESHOLD_BYTES: Final = 8 * 1024 * 1024
 TRIM_EVERY_S: Final = 20.0
-BUSY_CPU_S: Final = 0.1  # between two trims
-YOUNG_OBJECTS: Final = 20_000  # before a collection; most of our values are not tracked at all
+BUSY_CPU_S: Final = 0.1  # a process that has used more CPU time between two trims counts as busy
+# New objects before a collection; the collector does not track most of our values.
+YOUNG_OBJECTS: Final = 20_000
 
 
 def tune_allocator() -> None:
@@ -51,4 +52,4 @@ async def trim_now_and_then() -> None:
         if used_s - before_s > BUSY_CPU_S:
             await trio.to_thread.run_sync(trim, 0)
         else:
-            trim(0)  # it has little to do, and a thread would cost an idle process several wake-ups
+            trim(0)  # the trim is quick, and a thread would cost an idle process several wake-ups

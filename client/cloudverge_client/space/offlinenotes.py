@@ -16,14 +16,17 @@ from cloudverge_protocol.messages import SessionReply
 
 
 class OfflineNotes:
-    """Without ``names``, it stores nothing, and nothing can be resumed."""
+    """Reads and writes ``offline.json``. Without ``names``, it stores nothing, and nothing can be resumed."""
 
     def __init__(self, folder: Path, names: tuple[str, ...]) -> None:
         self._folder, self._names = folder, names
         self.last = lastsession.load(folder) if names else None
 
     def opened(self, reply: SessionReply, session: Session, ticket: Ticket, account: str) -> None:
-        """Call this before the new incarnation is used. Raises if the last spare may still be stored."""
+        """Store a session that was just opened. Call this before its new incarnation is used.
+
+        Raises if the file may still have the previous spare, which must not be used again.
+        """
         if not self._names:
             return
         last, names = self.last, lastsession.with_names(self.last, self._names)
@@ -33,9 +36,8 @@ class OfflineNotes:
         if last is not None:
             new = replace(new, free_bytes=last.free_bytes)
             if reply.read_only and ticket.role != "reader" and last.spare_in(session.history, reply.session):
-                new = replace(
-                    new, reply=last.reply, is_spare_used=last.is_spare_used
-                )  # -o ro closes no spare
+                # A read-only mount does not close the spare, so keep it.
+                new = replace(new, reply=last.reply, is_spare_used=last.is_spare_used)
         self._supersede(new)
 
     def _supersede(self, new: LastSession) -> None:
@@ -63,7 +65,10 @@ class OfflineNotes:
                 self.last = new
 
     def reply_to_resume(self, *, reads: bool) -> SessionReply | None:
-        """None if this folder needs the servers to start. ``reads``: the mount is read-only."""
+        """The stored reply for an offline start, or None if this folder needs the servers.
+
+        ``reads`` means read-only.
+        """
         last = self.last
         if (
             last is None
@@ -73,7 +78,8 @@ class OfflineNotes:
             return None
         if last.reply.spare is not None and not reads:
             return last.reply
-        if has_unsent(self._folder):  # a start can make entries of them
+        # Even a read-only start can turn unsent changes into entries, and needs a spare for that.
+        if has_unsent(self._folder):
             return last.reply if last.reply.spare is not None else None
         return replace(last.reply, read_only=True, alone=True, spare=None) if reads else last.reply
 
@@ -82,7 +88,8 @@ class OfflineNotes:
         last, spare = self.last, reply.spare
         assert last is not None
         if spare is not None and not last.is_spare_used:
-            # If this fails, the mount can still start. But the next one cannot, and trusts the older check for copies.
+            # If the disk is full, this only deletes the file, and the mount still starts. The next mount then needs the
+            # servers, and detects copies of the folder by the file ``incarnation`` alone.
             self._supersede(replace(last, is_spare_used=True))
         session.resume(reply, last.cluster, last.history, last.free_bytes, why)
         return range(0) if spare is None else range(spare.first_id, spare.first_id + spare.ids)

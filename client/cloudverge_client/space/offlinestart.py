@@ -32,7 +32,11 @@ from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 
 def stored_form(unbuilt: Touched | None, hidden: Touched | None) -> str:
-    """``Ledger.unbuilt`` for the state of the database. Only hidden rows are known to be the only wrong ones."""
+    """``Ledger.unbuilt`` as it is stored in the local database.
+
+    It lists inodes only if they are the hidden ones. Otherwise any row that this mount has changed may be wrong
+    (ALL_OWN).
+    """
     if unbuilt is None:
         return "[]"
     return json.dumps(sorted(unbuilt.inodes)) if unbuilt is hidden else ALL_OWN
@@ -45,7 +49,7 @@ def hidden_in(replica: Replica) -> list[int]:
 
 
 def _accepted(ledger: Ledger, position: int) -> Iterator[tuple[Operation, int]]:
-    """The operations from ``position`` on, each with its number as a waiting one, or 0."""
+    """The operations from ``position`` on, each with its number if it was held, or else 0."""
     for found in ledger.journal.scan(position):
         if found.kind == HELD:
             record = decode(HeldRecord, found.payload)
@@ -55,7 +59,10 @@ def _accepted(ledger: Ledger, position: int) -> Iterator[tuple[Operation, int]]:
 
 
 def skip_used_ids(ledger: Ledger, spare_ids: range) -> None:
-    """Pass over the ids that earlier starts took from the spare. What the journal has lost, nobody else has seen."""
+    """Skip the ids that earlier starts took from the spare.
+
+    Ids in records that the journal has lost may be used again, because nobody else has seen them.
+    """
     named = (getattr(op, key, 0) for op, _ in _accepted(ledger, 0) for key in ("ino", "dentry", "other"))
     highest = max((each for each in named if each in spare_ids), default=None)
     with contextlib.suppress(Unavailable):
@@ -108,12 +115,12 @@ def _all_own(ledger: Ledger, replay: Replay, position: int) -> Touched:
 
 
 def _apply_later(ledger: Ledger, position: int, doomed: dict[int, Operation]) -> Touched:
-    """Returns the rows that are wrong nevertheless."""
+    """Apply the operations after ``position``, except the ``doomed`` ones. Returns the rows that are still wrong."""
     wrong = nothing_touched()
     for op, hold in _accepted(ledger, position):
         if doomed.pop(hold, None) is None and not _apply(ledger, op, wrong.inodes):
             wrong.add(op)
-    for op in doomed.values():  # the database has them
+    for op in doomed.values():  # these are before ``position``, so the database has applied them already
         wrong.add(op)
     return wrong
 
@@ -139,7 +146,8 @@ async def _hide(ledger: Ledger, writer: ReplicaWriter, wrong: Touched) -> None:
         if node is not None and node.row is not None and node.row.is_dir:
             files.remove(ino)
             node.known &= ~LISTED
-            ledger.rows.put_inode(replace(node.row, entries=max(1, node.row.entries)))  # it may not be empty
+            # Its names are hidden, so it must not look empty.
+            ledger.rows.put_inode(replace(node.row, entries=max(1, node.row.entries)))
     await writer.forget(files, wrong.names)
 
 

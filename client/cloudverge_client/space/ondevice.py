@@ -73,7 +73,10 @@ def _shown(request: PathRequest, path: str = "") -> str:
 
 
 class OnDevice:
-    """``handlers`` has the function for each request. ``limits``: of the mount's options."""
+    """Runs the pins of a mount, and answers these requests.
+
+    ``handlers`` has the function for each request. ``limits`` are those from the mount's options.
+    """
 
     def __init__(
         self,
@@ -126,7 +129,7 @@ class OnDevice:
         return not (has_unsent or ledger.rights.contact.is_away) and self._is_on_servers_disk()
 
     async def finish(self) -> None:
-        """Before an unmount: give what has just changed a moment to be kept."""
+        """Before an unmount, wait briefly until the pinned files that have just changed are stored on this device."""
         with trio.move_on_after(FINISH_S):
             await self._vfs.listings.restore()
             await self._keeper.progress.until(lambda: self._is_complete or self.troubles())
@@ -202,7 +205,7 @@ class OnDevice:
         return Pin(row.ino, folder, name, row.is_dir, str(Path("/", request.path))), row
 
     async def _pin(self, request: PathRequest) -> Answer:
-        """Returns when the files are listed; the status tells when their bytes have arrived."""
+        """Pin a path. Returns when the files are listed; the status tells when their bytes have arrived."""
         for each in reversed(await self._with_targets(request)):
             await self._pin_path(each)
         return {"done": True}
@@ -247,7 +250,7 @@ class OnDevice:
             )
 
     async def _unpin(self, request: PathRequest) -> Answer:
-        """Removes the pins below the path, too."""
+        """Remove the pin of a path, and the pins below it."""
         async with self._changing:
             pins, held = self._keeper.pins.pins, self._store.size_bytes
             gone = [each for each in pins if Path(self._path_of(each)).is_relative_to(f"/{request.path}")]
@@ -326,7 +329,7 @@ class OnDevice:
         return {"size": version.size, "mtime": version.mtime_ns / 1e9}
 
     async def _copy(self, version: Version, extents: Extents, to: str) -> None:
-        """In threads, because ``to`` may be in this mount."""
+        """Write a version to the file ``to``. That happens in threads, because ``to`` may be in this very mount."""
         async with await trio.open_file(to, "xb", opener=partial(os.open, mode=0o600)) as file:
             try:
                 for start in _parts_with_data(clip(extents, 0, version.size)):
@@ -347,7 +350,8 @@ class OnDevice:
         if why := self._why_pinned(request, pin):
             raise Refused(Code.BUSY, why)
         extents = [extent async for extent in self._cached_below(row)]
-        unsent = self._vfs.ledger.writes.unsent_extents()  # a revocation would leave them only here
+        # Spare the bytes that are uploaded but not committed: after a revocation, the cache would have their only copy.
+        unsent = self._vfs.ledger.writes.unsent_extents()
         return {"freed_bytes": await self._content.evict(tuple(extents), unsent)}
 
     async def _cached_below(self, top: Inode) -> AsyncIterator[Extent]:

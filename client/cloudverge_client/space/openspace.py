@@ -61,12 +61,12 @@ from cloudverge_protocol.messages import Hello, SessionOpen, SessionReply
 DRAIN_S: Final = 5.0
 CLOSE_WAIT_S: Final = 5.0
 WATCH_EVERY_S: Final = 1.0
-REFUSED_S: Final = 2.0  # a mount that can start offline does so after failures for this long,
-SILENT_S: Final = 8.0  # or after this time without any answer
+REFUSED_S: Final = 2.0  # a mount that can start offline does so after requests have failed for this long
+SILENT_S: Final = 8.0  # it also starts offline after this time without any answer
 FOLLOW_S: Final = (
     20.0  # after a restore, a start waits this long for the last copies, and then begins offline
 )
-PROBED: Final = 3  # servers of each kind
+PROBED: Final = 3  # the most servers of each kind that ``_probes`` pings
 COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
 T = TypeVar("T")
@@ -99,8 +99,8 @@ def sole_error(error: BaseException) -> BaseException:
 class SpaceUse:
     """How a space is used. ``shown_as`` and ``program`` are shown to other devices.
 
-    ``names``: see ``lastsession.name_of``. With any, the folder can start without the servers, and keeps pinned files.
-    ``limits`` replace the stored ones of the same names.
+    For ``names``, see ``lastsession.name_of``. If there are any, the folder can start without the servers, and keeps
+    pinned files. ``limits`` override the stored limits of the same names.
     """
 
     owners: OwnerPolicy
@@ -115,15 +115,16 @@ class SpaceUse:
     names: tuple[str, ...] = ()
     limits: Mapping[str, int] = field(default_factory=dict)
     saves_refused: bool = True  # refused files are copied to the recovery folder
-    is_on_servers_disk: Callable[[], bool] = lambda: False  # of the cache; see ``idlecache``
+    # Whether the cache shares a disk with the servers; see ``idlecache``.
+    is_on_servers_disk: Callable[[], bool] = lambda: False
     data_folders: DataFolders = dict  # see ``localchunks``
 
 
 class OpenSpace:
     """One space from its opening to its end: ``await OpenSpace(...).run(work)``.
 
-    ``locate`` gives the current addresses of the servers. ``ticket`` is the first ticket, and names the space.
-    With a spent one, auth was not reached, and the space starts offline at once.
+    ``locate`` gives the current addresses of the servers. ``ticket`` is the first ticket, and names the space. If it is
+    *spent*, it is a stored one because auth was not reached, and the space starts offline at once.
     """
 
     vfs: Vfs
@@ -146,7 +147,7 @@ class OpenSpace:
         self.stalls = Stalls()
         self.failures: list[str] = []
         self.endpoints = locate(ticket)
-        self._ticket = ticket  # the last one: it also tells where the metaserver is
+        self._ticket = ticket  # the latest ticket, which also tells where the metaserver is
         self._locate = locate
         self._use = use
         self.room = StartingRoom(folder.path) if use.names else None
@@ -164,7 +165,7 @@ class OpenSpace:
 
     @property
     def ticket(self) -> Ticket:
-        """The last one. It names the space and the grant, but may have expired."""
+        """The latest ticket. It names the space and the grant, but may have expired."""
         return self._ticket
 
     async def run(self, work: Callable[[trio.Nursery], Awaitable[None]]) -> None:
@@ -173,9 +174,8 @@ class OpenSpace:
         Raises CloudVergeError if the space cannot be opened.
         """
         try:
-            while (
-                not self._is_serving
-            ):  # again after a failed resumption, and with a new id that nobody else knows
+            # Repeat after a failed offline start, and with a new id after a copy took the session.
+            while not self._is_serving:
                 async with trio.open_nursery() as nursery:
                     if await self._open(nursery):
                         await (self._give_way() if self._is_taken else self._serve(work))
@@ -186,10 +186,13 @@ class OpenSpace:
             self.folder.unlock()
 
     async def evict(self, refusal: Denied) -> Denied:
-        """Auth has refused a start. Do what a running mount does then, and return the error for the user."""
+        """Clean up after auth has refused a start, as a running mount does after a revocation.
+
+        Returns the error to show.
+        """
 
         async def let_go(_: trio.Nursery) -> None:
-            await self.content.disk_cache.scanned()  # it may have last copies
+            await self.content.disk_cache.scanned()  # the cache may have the last copies of files
             await self.eviction.run(self.folder.path, tuple, self.vfs, self.content, lambda *_: None)
 
         if isinstance(refusal, SignedOut):
@@ -216,7 +219,11 @@ class OpenSpace:
         await self._close(shipped and await self._ship_rest())
 
     async def _await_following(self) -> None:
-        """After a restore, programs should see the new state from the start, unless that takes long."""
+        """After a restore of the servers, wait until the mount follows them, so that programs see the new state at
+        once.
+
+        The wait ends after FOLLOW_S.
+        """
         contact = self.session.contact
         with trio.move_on_after(FOLLOW_S):
             await self._guard.attempted()
@@ -229,7 +236,10 @@ class OpenSpace:
                     return
 
     async def _give_way(self) -> None:
-        """Leave the session to the copy. That may have sent our changes, so they are saved instead."""
+        """Leave the session to a copy of this folder.
+
+        The copy may have sent our unsent changes already, so they go to the recovery folder instead.
+        """
         recovery = self.folder.path / "recovery"
         error = Denied(Code.FENCED, "a copy of this folder was used by another mount")
         is_saved = (
@@ -260,12 +270,16 @@ class OpenSpace:
             await trio.sleep_forever()
 
     async def _check_right(self) -> None:
-        """A ticket from before a restore opens a space that the backup lacks as an empty one, so get a new one."""
-        await self.identity.history()  # raises while auth is away, when the old ticket would be used
+        """Ask auth for a new ticket.
+
+        One from before a restore would open a space that the backup lacks as an empty one.
+        """
+        # This raises while auth is away. Without it, the old ticket would be used then.
+        await self.identity.history()
         await self._is_entitled()
 
     async def _ask_ticket(self) -> Ticket:
-        """With an expired sign-in, the servers count as away until ``cv login``."""
+        """Get a ticket. With an expired sign-in, the servers count as away until ``cv login``."""
         try:
             ticket, self.needs_sign_in = await self.identity.ticket(), False
             return ticket
@@ -296,7 +310,10 @@ class OpenSpace:
             raise
 
     async def _was_restored(self) -> bool | None:
-        """Whether auth has another database than at the last opening of the session. None if it does not say."""
+        """Whether auth has another database history than at the last opening of the session.
+
+        None if it does not answer.
+        """
         if self._guard.is_due:
             return True
         if (last := self._offline.last) is None or not last.ticket.history:
@@ -324,7 +341,7 @@ class OpenSpace:
         return MetaClient(HomeLink(self._address, self._hello, nursery, tls=self._tls, further=self._further))
 
     async def _open(self, nursery: trio.Nursery) -> bool:
-        """Returns False if it must be called again."""
+        """Connect, open the session, and build the file system. Returns False if it must be called again."""
         use, tls, contact = self._use, self.endpoints.tls(), Contact()
         link = self._link = HomeLink(
             self._address, self._hello, nursery, tls=tls, distrusted=self._distrusted, contact=contact,
@@ -357,7 +374,8 @@ class OpenSpace:
             self._may_resume = False  # the rows do not allow an offline start, but the servers answer
             return False
         if spare_ids is not None:
-            if not self.eviction.is_lost:  # only now can all parts hear of its opening
+            # Start the session only now, when all parts exist that must hear of its opening.
+            if not self.eviction.is_lost:
                 nursery.start_soon(self.keep, Task.SESSION, session.run)
         elif use.read_only and (self.vfs.status()["pending_entries"] or self.content.pending_files):
             await session.take_lease()
@@ -401,7 +419,10 @@ class OpenSpace:
             session.contact.on_change(lambda _: self._offline.note_use(session))
 
     async def _open_past_guard(self, session: Session) -> range | None:
-        """``_open_session``. After a restore, it resumes instead, to save the files as programs saw them."""
+        """Like ``_open_session``. After a restore of the servers, it starts offline instead.
+
+        The files are then saved as programs saw them last (``restoreguard``).
+        """
         if not self._guard.is_due:
             with self._guard.until_due():
                 return await self._open_session(session)
@@ -412,7 +433,7 @@ class OpenSpace:
         return None
 
     async def _open_session(self, session: Session) -> range | None:
-        """Returns the ids of the spare if the session was resumed instead."""
+        """Open the session, or else resume it offline. Returns the ids of the spare in that case, otherwise None."""
         reply = None if self._use.is_strict else self._offline.reply_to_resume(reads=self._use.read_only)
         if reply is None and self.eviction.is_lost:
             raise Unavailable(Code.UNAVAILABLE, "this folder cannot be opened without the servers")
@@ -451,7 +472,10 @@ class OpenSpace:
         self.eviction.life_ended.set()
 
     def _probes(self) -> list[Probe]:
-        """There are none if a person must act first, because no failover would end the wait for a lock."""
+        """The probes that tell a failover from an outage of all servers.
+
+        There are none if a person must act first, because locks would then wait for a failover that never ends.
+        """
         if self.needs_sign_in or self.session.alone or self.session.contact.needs_operator:
             return []
         servers = {

@@ -2,6 +2,25 @@
 and ``purge``.
 
 A request has the name of the command in ``do``, and the fields in ``requests``. Each answer is one JSON object.
+
+Only the servers have the past, and it changes: thinning and purges remove states, and this mount's unsent changes are
+in no snapshot yet. So a request first commits the unsent changes. Most requests do not wait for long uploads that are
+unrelated to their paths (I29); the argument ``but`` has these files. Requests that free space go on even if a full disk
+refuses the commit.
+
+A restore runs in these steps:
+
+1. ``_holding`` waits for an earlier restore or undo, pauses the servers' thinning, and drops the cached past.
+2. ``_keep_present`` records the present in a snapshot, so that the restore can be undone (I11).
+3. ``_sources`` finds what the user means: a listed item, a named snapshot, a time, or else what was lost last.
+4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of databases.
+5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
+   file itself. If the command has ended before the first change, nothing changes (``abandonment``).
+6. ``_commit`` waits until the result is visible and committed, and raises an error that lists what is left.
+
+Example: Ann has deleted /docs/report.odt, and runs ``cv restore docs``. She names no time, so the sources are the files
+that were last deleted from /docs. report.odt comes back, and the other files stay as they are. With ``--at`` and a time
+of yesterday, each file that /docs had then would get that version back.
 """
 
 import os
@@ -76,10 +95,11 @@ from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
 SHOWN_MAX: Final = 1_000  # paths in the answer of a restore
-FAILED_MAX: Final = 100_000  # and in that of an undo, of the files that it could not return
+FAILED_MAX: Final = 100_000  # the most failures that the answer of an undo lists
 LONG_UPLOAD_BYTES: Final = 1 << 20
 LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
-FOR_GUESTS: Final = ("history", "restore", "trash")  # who may change their folder
+# The requests that a guest with the right to write may use.
+FOR_GUESTS: Final = ("history", "restore", "trash")
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
 T = TypeVar("T")
@@ -88,7 +108,7 @@ T = TypeVar("T")
 def _explained(
     method: Callable[["PastRequests", R], Awaitable[T]],
 ) -> Callable[["PastRequests", R], Awaitable[T]]:
-    """The servers answer a guest as if there were no such folder."""
+    """Decorates a request, so that a guest who may not use it gets the reason. The servers only say NOT_FOUND."""
 
     @wraps(method)
     async def explained(self: "PastRequests", request: R) -> T:
@@ -106,7 +126,7 @@ def _explained(
 
 
 class PastRequests:
-    """``handlers`` has the function for each request."""
+    """Answers these requests for one open space. ``handlers`` has the function for each request."""
 
     def __init__(self, vfs: Vfs, meta: MetaClient) -> None:
         self._vfs, self._meta = vfs, meta
@@ -137,7 +157,7 @@ class PastRequests:
     async def _holding(
         self, action: Callable[..., Awaitable[T]], *arguments: object, but: Collection[int] = ()
     ) -> T:
-        """Run a restore or an undo on the past that the servers have now, and keep that until the end."""
+        """Run a restore or an undo, one at a time, while the servers remove no earlier states."""
 
         async def with_fresh_rows() -> T:
             # The servers would refuse a copy of a cached file that has been purged or has expired since.
@@ -160,7 +180,8 @@ class PastRequests:
                 with suppress(Refused):  # the name is too long
                     if log := await self._files.now((*names[:-1], names[-1] + end)):
                         files.discard(log.ino)
-            if folder is None or ledger.rights.confined:  # a guest does not know the folders of files
+            # A guest does not know the folders of files, so it waits for all.
+            if folder is None or ledger.rights.confined:
                 return set()
             is_below, depths = self._is_below(root), range(len(names))
             way = {row.ino for depth in depths if (row := await self._files.now(names[:depth]))}
@@ -172,12 +193,15 @@ class PastRequests:
         return files
 
     async def _keep_present(self, folder: int, but: Collection[int]) -> None:
-        """Make all that is committed a moment. This takes the lease of ``folder``."""
+        """Record all that is committed in a snapshot. This takes the lease of ``folder``."""
         await self._vfs.runner.change(self._vfs.preserver.keep_state, folder)
         await self._vfs.barriers.sync(but)
 
     async def _sync_what_fits(self, but: Collection[int] = ()) -> NoRoom | None:
-        """For requests that free space: they must work while full disks refuse some changes. Returns that refusal."""
+        """Commit what the servers accept. Returns their refusal if a disk or the quota is full.
+
+        Requests that free space use this, because they must work then, too.
+        """
         try:
             await self._vfs.barriers.sync(but)
         except NoRoom as refusal:
@@ -240,9 +264,8 @@ class PastRequests:
                 Code.NOT_FOUND, "a folder that was shared with you shows no earlier states: ask its owner"
             )
         called = await self._called(request, request.at)
-        if (
-            called is None and not self._vfs.ledger.rights.read_only
-        ):  # the last changes may be in no state yet
+        # The last changes may be in no snapshot yet.
+        if called is None and not self._vfs.ledger.rights.read_only:
             await self._keep_present(ROOT_INODE, await self._uploads_beside(request.path))
         states = await self._files.listed_states(_names(request.path))
         at_s = request.at if called is None else called.at_s
@@ -338,7 +361,7 @@ class PastRequests:
     async def _sources(
         self, request: RestoreRequest, path: tuple[bytes, ...], moment: Moment | None
     ) -> ScratchList[Source]:
-        if item := request.item:  # one of those that ``trash`` or ``history`` has listed
+        if item := request.item:  # an inode that ``trash`` or ``history`` has listed
             source = Source(path, await self._files.listed(item))
             if may_be_database(source.inode):
                 source = source._replace(name=await self._files.name_then(path, source.inode))
@@ -370,7 +393,7 @@ class PastRequests:
         return jobs
 
     async def _logs(self, restoring: Restoring, source: Source, job: Job) -> list[Job]:
-        """The jobs for the logs that a database had in the same moment: they have a part of its rows."""
+        """The jobs for the logs that a database had at the same time. They can hold a part of its rows."""
         if not may_be_database(source.inode):
             return []
         name = source.name or source.path[-1]
@@ -404,7 +427,7 @@ class PastRequests:
             raise _incomplete(what, left.last, left.jobs, restoring.whole)
 
     async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:
-        """Whether there is a folder at this path. If it is needed, it is made."""
+        """Whether there is a folder at this path. With ``is_needed``, a missing one is created."""
         there = await self._files.now(path)
         if there is None and is_needed:
             parent = await self._folder(restoring, path[:-1])
@@ -439,7 +462,7 @@ class PastRequests:
 
     @_explained
     async def _undo_or_preview(self, request: UndoRequest) -> Answer:
-        """A preview copies nothing, so it must not keep the servers from thinning."""
+        """Undo, or only list the steps. A preview copies nothing, so it does not pause the servers' thinning."""
         if request.go:
             return await self._holding(self._undo, request)
         await self._vfs.sync()
@@ -506,8 +529,9 @@ class PastRequests:
                 try:
                     ino = (await self._vfs.runner.retry(self._vfs.view.row, ino)).parent
                 except Refused:
-                    ino = 0  # it was deleted
-            known.update(dict.fromkeys(above[1:], known[ino]))  # only folders, because files can be millions
+                    ino = 0  # the inode was deleted
+            # Cache only the folders, because there can be millions of files.
+            known.update(dict.fromkeys(above[1:], known[ino]))
             return known[ino]
 
         return is_below
@@ -527,7 +551,8 @@ class PastRequests:
         check_still_wanted()
         reply = await self._meta.snapshot(Snapshot(self._space, folder, name, remove=remove))
         folders = dict(reply.folders)
-        if name and (now := await self._files.now(path)):  # the name may have meant another state
+        # The name may have referred to another snapshot until now, so drop it from the caches.
+        if name and (now := await self._files.now(path)):
             self._vfs.loader.virtual.outdated(snapshots_in(now.ino))
             self._vfs.view.drop_in_kernel([snapshots_in(now.ino)], [(snapshots_in(now.ino), name)])
         return {
@@ -601,7 +626,11 @@ class PastRequests:
 
     @_explained
     async def _purge_preview(self, request: PurgeRequest) -> Answer:
-        """A request of its own, because a released mount would ignore a new field of ``purge``, and remove."""
+        """List the paths that a purge would affect.
+
+        This is a request of its own, because a mount of an earlier release would ignore a new field of ``purge``, and
+        really purge.
+        """
         paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
         top = shown(_names(request.path)).rstrip("/") + "/"
 
@@ -611,7 +640,8 @@ class PastRequests:
             while after is not None:
                 preview = await self._meta.purge_preview(replace(message, after=after))
                 found = set(map(os.fsdecode, preview.paths)) - paths
-                # Paths elsewhere are always told, because the user may not expect them.
+                # Limit only the paths below the requested one. Always list the others, because the user may not expect
+                # them.
                 left_out = (
                     {path for path in found if path.startswith(top)} if len(paths) > SHOWN_MAX else set()
                 )

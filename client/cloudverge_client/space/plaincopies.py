@@ -40,7 +40,7 @@ class Copy:
 
 
 class Copies:
-    """The copies below ``folder``. Call ``mark_partial`` after the last one, so that no mark takes a file's name."""
+    """The copies below ``folder``. Call ``mark_partial`` after the last one, so that its new names displace no file."""
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder
@@ -67,7 +67,10 @@ class Copies:
                 raise
 
     def new_symlinks(self, links: Iterable[tuple[Path, int, bytes]]) -> None:
-        """Each has a path, an inode and a target. Call this after the other copies, so that none follows a link."""
+        """Create symlinks, each from a path, an inode and a target.
+
+        Call this last, so that no copy is written through one.
+        """
         for path, ino, target in sorted(links, key=lambda link: -len(link[0].parts)):
             self.new_folder(path.parent)
             try:

@@ -35,21 +35,22 @@ from cloudverge_protocol.extents import bytes_in, clip
 from cloudverge_protocol.ids import FILE_BYTES_MAX, InodeId
 from cloudverge_protocol.inodes import Extent
 
-COMMITTED_BYTES_MAX: Final = 64 << 20  # for all files of one refusal
+COMMITTED_BYTES_MAX: Final = 64 << 20  # the most committed bytes that are copied for one refusal
 COMMITTED_WITHIN_S: Final = 20.0
 READ_BYTES: Final = 256 << 10
 READ_WITHIN_S: Final = 10.0
 ONLY_COPY_WITHIN_S: Final = 30.0
-SILENT_CHUNKS_MAX: Final = 3  # with more, the servers are away, and the refused changes wait for them
+# If more chunks get no answer, the servers count as away, and the refused changes wait until they are back.
+SILENT_CHUNKS_MAX: Final = 3
 
 _log = structlog.get_logger()
 
 
 class _Plan(NamedTuple):
-    """What to copy of one file. ``ranges``: where it gets bytes. ``is_whole``: all others are holes.
+    """What to copy of one file. ``ranges`` are the ranges that get bytes. With ``is_whole``, all others are holes.
 
-    ``uploaded``: the ranges that are downloaded without limits, such as those of its uncommitted Writes.
-    ``current``: the ``spilled`` records that cannot have an earlier save.
+    ``uploaded`` has the ranges that are downloaded without limits, such as those of uncommitted Writes. ``current`` has
+    the ``spilled`` records that are known to hold the latest bytes, and not those of an earlier save.
     """
 
     ino: InodeId
@@ -72,7 +73,8 @@ async def save_files(
     if not plans:
         return
     _check_room(folder, plans)
-    # Any other refusal can mean that the chunkservers have lost the bytes for good.
+    # After a refusal for lack of space, the uploaded bytes still exist, so the copy must have them. Any other refusal
+    # can mean that the chunkservers have lost them for good.
     copier = _Copier(content, needs_uploaded=isinstance(refusal, NoRoom))
     copies = Copies(folder)
     for plan in plans:
@@ -83,7 +85,7 @@ async def save_files(
 
 
 def _check_room(folder: Path, plans: Iterable[_Plan]) -> None:
-    """The caller tries again every few seconds, and must not fill the disk each time."""
+    """Raise OSError if the copies would not fit. The caller retries often, and must not fill the disk each time."""
     needed = ROOM_BYTES + sum(disk_bytes(plan.ranges) for plan in plans)
     if needed > shutil.disk_usage(folder.parent).free:
         raise OSError(errno.ENOSPC, f"it needs {-(-needed >> 20):,} MiB")
@@ -115,14 +117,15 @@ async def _save_work(content: Content, ledger: Ledger, work: UnsentWork, folder:
 
 
 def _work_plans(content: Content, ledger: Ledger, work: UnsentWork) -> Iterator[_Plan]:
-    """The rows have all unsent operations, so they tell exactly which bytes a file has."""
+    """The plans for setting all unsent work aside. The rows include that work, so they tell a file's bytes exactly."""
     spilled, local, left = ledger.writes.spills.records(), LocalSet(ledger.rows), COMMITTED_BYTES_MAX
     for ino in work.paths:
         try:
             if (row := local.inode(ino)) is None or not row.is_file:
                 continue
             extents = tuple(each for at in sorted(local.regions(ino)) for each in local.extents(ino, at))
-        except NotLoaded:  # without new bytes, nothing is lost: the servers have a newer version
+        except NotLoaded:
+            # Skip the file unless it has new bytes: the servers have a newer version, so nothing is lost.
             yield from _plans(content, ledger, (ino,) if ino in work.written else ())
             continue
         size, is_whole = (ledger.pendings.get(ino) or row).size, True
@@ -147,7 +150,8 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
             size = now.size if now else 0
             shown = tuple(each for at in sorted(local.regions(ino)) for each in local.extents(ino, at))
             more = sum(each.length for each in shown) - sum(each.length for each in extents)
-            # The rows lack the operations that do not fit what other devices have done.
+            # The rows lack the operations that conflict with those of other devices. So use their extents only if these
+            # include the last upload.
             has_last = all(clip(shown, each.offset, each.end) == (each,) for each in extents[-1:])
             if size and has_last and more <= left:
                 extents, is_whole, left = shown, True, left - max(0, more)
@@ -161,9 +165,10 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
 
 
 class _Copier:
-    """Writes the copies of one refusal. ``needs_uploaded``: it fails if a copy would lack uploaded bytes.
+    """Writes the copies of one refusal. With ``needs_uploaded``, it fails if a copy would lack uploaded bytes.
 
-    ``is_exact``: the servers have lost nothing. So it fails if one of them is silent about uploaded bytes.
+    ``is_exact`` says that the servers have lost nothing. It then fails as soon as one of them does not answer a request
+    for uploaded bytes.
     """
 
     def __init__(self, content: Content, *, needs_uploaded: bool, is_exact: bool = False) -> None:
@@ -174,7 +179,7 @@ class _Copier:
         self._committed_until = trio.current_time() + COMMITTED_WITHIN_S
 
     async def copy(self, plan: _Plan, file: BinaryIO) -> list[tuple[int, int]]:
-        """Returns the ranges that the copy lacks."""
+        """Write one file. Returns the ranges that the copy lacks."""
         mapped = Ranges((each.offset, each.end) for each in plan.extents)
         done = Ranges(mapped.gaps(0, plan.size) if plan.is_whole else ())
 
@@ -187,7 +192,7 @@ class _Copier:
             for start in range(extent.offset, extent.end, READ_BYTES):
                 for piece in await self._read(plan, clip((extent,), start, start + READ_BYTES)[0]):
                     put(*piece)
-        newer = Ranges(done)  # the spill can have an earlier save of these ranges
+        newer = Ranges(done)  # do not overwrite these ranges from the spill, which can have an earlier save
         for offset, data in self._content.unstored_pieces(plan.ino, plan.spilled):
             for start, end in newer.gaps(offset, offset + len(data)):
                 put(start, data[start - offset : end - offset])
@@ -212,12 +217,17 @@ class _Copier:
             return [(extent.offset, whole)]
         silent_max = 0 if self._is_exact else SILENT_CHUNKS_MAX
         must_wait = self._needs_uploaded or len(self._silent_chunks) > silent_max
-        if is_only_copy and must_wait:  # a guest can read only committed bytes
+        # Fail, so that the refused changes stay. This also happens to a guest, who can read only committed bytes.
+        if is_only_copy and must_wait:
             raise Unavailable(Code.UNAVAILABLE, "its bytes cannot be read back from the servers")
         return cached
 
     async def _download(self, ino: InodeId, extent: Extent, *, is_only_copy: bool) -> bytes:
-        """Empty after a failure. One silent server says nothing about the chunks of others."""
+        """Download an extent, or return b"" after a failure.
+
+        If a server does not answer, other chunks with uncommitted bytes are still tried, because they may be on other
+        servers.
+        """
         try:
             with trio.fail_after(ONLY_COPY_WITHIN_S if is_only_copy else READ_WITHIN_S):
                 return await self._content.read_extent(ino, extent)

@@ -11,28 +11,32 @@ import msgspec
 from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, ProtocolFault
 
-Request = Mapping[str, object]  # as it has arrived
+Request = Mapping[str, object]  # a decoded JSON object that has not been checked yet
 Answer = Mapping[str, object]
 Handler = Callable[[Request], Awaitable[Answer]]
 
 
 class PathRequest(msgspec.Struct, frozen=True):
-    """Also the base of all others. ``mountpoint`` is for messages."""
+    """A request about one path, and the base of all other requests. ``mountpoint`` is used only in messages."""
 
     path: str = ""
     mountpoint: str = "/"
 
 
 class HistoryRequest(PathRequest, frozen=True):
-    """With ``keep``, the current version can be restored later, too, even if it lasts only for seconds."""
+    """Asks for the versions of a file.
+
+    ``keep`` records the current one, so that it can be restored even if short-lived.
+    """
 
     keep: bool = False
 
 
 class TrashRequest(PathRequest, frozen=True):
-    """``before``: the ``next`` of the previous answer. Each answer but the last has at least ``count`` entries.
+    """Asks for a page of the trash. Each answer but the last has at least ``count`` entries.
 
-    ``until``: the ``seq`` of an earlier answer, whose entries are wanted.
+    ``before`` is the ``next`` of the previous answer. ``until`` is the ``seq`` of an earlier answer whose entries are
+    wanted.
     """
 
     before: int = 0
@@ -41,26 +45,29 @@ class TrashRequest(PathRequest, frozen=True):
 
 
 class EmptyTrashRequest(PathRequest, frozen=True):
-    """``until``: the ``seq`` of the list that the user has confirmed; 0: all that the trash has now."""
+    """Empties the trash up to ``until``, the ``seq`` of the list that the user has confirmed. 0 means all entries."""
 
     until: int = 0
 
 
 class StateRequest(PathRequest, frozen=True):
-    """``name``: of a state in ``.snapshots``. ``no_time``: why this name is no time."""
+    """A request about an earlier state, which may be given by its ``name`` in ``.snapshots``.
+
+    ``no_time`` is the message that says why this name could not be read as a time.
+    """
 
     name: str | None = None
     no_time: str = ""
 
 
 class ListedStateRequest(StateRequest, frozen=True):
-    """Asks for the name in a folder's ``.snapshots`` that is ``name``, or shows the folder at the time ``at``."""
+    """Asks which entry of a folder's ``.snapshots`` is meant by ``name``, or shows the folder at the time ``at``."""
 
     at: float | None = None
 
 
 class RestoreRequest(StateRequest, frozen=True):
-    """The state is ``item``, or ``name`` if ``.snapshots`` has it, or the time ``at``, or what was lost last."""
+    """Asks for a restore of the first that applies: ``item``, the snapshot ``name``, the time ``at``, the last loss."""
 
     item: int | None = None
     at: float | None = None
@@ -68,7 +75,7 @@ class RestoreRequest(StateRequest, frozen=True):
 
 
 class UndoRequest(StateRequest, frozen=True):
-    """Without ``go``, the steps are only listed."""
+    """Asks to undo the changes of a device. Without ``go``, the steps are only listed."""
 
     device: str = ""
     since: float | None = None
@@ -76,21 +83,21 @@ class UndoRequest(StateRequest, frozen=True):
 
 
 class SnapshotRequest(PathRequest, frozen=True):
-    """Without a name, the snapshots are only listed."""
+    """Creates or removes a named snapshot. Without a name, the snapshots are only listed."""
 
     name: str = ""
     remove: bool = False
 
 
 class RetentionRequest(PathRequest, frozen=True):
-    """Without a policy, nothing changes."""
+    """Sets the retention of the space. Without a policy, nothing changes."""
 
     policy: str = ""
     dry_run: bool = False
 
 
 class PurgeRequest(PathRequest, frozen=True):
-    """These ``items`` of the trash, or else the whole history of the path.
+    """Purges these ``items`` of the trash, or else the whole history of the path.
 
     Hard links have the same number. ``paths`` tells which of them are meant; without it, all listed ones are.
     """
@@ -100,7 +107,7 @@ class PurgeRequest(PathRequest, frozen=True):
 
 
 class PreviousRequest(PathRequest, frozen=True):
-    """``to``: an absolute path that does not exist."""
+    """Copies the last complete version of a pinned file to ``to``, an absolute path that must not exist."""
 
     to: str = ""
 
@@ -128,8 +135,8 @@ class VersionItem(Item):
     deleted_at: float | None
     is_current: bool
     is_incomplete: bool  # the servers have only a part of this save
-    earlier_path: str  # where it was saved; "": at this path
-    is_other_file: bool  # than that of the newest version; it only had the same name
+    earlier_path: str  # the path under which it was saved; empty if that is the requested one
+    is_other_file: bool  # it belongs to another file than the newest version, and only had the same name
 
 
 class TrashItem(Item):
@@ -141,7 +148,7 @@ class TrashItem(Item):
 
 
 class HistoryAnswer(TypedDict):
-    """The newest version comes first."""
+    """The versions of a file, the newest first."""
 
     versions: list[VersionItem]
 
@@ -149,7 +156,7 @@ class HistoryAnswer(TypedDict):
 class TrashAnswer(TypedDict):
     """The newest deleted item of each name, and whether these are all.
 
-    ``next``: asks for older ones; 0: there is no further answer. ``seq``: of the space's last change.
+    ``next`` is the ``before`` for the next page, or 0 after the last page. ``seq`` is that of the space's last change.
     """
 
     deleted: list[TrashItem]

@@ -1,7 +1,16 @@
-"""Keeps a mount offline until it has saved what restored servers lack (invariant I34).
+"""Keeps a mount offline until it has saved the files that restored servers lack (invariant I34).
 
-Every connection to a metaserver names the history of its database. The mount's link uses none with another history than
-the device's, so no row, lease or change of a new history arrives early. The comparison has a link of its own.
+After a restore from a backup, this device may have the last copies of newer files. Following the servers would drop
+them. Every connection to a metaserver names its database history. The mount refuses each connection with another one
+than its own, so no row, lease or change of the new database history arrives too early. The guard compares the files
+over a connection of its own, which is not guarded. It is in one of three states:
+
+- Normal: the servers have the mount's database history.
+- ``is_due``: they have named another one. The mount is offline, while ``lastcopies`` saves what they lack.
+- ``is_due`` with ``trouble``: saving has failed on the local disk. The mount stays offline, and retries.
+
+Example: Ann's laptop has pinned /docs. On Tuesday she saves report.odt, and on Wednesday the servers are restored from
+Monday's backup. The laptop copies /docs to its recovery folder, and only then connects and shows Monday's report.odt.
 """
 
 import shutil
@@ -33,7 +42,8 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailabl
 from cloudverge_protocol.ids import SpaceId
 
 RETRY: Final = RetryPolicy(1.0)
-REST: Final = 20  # times as long as a failed attempt took, because programs wait during each one
+# After a failed attempt, pause this many times as long as it took, because programs wait during each attempt.
+REST: Final = 20
 SAVING: Final = "the servers were restored, and this device first saves the files that they lack"
 
 Held = Callable[[], AbstractAsyncContextManager[HeldFiles]]
@@ -42,9 +52,10 @@ _log = structlog.get_logger()
 
 
 class RestoreGuard:
-    """``history``: the one that the folder follows, or empty. ``connect`` makes a link that is not guarded.
+    """Decides which connections the mount may use. ``history`` is the database history of the folder, or empty.
 
-    ``check_right`` raises unless the restored auth server still gives the user this space.
+    ``connect`` makes a link that is not guarded. ``check_right`` raises unless the restored auth server still gives the
+    user this space.
     """
 
     def __init__(
@@ -60,22 +71,25 @@ class RestoreGuard:
         self._changed = Signal()
         self._start = trio.CancelScope()
         self._needed_bytes = 0
-        self.is_due = False  # a metaserver has named another history
+        self.is_due = False  # a metaserver has named another database history
         self.trouble = ""  # why the copies could not be saved
 
     def admit(self, history: str) -> None:
-        """Raise Unavailable unless the mount may use a connection to this history."""
+        """Raise Unavailable unless the mount may use a connection with this database history."""
         self._history = self._history or history
         if history != self._history:
             self.is_due = True
             self._changed.notify()
             self._start.cancel()
-            # This code tells the mount that a person must act, so that locks do not wait as in a failover.
+            # OLDER_STATE tells the mount that a person must act, so that locks do not wait as in a failover.
             raise Unavailable(Code.OLDER_STATE if self.trouble else Code.UNAVAILABLE, self.trouble or SAVING)
 
     @contextmanager
     def until_due(self) -> Iterator[None]:
-        """For the opening of a session, which would otherwise wait for the servers in vain."""
+        """Cancel the block when saving becomes due.
+
+        The opening of a session would otherwise wait for the servers in vain.
+        """
         with trio.CancelScope() as self._start:
             yield
 
@@ -101,7 +115,7 @@ class RestoreGuard:
                 await RETRY.pause()
 
     async def save(self, held: Held) -> None:
-        """One attempt. Afterwards the new history is admitted. Raises CloudVergeError."""
+        """Try once to save the copies, and then admit the new database history. Raises CloudVergeError."""
         await self._check_right()  # without the right, ``Eviction`` saves everything
         failure: CloudVergeError | None = None
         async with trio.open_nursery() as nursery:
@@ -121,7 +135,7 @@ class RestoreGuard:
             raise failure
 
     async def _save_with(self, meta: MetaClient, held: Held) -> str:
-        """Returns the history that the files were compared with."""
+        """Compare and save. Returns the database history of the servers with which the files were compared."""
         server = (await meta.link.connection()).server
         assert server is not None
         history = server.history
@@ -151,10 +165,11 @@ class RestoreGuard:
 
 
 def stored_history(folder: Path) -> str:
-    """The history of the local database, for a folder without ``offline.json``. Empty if it is not known."""
+    """The database history that the local database names, or "". For a folder without ``offline.json``."""
     uri = f"{(folder / 'replica.sqlite3').absolute().as_uri()}?mode=rw"  # this mode creates no file
     with suppress(sqlite3.Error), closing(sqlite3.connect(uri, uri=True)) as link:
-        link.execute("pragma locking_mode = exclusive")  # then SQLite needs no room for its index of the log
+        # In this mode, SQLite needs no disk space for the index of its log.
+        link.execute("pragma locking_mode = exclusive")
         for (history,) in link.execute("select value from state where key = 'history'"):
             return str(history)
     return ""
@@ -162,7 +177,7 @@ def stored_history(folder: Path) -> str:
 
 @asynccontextmanager
 async def held_by_mount(vfs: Vfs, content: Content, folder: Path) -> AsyncIterator[HeldFiles]:
-    """The files of an open space. Programs wait within the block, so that the copies are of one moment."""
+    """The files of an open space. Programs wait within the block, so that all copies show the same point in time."""
     with closing(KeptStore(folder / KEPT)) as store:
         async with vfs.gate.shut():
             rows, pins = vfs.ledger.rows, PinList(folder).pins

@@ -1,14 +1,19 @@
-"""What a mount does when its right to the space has been taken away: it lets go of everything it was given.
+"""What a mount does when its right to the space has been taken away: it removes everything that it was given.
 
-In this order: starts without the servers are barred, requests of the kernel fail (``REVOKED``), the kernel forgets what
-it had cached, background work ends, what was not shipped is kept for its author (``salvage``), and all that the cache
-folder holds of the space is removed. The mountpoint stays, answering EACCES, so that nobody writes into the bare folder
-below it.
+The user's own unsent work must survive that. The steps are:
 
-If only the sign-in has ended, or ``salvage`` fails, the journal and the spill stay for the next mount. If the servers
-were restored since the last session, pinned and wholly cached files are saved, too (``lastcopies``).
+1. Starts without the servers are barred, and requests of the kernel fail (``REVOKED``).
+2. The kernel forgets what it has cached, and background work ends.
+3. Unless only the sign-in has ended, unsent changes are saved for their author (``salvage``), and never sent.
+4. If the servers were restored since the last session, pinned and wholly cached files are saved (``lastcopies``).
+5. All that the cache folder has of the space is removed. If only the sign-in has ended, or if ``salvage`` has failed,
+   the journal and the spill stay for the next mount.
 
-What had been read before cannot be unread; this is for an honest mount. Must never ship or apply anything.
+The mountpoint stays and answers EACCES, so that nobody writes into the bare folder below it. All this relies on an
+honest mount: what a user has read cannot be taken back.
+
+Example: Ann removes Bob from the team space while his desktop has unsent changes of report.odt. His programs get
+EACCES, his changes are in the recovery folder, and his cache has nothing of the space any more.
 """
 
 import shutil
@@ -34,7 +39,7 @@ _log = structlog.get_logger()
 
 DATABASE: Final = tuple(f"replica.sqlite3{suffix}" for suffix in ("", "-wal", "-shm", "-before", "-copying"))
 GIVEN: Final = (*DATABASE, "journal", "spill", "blocks")
-UNWIND_S: Final = 5.0  # for background work that was cancelled
+UNWIND_S: Final = 5.0  # how long to wait for cancelled background work to end
 
 Drop = Callable[[list[int], list[tuple[int, bytes]]], None]
 
@@ -44,10 +49,11 @@ async def _never() -> bool:
 
 
 class Eviction:
-    """``lost`` when the right is gone; ``run`` beside the mount does the rest; ``reason`` tells people.
+    """Carries out these steps. Start ``run`` beside the mount, and call ``lost`` when the right is gone.
 
-    ``was_restored``: whether the servers were restored from a backup since the last session; None if they do not
-    say. Then only pinned files are saved, so that a sign-out without a network still removes the cache.
+    ``reason`` is the message for the user. ``was_restored`` tells whether the servers were restored from a backup since
+    the last session, or None if they do not answer. With None, only pinned files are saved, so that a sign-out without
+    a network still removes the cache.
     """
 
     def __init__(
@@ -57,8 +63,8 @@ class Eviction:
         self.reason = ""
         self.headline = "your right to this space has ended"
         self.is_signed_out = False  # the user has the right, and can sign in again
-        self._blocks = blocks  # of the disk cache, if that is not in the cache folder
-        self.life = trio.CancelScope()  # of the background work that needs the right
+        self._blocks = blocks  # the folder of the disk cache, if that is not in the cache folder
+        self.life = trio.CancelScope()  # surrounds the background work that needs the right
         self.life_ended = trio.Event()
         self._error: CloudVergeError | None = None
         self._noted = trio.Event()
@@ -88,9 +94,10 @@ class Eviction:
     async def run(
         self, cache: Path, bar: Callable[[], Iterable[int]], vfs: Vfs, content: Content, drop: Drop
     ) -> None:
-        """Wait for the loss, then let go; ``bar`` refuses all requests, ``drop`` tells the kernel.
+        """Wait until the right is lost, and then do all steps.
 
-        ``bar`` gives inodes that the kernel must forget, beside those that the file system knows to be open.
+        ``bar`` makes all requests of the kernel fail, and returns inodes that the kernel must forget, beside the open
+        ones. ``drop`` makes the kernel forget inodes and names.
         """
         await self._noted.wait()
         error = self._error
@@ -99,11 +106,12 @@ class Eviction:
         lastsession.bar(cache)
         listed = bar()
         inodes, names = vfs.cached_by_kernel()
-        drop([*inodes, *listed], names)  # first: until then the kernel answers by itself
+        # Do this first, because the kernel answers from its caches until then.
+        drop([*inodes, *listed], names)
         for scope in (self.life, *self._waiting):
             scope.cancel()
         with trio.move_on_after(UNWIND_S):
-            await self.life_ended.wait()  # it has files open that are closed below
+            await self.life_ended.wait()  # the background work uses files that are closed below
         folder, is_saved = None, False
         if not self.is_signed_out:
             folder, is_saved = try_salvage(vfs.ledger, content, cache / "recovery", error)
@@ -130,7 +138,7 @@ class Eviction:
             self.reason += f"; the servers were restored from a backup, so pinned files are saved in {pinned}"
 
     async def forget_contents(self, cache: Path) -> None:
-        """Instead of ``run``, for a folder that cannot be opened."""
+        """Remove the cached and pinned bytes of a folder that cannot be opened. Call it instead of ``run``."""
         await self._forget_contents(
             cache, may_go=not await self._has_last_copies(cache, await self._was_restored())
         )
@@ -139,7 +147,10 @@ class Eviction:
         return await trio.Path(cache / KEPT).exists() if was_restored is None else was_restored
 
     async def _forget_contents(self, cache: Path, *, may_go: bool) -> None:
-        """Remove cached and pinned bytes. The pins themselves wait for a user who can sign in again."""
+        """Remove cached and pinned bytes if they ``may_go``.
+
+        After a sign-out, the list of pins stays for the next sign-in.
+        """
         lastsession.bar(cache)
         if may_go:
             pins = [cache / KEPT, *([] if self.is_signed_out else [cache / PINS])]
@@ -149,7 +160,10 @@ class Eviction:
 async def _save_last_copies(
     cache: Path, vfs: Vfs, content: Content, suffix: str, *, cached_too: bool
 ) -> tuple[Path | None, bool]:
-    """Returns the new folder, if the device has any whole files, and whether they are saved."""
+    """Save the pinned files, and with ``cached_too`` the wholly cached ones.
+
+    Returns their folder, or None if none was written, and whether the originals may be removed.
+    """
     try:
         async with held_by_mount(vfs, content, cache) as held:
             if not (files := [each for each in await held.listed() if cached_too or each.pin]):

@@ -48,7 +48,7 @@ def salvage(ledger: Ledger, content: Content, recovery: Path, error: CloudVergeE
 def try_salvage(
     ledger: Ledger, content: Content, recovery: Path, error: CloudVergeError
 ) -> tuple[Path | None, bool]:
-    """``salvage``, and whether all is on the disk. Only then may the journal and the spill be deleted."""
+    """Like ``salvage``, and also returns whether all was saved. Only then may the journal and the spill be deleted."""
     entries, held = ledger.unsent()
     spilled, uploaded = ledger.writes.spills.records(), uploaded_extents(ledger)
     unstored = list(dict.fromkeys((*content.dirty_inodes(), *spilled, *uploaded)))
@@ -114,7 +114,10 @@ def uploaded_extents(ledger: Ledger) -> dict[InodeId, list[Extent]]:
 
 
 def _newest(extents: list[Extent]) -> list[Extent]:
-    """The parts that no later one covers. The disk cache can have an earlier upload, and lack the last one."""
+    """The parts of these extents that no later one overwrites.
+
+    Only these count as present, because the disk cache can have an earlier upload and lack the last one.
+    """
     later, found = Ranges(), list[Extent]()
     for each in reversed(extents):
         found += (clip((each,), *gap)[0] for gap in later.gaps(each.offset, each.end))
@@ -123,9 +126,10 @@ def _newest(extents: list[Extent]) -> list[Extent]:
 
 
 def current_spills(ledger: Ledger) -> dict[InodeId, list[Spilled]]:
-    """The spill records that are known to have the uploaded bytes, because no program has written in between.
+    """The spill records that are known to hold the uploaded bytes, because no program has written in between.
 
-    Bytes that are uploaded before their file is closed never reach the spill. So others can have an earlier save.
+    Bytes that are uploaded before their file is closed never reach the spill. So other records can hold an earlier
+    save.
     """
     entries, held = ledger.unsent()
     ops = chain((entry.op for entry in entries), (each.op for each in held))
@@ -165,7 +169,7 @@ def _shape(ledger: Ledger, ino: InodeId) -> tuple[int, Ranges] | None:
     if node is None or node.row is None or not node.row.nlink:
         return None
     size, local = (ledger.pendings.get(ino) or node.row).size, LocalSet(ledger.rows)
-    if not size:  # as in ``_pieces``, the bytes decide then
+    if not size:  # as in ``_pieces``, the saved bytes then determine the size
         return None
     with suppress(NotLoaded):
         extents = (each for at in local.regions(ino) for each in local.extents(ino, at))
@@ -186,7 +190,10 @@ def _keep(
     shape: tuple[int, Ranges] | None,
     certain: Iterable[tuple[int, bytes]] = (),
 ) -> bool:
-    """With a ``shape``, only the ``certain`` ones of the pieces count as present."""
+    """Write the pieces to a new file. Returns whether that succeeded.
+
+    With a ``shape``, the copy is marked as partial unless the ``certain`` pieces cover all its ranges.
+    """
     try:
         with copies.new(path, ino) as copy:
             for offset, data in pieces:

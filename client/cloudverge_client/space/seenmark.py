@@ -1,7 +1,7 @@
-"""The file ``mark``: the latest state of the servers' database that this folder has seen.
+"""The file ``mark``: the latest database mark that this cache folder has seen.
 
-The folder shows it with each connection. Servers that were rolled back refuse it, so the device stays offline
-instead of mixing two pasts, and the operator learns of the rollback.
+The mount presents it with each connection. Servers that were rolled back refuse it, so the device stays offline instead
+of mixing two database histories, and the operator learns of the rollback.
 """
 
 import os
@@ -29,7 +29,7 @@ _FORM: Final = re.compile(rb"[\w.:]+")
 
 
 class SeenMark:
-    """A file that is missing, damaged or out of date causes no false alarm."""
+    """The stored database mark. A file that is missing, damaged or out of date causes no false alarm."""
 
     def __init__(self, folder: Path) -> None:
         self._path, self.text = folder / MARK, ""
@@ -38,7 +38,10 @@ class SeenMark:
             self.text = found[0].decode() if found else ""
 
     def note(self, text: str) -> None:
-        """Remember a newer mark. It is written in place, which needs neither free space nor a wait for the disk."""
+        """Remember a newer database mark.
+
+        It is written in place, which needs neither free space nor a wait for the disk.
+        """
         if text == self.text or len(text) > _BYTES:
             return
         self.text = text
@@ -50,9 +53,10 @@ class SeenMark:
                 os.close(descriptor)
 
     async def check_servers(self, endpoints: Endpoints, further: Sequence[Metaserver] = ()) -> None:
-        """After a refusal by auth: raise Unavailable if the servers lack this mark.
+        """Raise Unavailable if the servers lack this database mark. Call it after auth has refused a request.
 
-        Servers that were rolled back know no sign-in or space of the lost time. That is no revocation.
+        Servers that were rolled back do not know the sign-ins and spaces of the lost time. Their refusal must not be
+        taken for a revocation.
         """
 
         async def hello() -> Hello:

@@ -14,7 +14,10 @@ class Stalls:
         self._since = 0.0
 
     def look(self, now: float, progress: int, *, is_waiting: bool) -> None:
-        """``progress`` grows whenever bytes or entries have reached the servers."""
+        """Update ``reason``.
+
+        ``progress`` is a counter that grows whenever bytes or entries have reached the servers.
+        """
         if progress != self._progress or not is_waiting:
             self._progress, self._since = progress, now
         waited_s = now - self._since

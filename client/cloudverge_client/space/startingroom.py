@@ -1,8 +1,9 @@
 """Lets a mount begin on a full disk, and send its unsent changes.
 
-Sending needs new records in the journal, and a start rebuilds rows in the local database. So the file ``reserve`` keeps
-some room for the journal. The database is only a cache: the start works on a copy in memory, and leaves the one on the
-disk as a crash would. When the disk has room again, the copy replaces that one, and the reserve is filled up.
+Sending needs new records in the journal, and a start rebuilds rows in the local database. So the file ``reserve``
+occupies some disk space that can be freed for the journal. The database is only a cache: the start works on a copy in
+memory, and leaves the one on the disk as a crash would. When the disk has free space again, the copy replaces the
+database there, and the reserve is filled up.
 """
 
 import os
@@ -23,11 +24,12 @@ from cloudverge_client.waiting import Rounds
 
 RESERVE: Final = "reserve"
 RESERVE_BYTES: Final = 8 << 20  # the journal's records for about 40,000 small files
-RESERVE_SHARE: Final = 16  # the reserve takes at most this fraction of the free space
-STEP_BYTES: Final = 128 << 10  # small, because another program may take what is freed
-LEAST_BYTES: Final = 8 << 10  # to replace a small file
-GROWTH: Final = 8  # a start can write this many times the journal's size to the database,
-GROWTH_MAX_BYTES: Final = 64 << 20  # but checkpoints limit that
+RESERVE_SHARE: Final = 16  # the reserve takes at most 1/RESERVE_SHARE of the free space
+# The reserve is freed in small steps, because another program may take the space.
+STEP_BYTES: Final = 128 << 10
+LEAST_BYTES: Final = 8 << 10  # the free space that replacing a small file needs
+GROWTH: Final = 8  # a start can write this many times the journal's size to the database
+GROWTH_MAX_BYTES: Final = 64 << 20  # SQLite's checkpoints limit that growth to this size
 LOOK_EVERY_S: Final = 2.0
 DATABASE: Final = "replica.sqlite3"
 
@@ -58,9 +60,11 @@ def _release(folder: Path, count: int) -> bool:
 
 
 def make_first_room(folder: Path) -> None:
-    """Free a little of a full disk, for the next token of the sign-in and the notes about the session.
+    """Free a little of a full disk, so that the next token of the sign-in and the notes about the session can be
+    written.
 
-    Another mount may be using the folder. One of an earlier release has no reserve, and gives its log instead.
+    Another mount may be using the folder. A folder of an earlier release has no reserve, so its logs are emptied
+    instead.
     """
     if _free(folder) < STEP_BYTES and not _release(folder, STEP_BYTES):
         for name in ("mount.log.1", "mount.log"):
@@ -70,7 +74,7 @@ def make_first_room(folder: Path) -> None:
 
 
 class StartingRoom:
-    """For one start in ``folder``. Create it before anything else is written there."""
+    """Manages the disk space for one start in ``folder``. Create it before anything else is written there."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._reserve = folder, folder / RESERVE
@@ -86,7 +90,7 @@ class StartingRoom:
 
     @property
     def trouble(self) -> str:
-        """For ``cv status``."""
+        """The message for ``cv status``, or "" if the disk has enough free space."""
         if not self.is_short:
             return ""
         return (
@@ -110,12 +114,13 @@ class StartingRoom:
                     os.close(descriptor)
 
     def give_way(self, count: int) -> bool:
-        """Free some room for a record of the journal. Returns False if nothing is left to give."""
+        """Free some disk space for a record of the journal. Returns False if nothing is left to free."""
         if not self.is_short:
             return False
         if _release(self._folder, count + STEP_BYTES) or self.cache_gives_way(count):
             return True
-        # A folder of an earlier release has no reserve. The journal does not need the outdated database.
+        # A folder of an earlier release has no reserve. Delete the old log instead, and the database on the disk if a
+        # copy in memory has replaced it.
         spare = [self._folder / "mount.log.1"]
         spare += [*self._files, self._folder / f"{DATABASE}-shm"] if self._is_in_memory else []
         has_any = _size(*spare) > 0
@@ -155,13 +160,16 @@ class StartingRoom:
         return True
 
     async def run(self, writer: ReplicaWriter) -> None:
-        """Returns when the disk has room again, and the folder is as usual."""
+        """Wait until the disk has free space again, then move the database back to it and fill the reserve."""
         async for _ in Rounds(LOOK_EVERY_S, at_once=True):
             if not self.is_short or await self._recover(writer):
                 return
 
     async def _recover(self, writer: ReplicaWriter) -> bool:
-        """Return to the disk, if that has room. Returns whether it has."""
+        """Move the database back and fill the reserve, if the disk has enough free space.
+
+        Returns whether that was done.
+        """
         if _free(self._folder) < self._needed + (writer.size_bytes if self._is_in_memory else 0):
             return False
         if self._is_in_memory:

@@ -132,13 +132,17 @@ class _Start:
         vfs.shipper.retire(old - {int(self._rights.incarnation)}, ())
         await self._load_root(vfs)
         with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` tries again
-            await vfs.writer.write()  # after a kill now, later changes must not look like conflicts
+            # Write the rows now. Otherwise, after a kill, later changes would look like conflicts.
+            await vfs.writer.write()
         recovery.drop_fallback(self._path)
         vfs.recovered()
         return vfs
 
     async def resume(self, spare_ids: range) -> Vfs:
-        """``open`` without the servers: the local database is taken as it is, and the journal continues it."""
+        """Like ``open``, but without the servers.
+
+        The local database is taken as it is, and the journal continues it.
+        """
         read_journal(self._journal, self._verdicts)
         replica = self._replica = recovery.open_replica(self._path)
         if not recovery.belongs(replica, self._rights, self._journal, any_history=True):
@@ -204,7 +208,11 @@ class _Start:
         return replica, found or Others(self._rights.seq, is_complete=False)
 
     def _has_own_versions(self, known: dict[int, int]) -> bool:
-        """Whether the database may have the only rows of files with unsent changes, and lacks no own entry."""
+        """Whether the local database must be kept despite a gap in the oplog.
+
+        It must if it may have the only rows of files with unsent changes, and if it knows of all entries that were
+        committed.
+        """
         is_whole = all(number <= known.get(key, 0) for key, number in self._rights.high_water.items())
         return is_whole and self._verdicts.may_have_unsent() and self._seen < self._rights.seq
 
@@ -241,16 +249,22 @@ class _Start:
         return Vfs(self._setup, ledger, writer, disk, catch_up)
 
     def _make_room(self, count: int) -> bool:
-        """The last room is for sending. Offline, programs would use it up for further unsent changes."""
+        """Free disk space for the journal, but only while changes can be sent.
+
+        Offline, programs would use up the reserve for further unsent changes.
+        """
         if self._room is None or self._rights.contact.is_away:
             return False
         return self._room.give_way(count)
 
     async def _sync_journal(self, ledger: Ledger, disk: LocalDisk) -> None:
-        """With the spill, so that the database has no rename of a file whose bytes a power cut takes."""
+        """Make the journal and the spill durable before the database is written.
+
+        Without the spill, a power cut could leave the rename of a file in the database, but lose the file's bytes.
+        """
         end = self._journal.end
         if end != self._synced:
-            with contextlib.suppress(CloudVergeError):  # cv status shows it
+            with contextlib.suppress(CloudVergeError):  # cv status shows the failure
                 await disk.sync()
                 self._synced = end
                 if self._rights.contact.is_away:
@@ -283,7 +297,8 @@ class _Start:
     async def _rebuild(self, vfs: Vfs, others: Others, replay: Replay, must_reconcile: bool) -> None:
         """Apply all accepted changes to rows and dirty files. Set aside those that are impossible now.
 
-        If others have changed the space, too, it stays as this mount knew it until ``RemoteChanges`` has reconciled.
+        If others have changed the space, too, the rows stay as this mount knew them until ``RemoteChanges`` has
+        reconciled.
         """
         ledger = vfs.ledger
         if must_reconcile:

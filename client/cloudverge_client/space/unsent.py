@@ -11,13 +11,13 @@ from cloudverge_protocol.errors import CloudVergeError
 
 
 def note_all_sent(folder: Path) -> None:
-    """The servers have everything in the journal, which is closed."""
+    """Record that the servers have everything in the journal. The journal must be closed."""
     with contextlib.suppress(OSError):
         (folder / "sent").write_bytes(_journal_end(folder))
 
 
 def has_unsent(folder: Path) -> bool:
-    """True also if the journal cannot be read."""
+    """Whether the folder has unsent changes. True also if the journal cannot be read."""
     try:
         end = _journal_end(folder)
         with contextlib.suppress(FileNotFoundError):
@@ -54,7 +54,8 @@ def _finds_unsent(folder: Path) -> bool:
             waiting.update(each.hold for each in decode(records.AsideRecord, found.payload).added)
         elif found.kind == records.RELEASED:
             waiting.discard(decode(records.ReleasedRecord, found.payload).hold)
-    if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):  # all files that need the spill
+    # With no save counted as safe, ``torn`` returns all files whose bytes are still needed from the spill.
+    if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):
         return True
     return any(
         not verdicts.is_committed(item.incarnation, item.number)

@@ -345,7 +345,10 @@ class Vfs:
         self.listings = Listings(self.ledger, self.loader, self.walker)
 
     def _build_trash(self, setup: Setup) -> None:
-        """The API and the web server only move files there. All other calls in the trash are for a kernel."""
+        """Build the layers of the trash.
+
+        The API and the web server use only the move to it; the rest is for a kernel.
+        """
         view, folders = self.view, self.loader.virtual
         policy = self._trash_policy = TrashPolicy(
             self.ledger.rights, setup.meta, setup.folder, self.changes.forget_past
@@ -419,7 +422,7 @@ class Vfs:
         self.copy_file_range = self.copying.copy_file_range
 
     def recovered(self) -> None:
-        """The state in the cache folder is restored. From now on, operations need leases."""
+        """Call this when the state in the cache folder is restored. From then on, operations need leases."""
         if isinstance(self.leases, Leases) and self.recalls is not None:
             session = self.leases.session
             self.leases.begin(self.recalls)
@@ -430,7 +433,7 @@ class Vfs:
             self.ledger.rights.contact.on_change(self.guard.contact_changed)
 
     def subscribe(self, subscriber: Subscriber) -> None:
-        """Tell it of all changes from now on."""
+        """Tell a subscriber of all changes from now on."""
         self.ledger.subscribers.add(subscriber)
 
     def for_kernel(self) -> FileSystem:
@@ -492,7 +495,8 @@ class Vfs:
                 self.changes.rebuild()
             elif self.gate.closed is None:
                 for ino in [ino for ino in self.ledger.pendings if self.ledger.rows.node(ino) is None]:
-                    with suppress(CloudVergeError):  # the network went while rows were rebuilt
+                    # The network may be gone again; it failed while these rows were being rebuilt.
+                    with suppress(CloudVergeError):
                         await self.runner.retry(self.view.row, ino)
                 try:
                     self.ledger.writes.retry()
@@ -506,7 +510,7 @@ class Vfs:
                     await self.incomplete.end_abandoned(self._marks)
 
     def progress(self, call: str) -> int:
-        """Grows while the transfers advance for which a call of this name may wait (invariant I30)."""
+        """A counter that grows while the transfers advance for which this system call may wait (invariant I30)."""
         if call in LOADING_CALLS:
             return self.loader.replies
         if call == "read":
@@ -529,7 +533,10 @@ class Vfs:
         self.changes.reopened()
 
     def seq_is(self, seq: int) -> None:
-        """A renewal says that the space is at ``seq``. Only the mounts of readers learn of changes in this way."""
+        """A renewal of the session says that the space is at ``seq``.
+
+        Only read-only mounts learn of changes in this way.
+        """
         if self.ledger.rights.read_only:
             self.changes.seq_is(seq)
 
@@ -541,9 +548,8 @@ class Vfs:
 
     def status(self) -> MountStatus:
         """The keys about names, the journal and leases."""
-        shipping = (
-            "" if self.ledger.rights.contact.is_away else self.shipper.trouble
-        )  # that is the cause then
+        # While the servers are away, that is the cause, and it is reported elsewhere.
+        shipping = "" if self.ledger.rights.contact.is_away else self.shipper.trouble
         found = [
             *problems(ProblemKind.NOT_SENT, *self.aside.open_reasons()),
             *problems(ProblemKind.UPLOAD, shipping),
@@ -593,9 +599,10 @@ class Vfs:
         return [ROOT_INODE, *self.handles.inodes()], names
 
     def names_in(self, folder: int) -> Iterator[list[bytes]]:
-        """The known names in a folder, which has the kernel's number, in parts. Some can come twice."""
+        """The known names in a folder, in parts. ``folder`` is the kernel's number. Some names can come twice."""
         rows, real, after = self.ledger.rows, self.successors.real(folder), 0
-        # These come first, because they move to the database while the caller waits between two parts.
+        # Take the changed names first, because they can move from memory to the database while the caller waits between
+        # two parts.
         changed = [name for name, entry in rows.changed_names(real).items() if entry is not None]
         changed += self._unbuilt_names(real)
         for start in range(0, len(changed), NAMES_AT_ONCE):
@@ -607,7 +614,7 @@ class Vfs:
             yield unbuilt
 
     def _unbuilt_names(self, folder: int) -> list[bytes]:
-        """While unsent changes are applied again, the rows lack their names. The kernel still has them."""
+        """The names that the rows lack while unsent changes are being applied again. The kernel still has them."""
         unbuilt = self.ledger.unbuilt
         return [] if unbuilt is None else [name for parent, name in unbuilt.names if parent == folder]
 
