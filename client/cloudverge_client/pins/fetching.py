@@ -1,6 +1,6 @@
-"""Brings the bytes of the wanted versions into the store, from the disk cache or the servers.
+"""Downloads the versions of files that the pins want into the store, from the disk cache or the servers.
 
-It leaves the line to programs that wait for bytes, and pauses while the disk is nearly full.
+It leaves the network to programs that wait for bytes, and pauses while the disk is nearly full.
 """
 
 from collections.abc import Iterator
@@ -24,11 +24,12 @@ from cloudverge_protocol.ids import InodeId, region_of
 from cloudverge_protocol.inodes import Extent, Extents
 
 PART_BYTES: Final = 1024 * 1024
-AT_ONCE: Final = 8  # small files; one large file fills the line
+AT_ONCE: Final = 8  # small files at a time; large ones go one by one, because one fills the network
 PAGE: Final = cap(500, tiny=3)
 RETRY_S: Final = 5.0
 YIELD_S: Final = 0.2
-YIELD_MAX_S: Final = 5.0  # before each part, so that a program that never stops reading cannot starve a pin
+# The longest wait before each part, so that a program that never stops reading cannot starve a pin.
+YIELD_MAX_S: Final = 5.0
 
 
 class Source(Protocol):
@@ -41,7 +42,10 @@ class Source(Protocol):
 
 
 class Fetcher:
-    """``left``: the number of files that are not whole, and their bytes, by folder. ``failure``: of the last round."""
+    """Downloads in rounds. ``failure`` is the first error of the last round, with its version if it has one.
+
+    ``left`` has, for each folder, the number of files that are not whole, and their bytes.
+    """
 
     def __init__(
         self,
@@ -110,7 +114,7 @@ class Fetcher:
         async with self._large if size > PART_BYTES else nullcontext():
             for part in _parts(gaps):
                 if not await self._fetch_part(version.ino, part):
-                    return  # the keeper will tell of the newer version
+                    return  # the file has changed, and ``Keeper`` will ask for the newer version
                 self._count(version.folder, 0, part.length)
         if await self._store.write(lambda tables: tables.settle(version)):
             self._count(version.folder, 1, 0)
@@ -121,7 +125,7 @@ class Fetcher:
             self.left[folder] = had_files - files, max(0, had_size - size)
 
     async def _fetch_part(self, ino: int, part: Extent) -> bool:
-        """Returns False if the file has other bytes there now."""
+        """Download and store a part of a file. Returns False if the file has other bytes there now."""
         if self._store.room_bytes() < part.length:
             raise NoRoom(
                 Code.NO_SPACE, "the disk of this device is nearly full: free some space, or use cv unpin"
@@ -138,7 +142,7 @@ class Fetcher:
         return True
 
     async def _has(self, ino: int, part: Extent) -> bool:
-        """Whether the file consists of these bytes of the chunk at this place."""
+        """Whether this range of the file still refers to these bytes of the chunk."""
         self._walker.check_whole()
         try:
             extents = await self._runner.retry(self._ledger.local.extents, ino, region_of(part.offset))

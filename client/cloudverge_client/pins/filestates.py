@@ -33,12 +33,16 @@ UNSENT, FETCHING, PINNED, CACHED, PARTIAL, ONLINE = (
     "partial",
     "online",
 )
-FEW: Final = 200  # uncommitted changes; with more, the list of unsent files is made at most once in
+# With more uncommitted changes than this, the list of unsent files is cached for FRESH_S.
+FEW: Final = 200
 FRESH_S: Final = 1.0
 
 
 class FileStates:
-    """The first of UNSENT to ONLINE that applies. A folder that is not pinned is UNSENT or ONLINE."""
+    """Finds the state of an inode: the first of UNSENT to ONLINE that applies.
+
+    A folder that is not pinned is either UNSENT or ONLINE.
+    """
 
     def __init__(
         self,

@@ -1,4 +1,17 @@
-"""Finds each pin again after renames, saves and deletions (invariant I32). No pin ends here."""
+"""Finds each pin again after renames, saves and deletions (invariant I32). No pin ends here.
+
+A pin should follow a real rename, but many programs also save a file by renaming. So a pin has both a path and the
+inode that it last led to. There are three cases:
+
+- The inode is still at the path: nothing changes.
+- The inode has another name, which does not look like that of a backup: the pin moves there. If its ``former`` path
+  exists again within SAVE_WITHIN_S, that gets a pin, too.
+- The inode was deleted, or its new name looks like a backup: the pin is *in doubt*, and the recent renames decide
+  (``successors``). If they lead to no file, the pin stays at its path, and waits for a new file there.
+
+Example: Ann has pinned report.odt. Her editor renames it to report.odt~ and writes a new report.odt, and the pin stays
+with that name. When she renames the file to final.odt, the pin moves along.
+"""
 
 import os
 from collections.abc import Iterable
@@ -23,7 +36,7 @@ def _is_at_backup(pin: Pin) -> bool:
 
 
 class Following:
-    """For one look at all pins, at the time ``now_s``. The methods raise as those of ``Walker`` do."""
+    """Follows all pins once, at the time ``now_s``. The methods raise as those of ``Walker`` do."""
 
     def __init__(self, walker: Walker, renames: RecentRenames, now_s: float) -> None:
         self._walker, self._renames, self._now_s = walker, renames, now_s
@@ -42,7 +55,7 @@ class Following:
         }
         was_there = {pin for each in followed.values() for pin in each if await self._exists(pin)}
         trails = await self._trails([pin for pin in pins if pin not in followed])
-        if trails:  # a save can have ended during the request
+        if trails:  # drop the cached lookups, because a save can have ended during the request
             self._steps.clear()
             self._walks.clear()
             paths = {pin: await self._path_of_inode(pin) for pin in trails}
@@ -51,7 +64,7 @@ class Following:
         moved = [each for pin in pins for each in (followed[pin][-1:] if is_full else followed[pin])]
         found = [each for pin in moved for each in await self._with_former(pin)]
         self.missing = {pin for pin in found if pin not in was_there and not await self._exists(pin)}
-        # Pins that meet at one path stay apart as long as each may return to its own former one.
+        # Pins that meet at one path stay separate as long as each may return to its own former path.
         return tuple({(pin.path, pin.former): pin for pin in found}.values())
 
     async def _refreshed(self, pin: Pin) -> Pin:
@@ -64,7 +77,7 @@ class Following:
         return pin
 
     async def _path_of_inode(self, pin: Pin) -> str:
-        """Empty if its name was deleted or replaced."""
+        """The present path of the pinned inode, or "" if its name was deleted or replaced."""
         here, exists = await self._at(pin.path, pin)
         if exists and here.ino == pin.ino:
             return pin.path
@@ -72,14 +85,14 @@ class Following:
         return "" if row is None or row.nlink < pin.links else await self._path_of(pin.ino, pin.folder)
 
     async def _is_in_doubt(self, pin: Pin, path: str) -> bool:
-        """Whether a save can have given the file another inode. The pinned one is at ``path``."""
+        """Whether a save can have given the file another inode. ``path`` is where the pinned inode is now."""
         if path == pin.path:
             if not _is_at_backup(pin):
                 return False
             folder = (await self._at(pin.former, pin))[0].folder
             return self._renames.has_changed(folder, await self._walker.row_of(folder))
         if pin.name != PurePosixPath(pin.path).name or pin in self._renames.missing:
-            return False  # it was missing already, or a folder above it
+            return False  # the file, or a folder above it, was already missing at an earlier look
         return not path or is_backup(pin.path, path)
 
     async def _trails(self, pins: list[Pin]) -> dict[Pin, Trail]:
@@ -103,7 +116,8 @@ class Following:
                 self._renames.repeat_if_behind(trail.seq)
             paths = names or paths or (await self._existing(trail.backups, pin))[-1:]
             if self._renames.has_gap and path and not (names or exists or _is_at_backup(pin)):
-                # This may be a mere backup. The old path stays, so that the status shows the doubt.
+                # The new name may be a mere backup. Keep a pin at the old path, too, so that the status shows it as
+                # missing.
                 return [replace(here, ino=0, is_dir=False), *await self._moved(pin, path)]
         if not paths and not exists and _is_at_backup(pin):
             here, _ = await self._at(pin.former, replace(pin, former=""))
@@ -130,14 +144,18 @@ class Following:
                 and (above := await self._path_of(folder, folder))
             ):
                 paths.append(str(PurePosixPath(above, os.fsdecode(name))))
-        await trio.lowlevel.checkpoint()  # thousands of pins can each read long folders
+        # Let other tasks run, because thousands of pins can each read long folders.
+        await trio.lowlevel.checkpoint()
         return paths
 
     async def _exists(self, pin: Pin) -> bool:
         return (await self._at(pin.path, pin))[1]
 
     async def _moved(self, pin: Pin, path: str) -> list[Pin]:
-        """The pin at a new path. After a second rename within ``SAVE_WITHIN_S``, one for each former path."""
+        """The pin moved to a new path.
+
+        After a second rename within SAVE_WITHIN_S, there is one pin for each former path.
+        """
         former = pin.former if _is_at_backup(pin) and path != f"{pin.path}~" else pin.path
         until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S
         earlier = [pin] if until is not None and pin.former_until is not None else []
@@ -165,7 +183,7 @@ class Following:
         return replace(pin, ino=ino, folder=folder, name=name, is_dir=is_dir, path=path, links=links), True
 
     async def _path_of(self, ino: int, last_folder: int) -> str:
-        """Empty if the inode has no name."""
+        """The present path of an inode, or "" if it has no name."""
         names: list[str] = []
         while ino != ROOT_INODE:
             row = await self._walker.row_of(ino)

@@ -1,7 +1,8 @@
 """Follows the pins: loads all rows below and above them, and tells the store which versions of files it must have.
 
-It looks at everything once after a start, and then only at folders in which something has changed. ``fetching`` brings
-the bytes. Symlinks are not followed, and ``.snapshots`` is in no listing.
+One round of this is called a *look*. The first look after a start covers everything, and later ones only the folders in
+which something has changed. ``fetching`` downloads the bytes. Symlinks are not followed, and ``.snapshots`` is in no
+listing.
 """
 
 import math
@@ -32,12 +33,12 @@ CHANGED_MAX: Final = 20_000  # inodes; after more, everything is looked at
 GATHER_S: Final = 0.1
 TIDY_S: Final = 60.0
 RETRY: Final = RetryPolicy(2.0)
-REST: Final = 3  # times as long as the last round took,
-REST_MAX_S: Final = 5.0  # but at most this
+REST: Final = 3  # pause this many times as long as the last look took
+REST_MAX_S: Final = 5.0  # the longest such pause
 
 
 class Keeper(Subscriber):
-    """``wanted`` is set whenever the store may want more bytes."""
+    """Does the looks. The event ``wanted`` is set whenever the store may need more bytes."""
 
     def __init__(
         self,
@@ -50,18 +51,19 @@ class Keeper(Subscriber):
     ) -> None:
         self._ledger, self._runner, self._walker = ledger, runner, walker
         self._store, self.pins, self._renames = store, pins, renames
-        self._below: dict[int, set[int]] = {}  # each pinned folder that was looked at, with its folders
-        self._above: dict[
-            int, set[bytes]
-        ] = {}  # each folder above a pin, with the names of pinned files in it
+        self._below: dict[int, set[int]] = {}  # each pinned folder that was looked at, with its subfolders
+        # Each folder above a pin, with the names of pinned files in it.
+        self._above: dict[int, set[bytes]] = {}
         self._changed: set[int] = set()
         self._is_all_changed = True
-        self._todo: set[int] = set()  # folders
+        self._todo: set[int] = set()  # the folders to look at
         self._incomplete: dict[int, dict[bytes, Inode]] = {}  # files that other devices upload, by folder
-        self._has_awaited = False  # before a look that has not succeeded yet: the list lacks files
+        # Uploads were awaited before a look that has not succeeded yet, so ``_incomplete`` may lack them.
+        self._has_awaited = False
         self._losses = store.losses
         self._has_news = True
-        self._tidy_at = math.inf  # a look without a change frees the versions that downloads have replaced
+        # When to look even without a change, in order to free the versions that downloads have replaced.
+        self._tidy_at = math.inf
         self._looking = trio.Lock()
         self._wake = trio.Event()
         self.wanted = trio.Event()
@@ -78,17 +80,17 @@ class Keeper(Subscriber):
 
     @property
     def awaits_uploads(self) -> bool:
-        """Whether another device has the rest of a pinned file."""
+        """Whether another device is still uploading a pinned file."""
         return self._has_awaited or any(self.awaited())
 
     def awaited(self) -> Iterator[tuple[int, bytes, Inode]]:
-        """The folder, name and row of each such file."""
+        """The folder, name and row of each pinned file that another device is still uploading."""
         for folder, files in self._incomplete.items():
             if folder in self._below or folder in self._above:
                 yield from ((folder, name, row) for name, row in files.items())
 
     def is_unchanged(self, folder: int) -> bool:
-        """The same for a pinned folder with all below it, as far as that is known without looking."""
+        """Whether the store knows of all files at or below a pinned folder, as far as that is known without a look."""
         if self._is_all_changed or folder not in self._below:
             return False
         return not any(self.is_within(each, folder) for each in self._todo | self._incomplete.keys())
@@ -98,7 +100,10 @@ class Keeper(Subscriber):
         return ino == folder or folder in self._walker.known_above(ino)
 
     def pin_over(self, ino: int) -> Pin | None:
-        """The pin of this inode, or of a folder above it. For the files of a guest, ask about their folder, too."""
+        """The pin of this inode, or of a folder above it.
+
+        A guest's rows do not name the folder of a file, so for a guest, call this for the folder, too.
+        """
         by_inode = {pin.ino: pin for pin in self.pins.pins}
         chain = (ino, *self._walker.known_above(ino)) if by_inode else ()
         return next((by_inode[each] for each in chain if each in by_inode), None)
@@ -106,7 +111,7 @@ class Keeper(Subscriber):
     async def change(self, pins: Iterable[Pin]) -> None:
         """Replace the list of pins, and look at what has changed. Raises CloudVergeError."""
         async with self._looking:
-            self._is_all_changed |= not self.pins.pins  # changes were not followed
+            self._is_all_changed |= not self.pins.pins  # without pins, no changes were noted
             self.pins.store(tuple(pins))
             self._has_news = True
         self._wake.set()
@@ -131,7 +136,7 @@ class Keeper(Subscriber):
     def outdated(
         self, inodes: list[int], names: Sequence[tuple[int, bytes]], done: Callable[[], None]
     ) -> None:
-        """See ``Subscriber``. A look that came between ``note`` and this has seen the old rows."""
+        """See ``Subscriber``. Look again, because a look between ``note`` and this call has seen the old rows."""
         self.forgetting(inodes)
         done()
 
@@ -161,10 +166,13 @@ class Keeper(Subscriber):
             self.progress.notify()
             await trio.sleep(min(REST_MAX_S, max(GATHER_S, REST * (trio.current_time() - began_at))))
             while self.is_current and not self._wake.is_set() and trio.current_time() < self._tidy_at:
-                with trio.move_on_at(tick_within(IDLE_TICK_S)):  # the store does not tell of a loss
+                # Poll, because the store does not signal that it has found damaged bytes.
+                with trio.move_on_at(tick_within(IDLE_TICK_S)):
                     await self._wake.wait()
                 if self.pins.pins and seq != self._ledger.seq:
-                    break  # our own commits; a guest may read the oplog only from a recent seq
+                    # Look after our own commits, too, to keep the followed seq recent: a guest may read the oplog only
+                    # from a recent one.
+                    break
             if self.trouble:
                 await RETRY.pause()
 
@@ -180,7 +188,8 @@ class Keeper(Subscriber):
                     await self._store.clear()
                 self._has_awaited = False
             finally:
-                if self._has_news:  # a change outside the pins must not cost a sync of the disk
+                # Wake the fetcher only if there is news, because each of its rounds costs a sync of the disk.
+                if self._has_news:
                     self._has_news = False
                     self.wanted.set()
 
@@ -209,7 +218,8 @@ class Keeper(Subscriber):
             if not (self._ledger.rights.contact.is_away or any(self.awaited())):
                 await self._store.write(partial(Tables.drop_replaced, now_ns=time.time_ns()))
             self._tidy_at = trio.current_time() + TIDY_S
-        # A file that has just left one folder may be in another one that was looked at too early.
+        # If changes arrived during this look, free only the versions that were dropped before it. A file that has just
+        # left one folder may have moved to another one that was looked at too early.
         dropped = (
             earlier if self._changed or self._is_all_changed else await self._store.write(Tables.dropped)
         )
@@ -232,9 +242,8 @@ class Keeper(Subscriber):
         folders.update(
             changed, (node.row.parent for node in nodes if node is not None and node.row is not None)
         )
-        if any(
-            self._ledger.rows.node(ino) is None for ino in changed
-        ):  # forgotten: a listing above may lack a row
+        # A row was forgotten, so a listing above a pin may lack it.
+        if any(self._ledger.rows.node(ino) is None for ino in changed):
             folders.update(self._above)
         self._todo.update(each for each in folders if each in self._below or each in self._above)
 
@@ -271,7 +280,7 @@ class Keeper(Subscriber):
             level = {each for folder in level for each in self._below.get(folder, ())} - reached
         for folder in self._below.keys() - reached:
             del self._below[folder]
-            self._todo.add(folder)  # it may be above a pin still
+            self._todo.add(folder)  # the folder may still be above a pin
         self._todo = {each for each in self._todo if each in self._below or each in self._above}
 
     async def _look_at(self, folder: int) -> None:
@@ -297,7 +306,7 @@ class Keeper(Subscriber):
     async def _new_versions(
         self, folder: int, children: list[tuple[bytes, Inode]], known: dict[bytes, tuple[int, bytes]]
     ) -> list[tuple[Version, Extents]]:
-        """The files that differ from ``known``. All files are taken out of that."""
+        """The versions of the files that differ from ``known``. Removes each existing file from ``known``."""
         versions = []
         for name, child in children:
             if child.is_file:

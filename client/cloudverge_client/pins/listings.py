@@ -14,13 +14,13 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import PRESENT_END
 
 FOLDERS_MAX: Final = 2000
-LOOKED_AT_MAX: Final = 50_000  # rows of one rebuild
+LOOKED_AT_MAX: Final = 50_000  # the most rows of one rebuild that are checked
 EVERY_S: Final = 1.0
-REST: Final = 10  # times as long as the last round took
+REST: Final = 10  # pause this many times as long as the last round took
 
 
 class Listings(Subscriber):
-    """Nothing is loaded unless ``run`` or ``restore`` is called."""
+    """Notes the listed folders whose rows are forgotten. Only ``run`` and ``restore`` load them again."""
 
     def __init__(self, ledger: Ledger, loader: Loader, walker: Walker) -> None:
         self._ledger, self._loader, self._walker = ledger, loader, walker
@@ -44,7 +44,7 @@ class Listings(Subscriber):
             await self.restore()
 
     async def restore(self) -> None:
-        """List these folders now, as far as that is possible."""
+        """List the noted folders now, as far as that is possible."""
         if not self._loader.is_listed(ROOT_INODE):
             self._todo.add(ROOT_INODE)
         while self._todo and not self._ledger.rights.contact.is_away and self._ledger.unbuilt is None:
@@ -53,7 +53,7 @@ class Listings(Subscriber):
                 async for page in self._walker.pages(folder):
                     del page
             except Refused:
-                pass  # it was deleted
+                pass  # the folder was deleted
             except CloudVergeError:
                 self._todo.add(folder)
                 return

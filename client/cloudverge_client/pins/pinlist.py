@@ -24,16 +24,17 @@ _log = structlog.get_logger()
 class Pin(msgspec.Struct, frozen=True):
     """A ``path`` that the user chose, with the inode that it led to last, so that the pin can follow a rename.
 
-    ``folder`` and ``name`` are the last step of the path, or the first one that is missing. ``former`` is the path
-    before a rename. It gets its pin back if it exists again before ``former_until``, in Unix seconds; None: ever.
+    ``folder`` and ``name`` are the last step of the path, or the first step that is missing. ``former`` is the path
+    before a rename. That path gets its pin back if it exists again before ``former_until``, in Unix seconds, or at any
+    time if that is None.
     """
 
-    ino: int  # 0: none is known
+    ino: int  # 0 if no inode is known
     folder: int
-    name: str  # as in Python file names
+    name: str  # encoded as Python encodes file names
     is_dir: bool
     path: str = ""  # begins with a slash; earlier releases did not store it
-    links: int = 1  # of a file: with fewer, its name was deleted, not renamed
+    links: int = 1  # the file's number of hard links; if it has fewer now, its name was deleted, not renamed
     former: str = ""
     former_until: float | None = None
 
@@ -44,7 +45,7 @@ class Pin(msgspec.Struct, frozen=True):
 
 
 class PinList:
-    """``pins`` changes only through ``store``."""
+    """The pins, in memory and on the disk. Change ``pins`` only through ``store``."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / PINS
@@ -61,11 +62,11 @@ class PinList:
 
     @property
     def distinct(self) -> Collection[Pin]:
-        """One for each path, as users see them. After renames, several can differ only in ``former``."""
+        """One pin for each path, as users see them. After renames, several pins can differ only in ``former``."""
         return {pin.path or pin.place: pin for pin in self.pins}.values()
 
     def store(self, pins: tuple[Pin, ...]) -> None:
-        """Raises CloudVergeError, and then changes nothing."""
+        """Replace all pins. Raises CloudVergeError, and then changes nothing."""
         if len(pins) > PINS_MAX:
             raise NoRoom(
                 Code.NO_SPACE, f"a mount can have {PINS_MAX} pins: pin a folder instead of its files"
@@ -85,9 +86,10 @@ class PinList:
             return None
 
     def note_followed(self, seq: int) -> None:
-        """The pins have followed the oplog up to this seq.
+        """Record that the pins have followed the oplog up to this seq.
 
-        This follows most changes, so it must not cost a sync. ext4 also flushes a file that is truncated or replaced.
+        This is called after most changes, so it must not cost a sync. It overwrites the file in place, because ext4
+        flushes a file that is truncated or replaced.
         """
         if seq != self._noted:
             with suppress(OSError):

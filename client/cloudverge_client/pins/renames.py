@@ -1,4 +1,7 @@
-"""The renames since the last look at the pins. A pin needs them if a save has replaced its inode in the same time."""
+"""The renames since the last look at the pins (see ``keeper``).
+
+A pin needs them if a save has replaced its inode since that look, because the inode then does not lead to the file.
+"""
 
 from collections import deque
 from collections.abc import Iterable
@@ -25,12 +28,14 @@ class RecentRenames:
         self._catch_up, self._pins = catch_up, pins
         self._first_seq = seq if catch_up.first_seq is None else catch_up.first_seq
         self._since = self._next_since = min(self._first_seq, pins.followed_to() or self._first_seq)
-        self._own = deque[tuple[int, Operation]](maxlen=2 * CHANGES_MAX)  # each with the look before it
+        # This device's operations, each with the number of the look before it.
+        self._own = deque[tuple[int, Operation]](maxlen=2 * CHANGES_MAX)
         self._folders: dict[int, Inode | None] = {}
         self._next_folders: dict[int, Inode | None] = {}
         self._looks = 0
         self._must_repeat = False
-        self.missing: set[Pin] = set()  # since an earlier look: these must not cost a request each time
+        # Pins whose paths were already missing at an earlier look. They must not cost a request at each look.
+        self.missing: set[Pin] = set()
         self.has_gap = False  # the servers do not tell this device all that has happened
         for op in unsent if pins.pins else ():
             self.accepted(op)
@@ -47,16 +52,22 @@ class RecentRenames:
         self._next_folders = {}
 
     def has_changed(self, folder: int, row: Inode | None) -> bool:
-        """Whether the last look has not asked with this row of the folder."""
+        """Whether the row of a folder differs from the one with which the last look called this method."""
         self._next_folders.setdefault(folder, row)
         return self._folders.get(folder) != row
 
     def repeat_if_behind(self, seq: int) -> None:
-        """A file is not where the oplog has left it at this seq. If the rows are older, the next look tries again."""
+        """Call this if a file is not where the oplog left it at ``seq``.
+
+        If the rows are older, the next look tries again.
+        """
         self._must_repeat |= seq > self._next_since
 
     def end(self, missing: set[Pin]) -> None:
-        """The pins have followed all that happened before this look. The paths of these do not exist."""
+        """End a look: the pins have followed all that happened before it.
+
+        ``missing`` has those whose paths do not exist.
+        """
         while self._own and self._own[0][0] < self._looks:
             self._own.popleft()
         if not self._must_repeat:
@@ -64,7 +75,10 @@ class RecentRenames:
             self._pins.note_followed(self._since)
 
     async def replay(self, successors: Successors, *, to_end: bool) -> None:
-        """Give it the recent changes in their order. A long oplog delays all downloads, so its end is optional."""
+        """Give the recent changes to ``successors``, in their order.
+
+        Reading a long oplog delays all downloads. So without ``to_end``, it stops after CHANGES_MAX operations.
+        """
         committed: set[Operation] = set()
         seq, last = self._since, (self._next_since if to_end else self._since) + CHANGES_MAX
         try:

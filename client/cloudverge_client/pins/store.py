@@ -21,8 +21,10 @@ from cloudverge_protocol.extents import clip
 from cloudverge_protocol.inodes import Extents
 
 KEPT: Final = "kept"
-RESERVE_BYTES: Final = 2 << 30  # of the disk, for unsent changes and other programs; at most a tenth of it,
-RESERVE_MIN_BYTES: Final = 64 << 20  # but enough to save a document, and to delete from this database
+# The free space that pins leave for unsent changes and other programs, but at most a tenth of the disk.
+RESERVE_BYTES: Final = 2 << 30
+# The least such reserve: enough to save a document, and to delete from this database.
+RESERVE_MIN_BYTES: Final = 64 << 20
 
 T = TypeVar("T")
 _log = structlog.get_logger()
@@ -70,11 +72,11 @@ class KeptStore:
         return None if data is None else [data]
 
     async def read(self, work: Callable[[Tables], T]) -> T:
-        """The result of a call that changes nothing. Raises CloudVergeError."""
+        """Run ``work``, which must change nothing, and return its result. Raises CloudVergeError."""
         return await self._run(self._reading, work)
 
     async def write(self, work: Callable[[Tables], T]) -> T:
-        """The result of any call. Raises CloudVergeError."""
+        """Run ``work``, which may change the database, and return its result. Raises CloudVergeError."""
         return await self._run(self._writing, work)
 
     async def _run(self, turns: _Turns, work: Callable[[Tables], T]) -> T:

@@ -25,16 +25,17 @@ def is_backup(path: str, moved_to: str) -> bool:
 
 
 class Trail:
-    """Where the file can be that had this inode and place. ``original``: the place of which that is a backup.
+    """The places at which a pinned file can be now, after a series of renames and deletions.
 
-    In doubt there are several ``names``, because a needless pin does less harm than a missing one. They need not
-    exist. ``backups`` count only if no name does. Both map each place to the name from which the file came.
+    The file had the inode ``ino`` at ``place``. If that place is a backup's, ``original`` is the place of the file
+    itself. In doubt there are several ``names``, because a needless pin does less harm than a missing one. They need
+    not exist. ``backups`` count only if no name does. Both map each place to the name from which the file came.
     """
 
     def __init__(self, ino: int, place: Place, original: Place | None) -> None:
         self._ino, self._place, self._first = ino, place, original or place
-        self._began_at = 0  # the number of the operation that took the first name from the inode
-        self.seq = 0  # of the last committed operation at one of its places
+        self._began_at = 0  # the number of the operation that took the original name from the inode
+        self.seq = 0  # the seq of the last committed operation at one of these places
         self._reset()
 
     def _reset(self) -> None:
@@ -60,7 +61,8 @@ class Trail:
         target = op.new_parent, op.new_name
         if source in self.names or source in self.backups:
             name = self.backups.pop(source, source)
-            if op.new_name == op.name + b"~":  # an editor saves it, so it is no backup, whatever its name
+            # An editor is saving this file, so the file is no backup, even if its name looks like one.
+            if op.new_name == op.name + b"~":
                 self.names.setdefault(source, name)
                 name = source
             if target not in self.names and is_backup(os.fsdecode(name[1]), os.fsdecode(op.new_name)):
@@ -69,7 +71,8 @@ class Trail:
                 self.names.pop(source, None)
                 self.names.setdefault(target, target if target == self._first else name)
         elif target in self._vacated and target != self._first and created_at <= self._began_at:
-            self.names.pop(target, None)  # it was a temporary name, and an unrelated file uses it now
+            # The target was a temporary name of a save, and an unrelated file uses it now.
+            self.names.pop(target, None)
         self._vacated -= {source, target}
         return [source, target]
 
@@ -77,14 +80,15 @@ class Trail:
         self.backups.pop(place, None)
         if place not in self.names:
             return [place]
-        # A checkout creates this name again. A save by way of it has created the earlier one.
+        # Keep the deleted name, because a checkout creates it again. Add the earlier names, too: if this name was only
+        # a step of a save, the saved file is under an earlier one.
         earlier = [each for each in (self.names[place], self._first) if each not in self.names]
         self.names.update(dict.fromkeys(earlier, self._first))
         self._vacated.update((place, *earlier))
         return earlier
 
     def _meets_inode(self, op: Departure) -> bool:
-        """Whether the operation takes the first name from the pinned inode."""
+        """Whether the operation takes the original name from the pinned inode."""
         if isinstance(op, Rename) and (op.target, (op.new_parent, op.new_name)) == (self._ino, self._first):
             return True
         return (op.ino, (op.parent, op.name)) == (self._ino, self._first)
@@ -101,7 +105,7 @@ class Successors:
             self._watch(trail, (*trail.names, *trail.backups))
 
     def take(self, op: Operation, seq: int = 0) -> None:
-        """The next operation, with its seq if it is committed."""
+        """Pass on the next operation. ``seq`` is 0 if it is not committed."""
         self._count += 1
         if not isinstance(op, Departure):
             self._new_files[made(op)] = self._count

@@ -24,7 +24,7 @@ from cloudverge_protocol.ids import ChunkId
 from cloudverge_protocol.inodes import Extent, Extents
 
 PIECE_BYTES: Final = 64 * 1024
-WRITING_NS: Final = 120 * 10**9  # a file with such a young mtime may still grow
+WRITING_NS: Final = 120 * 10**9  # a file whose mtime is less than this ago may still grow
 WANTED, WHOLE, DROPPED, REPLACED = 0, 1, 2, 3
 
 _SCHEMA: Final = """
@@ -66,7 +66,7 @@ class Damaged(Exception):
 
 
 class Version(NamedTuple):
-    """``digest`` is of the size and the extents. ``id`` is 0 until it is stored."""
+    """One version of a pinned file. ``digest`` is the hash of its size and extents. ``id`` is 0 until it is stored."""
 
     id: int
     folder: int
@@ -78,7 +78,7 @@ class Version(NamedTuple):
 
 
 class Tables:
-    """One connection. Only one of them may write."""
+    """One connection to the database. Only one connection may write."""
 
     def __init__(self, path: Path) -> None:
         self._link = sqlite3.connect(path, check_same_thread=False)
@@ -206,7 +206,7 @@ class Tables:
         return tuple(Extent(offset, length, ChunkId(chunk), start) for offset, length, chunk, start in rows)
 
     def want(self, versions: Iterable[tuple[Version, Extents]]) -> None:
-        """These are the newest versions at their places."""
+        """Add these versions as the newest ones at their places."""
         with self._link:
             for version, extents in versions:
                 if (older := self._at(version.folder, version.name, WANTED)) is not None:
@@ -254,7 +254,7 @@ class Tables:
         return {folder: (count, size) for folder, count, size in self._run(query)}
 
     def missing_bytes(self) -> int:
-        """The bytes that the wanted versions lack. Shared ones count once for each."""
+        """The bytes that the wanted versions lack. Bytes that several versions share count once for each."""
         size = after = 0
         while page := self.wanted(after, 1000):
             size += sum(gap.length for each in page for gap in self.missing(each.id))
@@ -264,19 +264,19 @@ class Tables:
     # --- freeing -----------------------------------------------------------------------------------------
 
     def drop(self, folder: int, names: Iterable[bytes]) -> None:
-        """These places are not pinned any more, or do not exist."""
+        """Drop the versions at these names, which are not pinned any more, or do not exist."""
         with self._link:
             query = f"update version set state = {DROPPED} where folder = ? and name = ?"  # noqa: S608
             self._link.executemany(query, ((folder, name) for name in names))
 
     def drop_folders_but(self, kept: Collection[int]) -> None:
-        """The same for all places in other folders."""
+        """Drop the versions in all folders except ``kept``."""
         with self._link:
             gone = [row for row in self._run("select distinct folder from version") if row[0] not in kept]
             self._link.executemany(f"update version set state = {DROPPED} where folder = ?", gone)  # noqa: S608
 
     def drop_replaced(self, now_ns: int) -> None:
-        """The same for replaced versions whose file has stopped growing."""
+        """Drop the replaced versions whose file has stopped growing."""
         with self._link:
             self._run(_DROP_REPLACED, (now_ns - WRITING_NS, now_ns + WRITING_NS))
 
@@ -300,7 +300,10 @@ class Tables:
                 self._link.executemany("delete from piece where id = ?", self._unneeded(chunk))
 
     def shrink(self) -> bool:
-        """Return some free pages to the disk. Returns whether there were any. All at once would need a log as large."""
+        """Return some free pages to the file system. Returns whether there were any.
+
+        Returning all at once would need a write-ahead log as large as these pages.
+        """
         if not self._run("pragma freelist_count").fetchone()[0]:
             return False
         self._link.executescript("pragma incremental_vacuum(256)")
@@ -316,5 +319,5 @@ class Tables:
         ]
 
     def sync(self) -> None:
-        """Make all of it durable."""
+        """Make the whole database durable."""
         self._run("pragma wal_checkpoint(truncate)").fetchall()

@@ -25,27 +25,30 @@ DEPTH_MAX: Final = 4096
 
 
 def digest_of(row: Inode, extents: Extents) -> bytes:
-    """Equal for two states of files only if they have the same bytes."""
+    """A hash of the size and the extents. Two states of files have the same one only if they have the same bytes."""
     return hashlib.blake2b(encode((row.size, extents)), digest_size=16).digest()
 
 
 class Walker:
-    """All methods raise CloudVergeError if a row is missing and the servers are away."""
+    """Reads rows, and loads missing ones. Methods raise CloudVergeError if that fails because the servers are away."""
 
     def __init__(self, ledger: Ledger, runner: Runner, view: InodeView, loader: Loader) -> None:
         self._ledger, self._runner, self._view, self._loader = ledger, runner, view, loader
 
     def check_whole(self) -> None:
-        """Rows that lack changes of this mount must not be loaded from the servers."""
+        """Raise Unavailable while rows await a rebuild.
+
+        Loaded from the servers, they would lack this mount's changes.
+        """
         if self._ledger.unbuilt is not None:
             raise Unavailable(Code.UNAVAILABLE, "some files are not known until the servers answer")
 
     def is_incomplete(self, row: Inode) -> bool:
-        """Whether another device has the rest of this file."""
+        """Whether another device is still uploading this file."""
         return self._view.upload_of(row) is not None
 
     async def row_of(self, ino: int) -> Inode | None:
-        """None if the inode has no name."""
+        """The row of an inode, or None if the inode has no name."""
         try:
             row = await self._runner.retry(self._view.row, ino)
         except Refused:
@@ -77,7 +80,7 @@ class Walker:
             await trio.lowlevel.checkpoint()
 
     async def load_attributes(self, inos: list[int]) -> None:
-        """The kernel asks for access control lists before it opens a file."""
+        """Load the extended attributes, because the kernel asks for access control lists before it opens a file."""
         nodes = ((ino, self._ledger.rows.node(ino)) for ino in inos)
         if lacking := [ino for ino, node in nodes if node is not None and not node.known & XATTRS]:
             await self._loader.xattrs(lacking)
@@ -118,7 +121,7 @@ class Walker:
             yield ino
 
     def stored_state(self, ino: int) -> tuple[Inode, Extents]:
-        """A file without its dirty bytes. An attempt for ``Runner.retry``."""
+        """The row and the extents of a file, without its dirty bytes. An attempt for ``Runner.retry``."""
         local, row = self._ledger.local, self._view.row(ino)
         regions = sorted(local.regions(InodeId(ino)))
         extents = tuple(each for region in regions for each in local.extents(InodeId(ino), region))
