@@ -24,7 +24,7 @@ from cloudverge_client.api.blockingfiles import CompressedFile, binary_mode, wra
 from cloudverge_client.api.moves import Location, Move, move_all
 from cloudverge_client.api.opening import Options, check_options
 
-SPACES_MAX: Final = 256  # whose addresses are remembered
+SPACES_MAX: Final = 256  # the most spaces whose addresses are remembered
 # Options that fsspec, pandas and zarr give to any filesystem.
 IGNORED: Final = (
     "use_listings_cache",
@@ -53,7 +53,10 @@ def _unless_missing(look: Callable[[], T]) -> T | None:
 
 
 def _refuse_home(path: str) -> None:
-    """pyarrow replaces ~ by the home folder. Its first name could be that of another space, such as "home"."""
+    """Refuse a path that begins with ~ or with the user's home folder, by which pyarrow replaces ~.
+
+    The first name of that folder, such as "home", could be the name of another space.
+    """
     home = os.path.expanduser("~").rstrip("/")
     if path.lstrip("/").partition("/")[0] == "~" or (home and f"{path}/".startswith(f"{home}/")):
         raise OSError(
@@ -151,7 +154,8 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         except NotADirectoryError:
             return [self.info(path)]
         for name, found in children.items():
-            if found.is_symlink:  # one to a folder stays a link, so that no walk is endless
+            # A symlink to a folder stays a link, so that no walk is endless.
+            if found.is_symlink:
                 target = _unless_missing(partial(space.stat, f"{inside}/{name}"))
                 children[name] = target if target is not None and target.is_file else found
         return [_info(f"{path}/{name}", found) for name, found in children.items()]
@@ -230,7 +234,8 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
             self.makedirs(path2, exist_ok=True)
         elif space is other:
             self._in_folder(path2, partial(space.copy, source, target))
-        elif self._lstat(path2) == found:  # the space has two names; ``mv`` would remove the only file
+        elif self._lstat(path2) == found:
+            # Both paths lead to one file, through two names of its space. ``mv`` would then remove the only copy.
             raise OSError(errno.EINVAL, "a file cannot be copied onto itself", path1)
         else:
             with self.open(path1) as old, self.open(path2, "wb") as new:
@@ -258,7 +263,7 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
             space.rmdir(inside)
 
     def rm(self, path: str | list[str], recursive: bool = False, maxdepth: int | None = None) -> None:
-        """A name that exists is no pattern, whatever its characters."""
+        """Remove files or folders. A name that exists is never treated as a pattern, whatever its characters."""
         matches: set[str] = set()
         for each in self._strip_protocol(path if isinstance(path, list) else [path]):
             matches.update([each] if self._lstat(each) else self.expand_path(each, maxdepth=maxdepth))
@@ -303,7 +308,10 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
     def _pairs(
         self, path1: str | list[str], path2: str | list[str], recursive: bool, maxdepth: int | None
     ) -> list[tuple[str, str]]:
-        """Each name that moves, with its target. These are the rules of fsspec's ``copy``, but for literal names."""
+        """Each name that moves, with its target, by the rules of fsspec's ``copy``.
+
+        But a name that exists is no pattern.
+        """
         if isinstance(path1, list) and isinstance(path2, list):
             named = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))
             listed = {source for source, _ in named}
@@ -327,7 +335,7 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return list(zip(found, other_paths(found, path2, exists=keeps_name), strict=True)) if found else []
 
     def _matches(self, path: str, recursive: bool, maxdepth: int | None) -> list[str]:
-        """As ``expand_path``. A name that exists is no pattern, and no symlink is followed."""
+        """Like ``expand_path``, but a name that exists is no pattern, and no symlink is followed."""
         path = self._strip_protocol(path)
         if self._lstat(path):
             return self._tree(path, recursive, maxdepth)
@@ -343,6 +351,6 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return [path]
 
     def _is_folder(self, path: str) -> bool:
-        """Unlike ``isdir``, false for a symlink."""
+        """Like ``isdir``, but false for a symlink to a folder."""
         found = self._lstat(path)
         return found is not None and found.is_dir

@@ -48,7 +48,10 @@ class DiskTrouble:
 
 
 class LocalDisk:
-    """``segments``: the files of the spill and of the journal. ``other_fault``: that of another sync of them."""
+    """Syncs the files of the spill and of the journal, which ``segments`` lists.
+
+    ``other_fault`` returns the error if a sync of these files has failed elsewhere.
+    """
 
     def __init__(
         self, segments: Iterable[Segments], other_fault: Callable[[], CloudVergeError | None] = lambda: None
@@ -65,7 +68,7 @@ class LocalDisk:
 
     @property
     def trouble(self) -> str:
-        """For ``cv status``; empty if no sync has failed."""
+        """The message for ``cv status``; empty if no sync has failed."""
         if (fault := self._fault or self._other_fault()) is None:
             return ""
         return f"{fault.message}; fsync needs the servers until you unmount and mount again"
@@ -98,7 +101,10 @@ class LocalDisk:
             self._done = self._begun
 
     async def sync_only(self, files: Sequence[Path]) -> None:
-        """``sync`` for some segments, without a wait for the others. A failure shows in ``trouble``."""
+        """Like ``sync``, but only for these segments, without waiting for the others.
+
+        A failure shows in ``trouble``.
+        """
         todo = [path for path in files if path not in self._synced]
         try:
             await self._in_thread(_sync_all, todo, {path.parent for path in todo})
@@ -114,7 +120,7 @@ def disk_fault(error: OSError, what: str) -> CloudVergeError:
 
 
 def _sync_all(files: Iterable[Path], folders: Iterable[Path]) -> set[Path]:
-    """Returns the files that are gone. The mount deletes a file when all its changes are committed."""
+    """Sync files and folders. Returns the files that are gone: the mount deletes one when its changes are committed."""
     gone = set()
     for path in files:
         try:

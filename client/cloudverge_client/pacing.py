@@ -14,8 +14,8 @@ import trio
 
 FREE_S: Final = 0.005  # a loop that ends within this time never waits
 TURN_S: Final = 0.001
-IDLE_PASS_S: Final = 0.00025  # a pass of the event loop in which nothing else has run takes less
-WAIT_MAX_S: Final = 0.01  # for each turn, so that a busy server still finishes long requests
+IDLE_PASS_S: Final = 0.00025  # a shorter pass of the event loop means that no other task has run
+WAIT_MAX_S: Final = 0.01  # the longest wait for a turn, so that a busy server still finishes long requests
 SORTED_AT_ONCE: Final = 128
 
 T = TypeVar("T")
@@ -23,14 +23,14 @@ _QUEUE: Final = trio.lowlevel.RunVar[trio.StrictFIFOLock | None]("the queue of l
 
 
 class Pace:
-    """For one loop. ``rest_s``: the pause after each turn, for a loop that causes more work than it does itself."""
+    """Paces one loop. ``rest_s`` is a pause after each turn, for a loop that causes more work than it does itself."""
 
     def __init__(self, rest_s: float = 0.0) -> None:
         self._rest_s = rest_s
         self._until_s = time.monotonic() + FREE_S
 
     async def give_way(self) -> None:
-        """Call it in each round. It returns at once during a turn."""
+        """Call this in each round of the loop. If the turn is over, it waits for the next one."""
         if time.monotonic() < self._until_s:
             return
         if self._rest_s:
@@ -47,7 +47,7 @@ class Pace:
 
 
 class _Paced(AsyncIterator[T]):
-    """No generator, because trio warns of one that a loop leaves early."""
+    """The iterator of ``paced``. It is no generator, because trio warns of a generator that a loop leaves early."""
 
     def __init__(self, items: Iterable[T]) -> None:
         self._items, self._pace = iter(items), Pace()
@@ -65,7 +65,7 @@ def paced(items: Iterable[T]) -> AsyncIterator[T]:
 
 
 async def sorted_in_turns(items: Sequence[T], key: Callable[[T], Any], *, reverse: bool = False) -> list[T]:
-    """The result of ``sorted``."""
+    """Like ``sorted``, but gives way to other work meanwhile."""
     first = itemgetter(0)
     runs = [
         sorted(((key(item), item) for item in items[at : at + SORTED_AT_ONCE]), key=first, reverse=reverse)

@@ -9,7 +9,10 @@ from typing import Final
 
 @dataclass(slots=True)
 class Progress:
-    """``work``: what is being done, for people; empty: nothing that is counted. ``total``: 0 if it is not known."""
+    """The progress of one request.
+
+    ``work`` names the current phase for people, and is empty if nothing is counted. ``total`` is 0 if it is not known.
+    """
 
     work: str = ""
     done: int = 0

@@ -12,7 +12,7 @@ from typing import Final, Generic, TypeVar
 
 from cloudverge_host.caps import cap
 
-IN_MEMORY: Final = cap(2_000, tiny=2)  # entries
+IN_MEMORY: Final = cap(2_000, tiny=2)  # the most entries that stay in memory
 
 K = TypeVar("K", int, bytes)
 V = TypeVar("V")
@@ -20,7 +20,7 @@ _ABSENT: Final = object()
 
 
 class ScratchMap(MutableMapping[K, V]):
-    """It iterates in the order of its keys. A value that was changed in place must be stored again."""
+    """A map that iterates in the order of its keys. A value that was changed in place must be stored again."""
 
     def __init__(self, in_memory: int = IN_MEMORY) -> None:
         self._in_memory = self._move_at = in_memory

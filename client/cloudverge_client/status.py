@@ -11,7 +11,7 @@ _SAVED_IN: Final = "; they are saved in "
 
 
 class ProblemKind(StrEnum):
-    """Code decides by the kind of a problem, never by its text."""
+    """The kinds of problems. Code decides by the kind of a problem, never by its text."""
 
     OFFLINE = "offline"
     SIGN_IN = "sign-in"  # offline until cv login
@@ -20,19 +20,19 @@ class ProblemKind(StrEnum):
     FAILURE = "failure"  # the mount accepts no more changes
     NOT_SENT = "not-sent"  # changes are in the recovery folder
     UNREADABLE = "unreadable"
-    SHARE_ENDED = "share-ended"  # its item is back from the trash without it
+    SHARE_ENDED = "share-ended"  # a shared item is back from the trash, but its share is not
     OTHER = "other"
 
 
 class Problem(NamedTuple):
-    """``text`` is a sentence for the user."""
+    """One problem of a mount. ``text`` is a sentence for the user."""
 
     kind: ProblemKind
     text: str
 
 
 def problems(kind: ProblemKind, *texts: str) -> list[Problem]:
-    """An empty text is no problem."""
+    """A problem of this kind for each text that is not empty."""
     return [Problem(kind, text) for text in texts if text]
 
 
@@ -42,25 +42,31 @@ def saved_in(text: str, place: object, advice: str) -> str:
 
 
 def place_of_saved(entry: str) -> str:
-    """The part of such an entry that stays the same in the next mount."""
+    """The part of an entry of ``not_sent`` that stays the same in the next mount."""
     return entry.rpartition(_SAVED_IN)[2]
 
 
 class PinStatus(TypedDict):
-    """``is_downloaded``: as of the last look at the pins, which a busy mount repeats all the time."""
+    """The state of a mount's pins.
+
+    ``is_downloaded`` is as of the last check of the pins, which a busy mount repeats.
+    """
 
     pins: int
-    deleted: int  # those among them whose path does not exist
+    deleted: int  # the pins whose path does not exist
     bytes: int
     files_to_fetch: int
     bytes_to_fetch: int
     is_downloaded: bool
     is_complete: bool
-    upload_progress: int  # changes while other devices upload pinned files; 0: none does
+    upload_progress: int  # a number that changes while other devices upload pinned files; 0 if none does
 
 
 class MountStatus(TypedDict, total=False):
-    """Each part of a mount supplies some keys. ``degraded_kinds`` has the kind of each text in ``degraded``."""
+    """The status of a mount.
+
+    Each part supplies some keys. ``degraded_kinds`` has the kind of each text in ``degraded``.
+    """
 
     mountpoint: str
     pid: int
@@ -92,7 +98,7 @@ class MountStatus(TypedDict, total=False):
     shares: list[dict[str, Any]]
     shares_note: str
     share_statuses: list["MountStatus"]
-    # From the metaserver. ``unknown``: why the mount cannot tell whether files can be read.
+    # These keys come from the metaserver. ``unknown`` says why the mount cannot tell whether files can be read.
     unknown: str
     servers: list[dict[str, Any]]
     has_unreadable_files: bool
@@ -100,7 +106,8 @@ class MountStatus(TypedDict, total=False):
     backup: dict[str, Any]
     problems: list[str]
     notices: list[str]
-    # From the command. ``is_silent``: the mount does not answer. ``share_of``: the mountpoint above a share.
+    # The command adds these keys. ``is_silent`` means that the mount does not answer. For the mount of a share,
+    # ``share_of`` is the mountpoint above it.
     is_silent: bool
     share_of: str
 

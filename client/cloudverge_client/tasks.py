@@ -15,16 +15,18 @@ _log = structlog.get_logger()
 
 
 class OnFailure(Enum):
-    """A task may restart only if it keeps no state between its rounds that an error could leave half changed."""
+    """What an error in a task leads to.
+
+    A task may restart only if it keeps no state between its rounds that an error could leave half changed.
+    """
 
     RESTART = auto()
-    STOP_CHANGES = (
-        auto()
-    )  # ``OpenSpace.keep`` makes the mount read-only. The next one continues from the journal
+    # ``OpenSpace.keep`` makes the mount read-only. The next mount continues from the journal.
+    STOP_CHANGES = auto()
 
 
 class Task(Enum):
-    """Each has a label for messages, and a rule."""
+    """The background tasks. Each has a label for messages, and a rule for its failure."""
 
     SESSION = "session", OnFailure.STOP_CHANGES
     CONTENT = "content", OnFailure.STOP_CHANGES

@@ -14,12 +14,14 @@ from cloudverge_protocol.errors import CloudVergeError, Unavailable
 
 T = TypeVar("T")
 DOUBLINGS_MAX: Final = 30
-IDLE_TICK_S: Final = 3.0  # less than a third of the usual lease, so the renewals share it
+# Idle tasks wake at multiples of this. It is less than a third of the usual lease, so the session's renewals can use
+# the same wake-ups.
+IDLE_TICK_S: Final = 3.0
 IDLE_AFTER_S: Final = 20.0
 
 
 def is_unavailable(error: CloudVergeError) -> bool:
-    """The errors that are usually worth another attempt."""
+    """Whether the error is usually worth a retry."""
     return isinstance(error, Unavailable)
 
 
@@ -37,7 +39,7 @@ class RetryPolicy:
     retries: Callable[[CloudVergeError], bool] = is_unavailable
 
     def within(self, seconds: float) -> Self:
-        """The same with another deadline."""
+        """A copy of this policy with another ``within_s``."""
         return replace(self, within_s=seconds)
 
     def pause_s(self, failures: int = 1) -> float:
@@ -46,7 +48,7 @@ class RetryPolicy:
         return max(self.first_s, min(self.longest_s, doubled_s))
 
     async def pause(self, failures: int = 1, *, at_least_s: float = 0.0) -> None:
-        """For loops that do more between their attempts than ``call`` does."""
+        """Sleep before a retry. For loops that do more between their attempts than ``call`` does."""
         await trio.sleep(max(at_least_s, self.pause_s(failures)))
 
     async def call(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
@@ -69,9 +71,9 @@ def tick_within(pause_s: float) -> float:
 
 
 class IdlePace:
-    """Slows a periodic task down to the idle ticks when it has had no work for a while.
+    """Slows a periodic task down to one round in IDLE_TICK_S when it has had no work for a while.
 
-    It never stops the task, so work that nobody has announced is only late.
+    It never stops the task, so work of which ``has_work`` does not know is only delayed.
     """
 
     def __init__(self) -> None:
@@ -121,7 +123,7 @@ class Signal:
         self._event: trio.Event | None = None
 
     def notify(self) -> None:
-        """Costs little if no task waits."""
+        """Wake all waiting tasks. It costs little if there are none."""
         if self._event is not None:
             self._event.set()
             self._event = None
@@ -133,7 +135,10 @@ class Signal:
         await self._event.wait()
 
     async def until(self, holds: Callable[[], object], within_s: float = math.inf) -> bool:
-        """Returns whether the condition holds. It does not suspend if it holds already."""
+        """Wait until the condition holds, for at most ``within_s``, and return whether it does.
+
+        It does not suspend if the condition holds already.
+        """
         with trio.move_on_after(within_s):
             while not holds():
                 await self.wait()
