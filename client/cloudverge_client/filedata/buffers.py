@@ -28,7 +28,7 @@ def after(buffers: Iterable[Buffer], count: int) -> Iterable[Buffer]:
 
 
 def joined(buffers: Sequence[Buffer]) -> list[Buffer]:
-    """The same bytes in fewer buffers: short neighbours are joined."""
+    """Join short neighbouring buffers, so that the bytes are sent in fewer buffers."""
     if len(buffers) < 2:
         return list(buffers)
     result: list[Buffer] = []
@@ -47,7 +47,7 @@ def joined(buffers: Sequence[Buffer]) -> list[Buffer]:
 
 
 def body_crcs(buffers: Sequence[Buffer], offset: int) -> list[int]:
-    """``piece_crcs`` of consecutive buffers at ``offset`` of a chunk."""
+    """Checksum consecutive buffers that begin at ``offset`` of a chunk: one CRC for each block that they touch."""
     crcs: list[int] = []
     crc, begun, left = 0, False, BLOCK_BYTES - offset % BLOCK_BYTES
     for buffer in buffers:

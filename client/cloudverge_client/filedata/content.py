@@ -1,7 +1,13 @@
-"""The contents of all files: implements ``FileData`` over the rooms ``upload`` and ``download``.
+"""The contents of all files: implements ``FileData`` over the packages ``upload`` and ``download``.
+
+A program's write must return at once, but its bytes take time to reach the chunkservers. Meanwhile they are *dirty*,
+and this mount has the only copy. All other bytes are *clean*, and come from a cache or a chunkserver.
+
+Example: Ann saves report.odt. ``write`` keeps the bytes in memory. At the close, ``save_locally`` copies them to the
+spill file. The uploader appends them to a chunk. When every replica has sent its receipt, a ``Write`` operation with
+their extents enters the journal, and the bytes are clean. A read at any time in between gets the dirty bytes.
 
 Guarantees:
-
 - A written byte is readable at once, and stays readable.
 - A byte is dirty until the journal contains a Write that names it. A Write names only bytes that every replica of their
   chunk has on its disk.
@@ -9,8 +15,8 @@ Guarantees:
 - Every returned clean byte has passed its checksum in this process.
 - All buffers are bounded. ``write``, ``upload`` and ``read`` return an error instead of waiting for ever.
 
-``cut``, ``drop``, ``save_locally`` and the processing of receipts do not suspend, so each is atomic. ``write``
-suspends only before it stores the bytes.
+``cut``, ``drop``, ``save_locally`` and the processing of receipts do not suspend, so each is atomic. ``write`` suspends
+only before it stores the bytes.
 """
 
 import itertools
@@ -61,8 +67,9 @@ from cloudverge_protocol.messages import Hello
 
 log = structlog.get_logger(__name__)
 
-SHOWN_S = 25.0  # the remaining life of a ticket in HELLO
-REUSE_INDEX = "reuse.sqlite3"  # beside the disk cache, so that it is removed with it
+SHOWN_S = 25.0  # the ticket in a HELLO to a chunkserver must be valid for at least this much longer
+# This file lies in the folder of the disk cache, so that both are removed together.
+REUSE_INDEX = "reuse.sqlite3"
 
 
 class Content:
@@ -85,10 +92,11 @@ class Content:
         reuses: Callable[[], bool] = lambda: False,
     ) -> None:
         self._sink, self._kept, self._cluster = sink, kept, cluster
-        self.waiting_reads = 0  # of programs, for bytes that are not pinned
+        self.waiting_reads = 0  # the number of reads by programs that wait for the caches or the servers
         self._rights = rights
         self._budgets = budgets or Budgets()
-        self.is_recovering = True  # until ``run``: nothing is added to the journal
+        # True until ``run`` starts; the journal is being replayed, so nothing is added to it.
+        self.is_recovering = True
         self.stopped = ""  # the reason why no more bytes are accepted
         self._files: dict[InodeId, DirtyFile] = {}
         self._budget = Budget(self._budgets.dirty_bytes)
@@ -102,7 +110,7 @@ class Content:
         self._upload_pace, self._download_pace = Pace(), Pace()
         self._clients = ChunkClients(self._hello, tls=tls)
         self._troubles = Troubles(meta, rights)
-        # set while bytes of closed files are only in memory
+        # Has a reason while bytes of closed files are only in memory, because the spill file could not be written.
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
         self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
         self._offer_parts()
@@ -159,11 +167,12 @@ class Content:
         return Reader(self._sink, sources, access, self._cache, self._disk)
 
     async def run(self, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """The background work, until cancelled. Bytes that are dirty then stay in the spill file, or are lost."""
+        """Do the background work until cancelled. Bytes that are still dirty then survive only if they are spilled."""
         async with trio.open_nursery() as nursery:
             self._clients.nursery = self._troubles.nursery = nursery
             self.is_recovering = False
-            for file in list(self._files.values()):  # restored ones; later writes have made some clean
+            # These files were restored from the spill file. Some have no dirty bytes left after the replay.
+            for file in list(self._files.values()):
                 if file.size:
                     self._uploader.closed(file)
                 else:
@@ -175,7 +184,7 @@ class Content:
             task_status.started()
 
     def server_addresses(self) -> list[tuple[str, int]]:
-        """Of the chunkservers that this mount has used."""
+        """The addresses of the chunkservers that this mount has used."""
         return self._clients.addresses()
 
     def limit_memory(self, dirty_bytes: int, cache_bytes: int) -> None:
@@ -185,7 +194,7 @@ class Content:
         self._budget.wake_all()
 
     async def _hello(self, server: ServerId, chunk: ChunkId | None) -> Hello:
-        """Chunkservers get a ticket that their requests contain anyway, never the user's identity."""
+        """Make the HELLO for a chunkserver. It shows a chunk ticket, so the server never sees the identity ticket."""
         if chunk is None:
             ticket = await self._tickets.read(server, left_s=SHOWN_S)
         else:
@@ -269,7 +278,7 @@ class Content:
         """Current problems for ``cv status``, except for bad replicas, which are in ``damage``."""
         found = problems(ProblemKind.OTHER, *self._troubles.notes)
         found += problems(ProblemKind.LOCAL_DISK, self._spill_trouble.reason)
-        # Without servers, those of uploads all have the same cause.
+        # While the servers are away, uploads fail for that reason alone, so their problems are left out.
         return found if self._rights.contact.is_away else found + self._uploader.troubles
 
     # --- writing ----------------------------------------------------------------------------------------
@@ -277,9 +286,9 @@ class Content:
     async def write(
         self, ino: InodeId, offset: int, data: bytes, check: Callable[[], None] | None = None
     ) -> None:
-        """Write ``data`` (kept, not copied) at ``offset``. Raises NoRoom or Unavailable if there is no room.
+        """Write ``data`` (kept, not copied) at ``offset``. Raises NoRoom or Unavailable if the bytes do not fit.
 
-        If it had to wait for room, it calls ``check`` before it stores the bytes. ``check`` may raise.
+        If it had to wait for free space, it calls ``check`` before it stores the bytes. ``check`` may raise.
 
         While the servers have no space for earlier bytes, no new bytes are accepted. The spill could store them, but a
         program that writes without fsync would get the error too late. If the servers are freeing space, it waits.
@@ -307,7 +316,9 @@ class Content:
         file.write(offset, data, self._seq)
         self._budget.charge(file.weight - before)
         self._uploader.wrote(file)
-        if self._troubles.failed_reads:  # the kernel may serve all later reads from its cache
+        # Overwriting an unreadable range clears its error. A later read may never reach us to clear it, because the
+        # kernel serves it from its cache.
+        if self._troubles.failed_reads:
             self._troubles.read_succeeded(ino, offset, length)
 
     def _new_file(self, ino: InodeId) -> DirtyFile:
@@ -327,18 +338,21 @@ class Content:
         before = file.weight
         replayable = file.forget(start, end)
         self._budget.charge(file.weight - before)
-        if self.is_recovering:  # the journal contains this already
+        if self.is_recovering:  # the cut is being replayed, so the journal has it already
             return
         try:
             if replayable:
                 self._keeper.forgot(file, start, end)
-        finally:  # also if the journal is full
+        finally:  # the uploader must learn of the cut even if the journal is full
             self._uploader.forgot(file)
 
     # --- spill ------------------------------------------------------------------------------------------
 
     def give_way(self, count: int) -> int:
-        """The disk cache frees space for the spill or the journal, if they are on one disk."""
+        """Shrink the disk cache by ``count`` bytes for the spill or the journal. Returns the freed bytes.
+
+        Nothing is freed if the cache is on another disk.
+        """
         try:
             is_shared = len({folder.stat().st_dev for folder in self._folders}) == 1
         except OSError:
@@ -371,7 +385,10 @@ class Content:
             self._keeper.keep(file)
 
     def is_spilled(self, ino: InodeId) -> bool:
-        """Whether a kill would lose no byte of ``ino``. It would if ``save_locally`` found the cache disk full."""
+        """Whether all dirty bytes of ``ino`` are in the spill file, so that a kill would lose none.
+
+        This can be false after ``save_locally``, if the cache disk was full.
+        """
         file = self._files.get(ino)
         return file is None or not file.unspilled
 
@@ -405,7 +422,7 @@ class Content:
             self._uploader.prefer(file, Priority.SAVE)
 
     async def upload_all(self) -> None:
-        """``upload`` for every file."""
+        """Wait until the journal names all current bytes of all files."""
         seq, files = self._seq, list(self._files.values())
         if files:
             self._uploader.press()
@@ -429,11 +446,14 @@ class Content:
     # --- reading ----------------------------------------------------------------------------------------
 
     async def read(self, ino: InodeId, offset: int, length: int) -> bytes:
-        """The bytes [offset, offset + length): dirty over clean over zeroes. The caller limits them to the size."""
+        """Read [offset, offset + length). Dirty bytes take precedence over clean ones, and holes read as zeroes.
+
+        The caller must limit the range to the size of the file.
+        """
         return b"".join(await self.views(ino, offset, length))
 
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]:
-        """The same in pieces that can be parts of caches. The caller must use them at once, and not change them."""
+        """Like ``read``, but returns views into the caches. The caller must use them at once, and not change them."""
         if length <= 0:
             return []
         file = self._files.get(ino)
@@ -466,11 +486,11 @@ class Content:
             self.waiting_reads -= 1
 
     async def fetch(self, ino: InodeId, offset: int, length: int) -> bytes:
-        """Clean bytes for a pin, from a cache or the servers. A failure is not one of a program."""
+        """Fetch clean bytes for a pin, from a cache or the servers. A failure is not listed in ``unreadable``."""
         return b"".join(await self._reader.views(ino, offset, length))
 
     async def read_extent(self, ino: InodeId, extent: Extent) -> bytes:
-        """The bytes of one extent of this file. This needs no rows, so it also works behind the closed gate."""
+        """Read one extent of this file. This needs no metadata, so it also works while the local rows are rebuilt."""
         return b"".join(await self._reader.views_of(ino, extent))
 
     def cached_bytes(self, extents: Extents) -> int:
@@ -478,9 +498,10 @@ class Content:
         return sum(self._disk.count(e.chunk, e.chunk_offset, e.chunk_offset + e.length) for e in extents)
 
     async def evict(self, extents: Extents, unsent: Iterable[Extent] = ()) -> int:
-        """Drop the cached bytes of these extents for good. Returns the freed disk space.
+        """Remove the bytes of these extents from both caches. Returns the freed disk space.
 
-        The bytes of ``unsent`` stay: if their Writes are never committed, salvage finds them only here.
+        The bytes of ``unsent`` stay. If their Writes are never committed, the disk cache is the only source from which
+        they can be copied to the recovery folder.
         """
         unwanted = unwanted_of(extents, unsent)
         try:

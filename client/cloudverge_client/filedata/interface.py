@@ -1,11 +1,12 @@
 """The interface between file contents and the rest of the mount: ``FileData``, ``Sink`` and the spill record.
 
-``FileData`` stores bytes and does not know names. The rooms ``operations`` and ``journal`` implement ``Sink``. All
-methods but ``file_extents`` are synchronous: they write to the journal and return. So the state of the contents and
+``FileData`` stores bytes and does not know names. The packages ``operations`` and ``journal`` implement ``Sink``. All
+its methods but ``file_extents`` are synchronous: they write to the journal and return. So the state of the contents and
 the journal never differ while another task runs.
 
-Recovery, in the order of the journal: each record -> ``content.restore``; each Write -> ``content.rewritten``; each
-local cut -> ``content.cut``; each inode that ended -> ``content.drop``; at last ``content.finish_restore``.
+After a crash, the journal is replayed in order. Each spill record goes to ``content.restore``, each Write to
+``content.rewritten``, each local truncation or hole to ``content.cut``, and each deleted inode to ``content.drop``.
+``content.finish_restore`` ends the replay.
 """
 
 from collections.abc import Callable, Iterable, Iterator, Sequence
@@ -20,7 +21,7 @@ from cloudverge_protocol.ids import FILE_BYTES_MAX, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Receipt
 
-MAX_EXTENTS = 2000  # of one enter_write
+MAX_EXTENTS = 2000  # the most extents in one call of ``Sink.enter_write``
 ALL_RECORDS = 1 << 62
 
 
@@ -61,7 +62,7 @@ def forgotten(ino: InodeId, start: int, end: int, number: int) -> Spilled:
 
 
 def covered(records: Iterable[Spilled]) -> list[Spilled]:
-    """Those records of one file whose bytes no replay restores, because later ones overwrite or forget them all."""
+    """Those records of one file whose bytes no replay restores, because later records cover their whole range."""
     later, found = Ranges(), []
     for record in sorted(records, key=lambda each: -each.number):
         if not record.forgets and not later.gaps(record.offset, record.end):
@@ -71,7 +72,7 @@ def covered(records: Iterable[Spilled]) -> list[Spilled]:
 
 
 class FileData(Protocol):
-    """The contents of files, as other rooms use them. ``content.Content`` and its parts implement it.
+    """The contents of files, as other packages use them. ``content.Content`` and its parts implement it.
 
     Only ``write``, ``views``, ``upload``, ``upload_all`` and ``discard`` suspend.
     """
@@ -90,22 +91,27 @@ class FileData(Protocol):
     def dirty_ranges(self, ino: InodeId, start: int, end: int) -> list[tuple[int, int]]: ...
     async def upload(self, ino: InodeId, *, may_give_up: bool = False) -> None: ...
     def extents_in_flight(self, ino: InodeId) -> Extents:
-        """The extents of the next Write, if one small append has all dirty bytes of the file. Otherwise none.
+        """The extents that the file's next Write will have, if one small append in progress has all its dirty bytes.
 
-        There are also none if the spill has no room for these bytes, which a withdrawn proposal would need.
+        An fsync uses them for a *proposal*: a commit that is sent before the receipts have arrived. The result is empty
+        in all other cases, and also if the spill could not take the bytes, because they must be spilled if the proposal
+        is withdrawn.
         """
 
     def committed(self, extents: Iterable[Extent]) -> None:
-        """The metaserver has committed Writes with these extents."""
+        """Note that the metaserver has committed Writes with these extents."""
 
     def must_upload(self, ino: InodeId, start: int, end: int) -> None:
-        """Store the dirty bytes of [start, end) anew, also if the servers have the same bytes."""
+        """Exclude the dirty bytes of [start, end) from reuse: upload them even if the servers have the same bytes."""
 
     def hurry(self, ino: InodeId) -> None:
         """Upload this file before others, without waiting for it."""
 
     def hurry_save(self, ino: InodeId) -> None:
-        """Like ``hurry``, but all such files together get half of each append of small files."""
+        """Like ``hurry``, for a file whose pending rename another device waits for.
+
+        All such files together get half of each append of small files.
+        """
 
     @property
     def progress(self) -> int:
@@ -113,7 +119,7 @@ class FileData(Protocol):
 
     @property
     def received_bytes(self) -> int:
-        """All bytes that chunkservers have sent."""
+        """The number of bytes that this mount has received from chunkservers."""
 
     async def upload_all(self) -> None: ...
     @property
@@ -138,13 +144,13 @@ class FileData(Protocol):
 
 
 class Kept(Protocol):
-    """The bytes of pinned files, which are asked for before any cache."""
+    """The local copies of pinned files. A read looks here before it looks in any cache."""
 
     @property
     def is_empty(self) -> bool: ...
 
     async def views(self, extents: Extents, offset: int, length: int) -> list[Buffer] | None:
-        """A range of a file with these extents, verified, with zeroes for holes. None unless all of it is here."""
+        """Read and verify a range of a file with these extents. Returns None unless the whole range is stored here."""
         ...
 
 
@@ -170,10 +176,10 @@ class Sink(Protocol):
         durable_below: int,
         spilled_through: int,
     ) -> None:
-        """Every replica has these bytes of ``ino`` on its disk: write a ``Write`` to the journal.
+        """Add a ``Write`` to the journal, for bytes of ``ino`` that every replica has on its disk.
 
-        ``extents`` contains at most MAX_EXTENTS ranges, without bytes that were overwritten, cut off or dropped
-        since. No byte below ``durable_below`` is dirty any more (FILE_BYTES_MAX: none at all). The size to commit is
+        ``extents`` contains at most MAX_EXTENTS ranges, without bytes that were overwritten, cut off or dropped since.
+        No byte below ``durable_below`` is dirty any more (FILE_BYTES_MAX: none at all). The size to commit is
         max(journaled size, min(local size, durable_below)). Extents beyond the journaled size come in ascending order
         and never reach past ``durable_below``.
 

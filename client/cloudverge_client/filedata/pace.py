@@ -9,11 +9,14 @@ from weakref import WeakValueDictionary
 
 import trio
 
-SLACK_S: Final = 0.05  # a task that wakes this late loses nothing of the rate
+SLACK_S: Final = 0.05  # a task may wake this late without making the transfer slower than the limit
 
 
 class Pace:
-    """``bytes_per_s`` is infinite without a limit. The streams take turns, and the tasks of each keep their order."""
+    """A rate limiter. Streams take turns, and the tasks of one stream keep their order.
+
+    ``bytes_per_s`` is infinite if there is no limit.
+    """
 
     def __init__(self) -> None:
         self.bytes_per_s = math.inf
@@ -31,7 +34,9 @@ class Pace:
         self.bytes_per_s = bytes_per_s or math.inf
 
     async def turn(self, count: int = 0, stream: int = 0) -> None:
-        """Wait until the time of earlier bytes has passed, then ``spend``. Without a limit, it does not suspend."""
+        """Wait until the rate allows the next request, and count its ``count`` bytes. Never suspends without
+        a limit.
+        """
         if self.is_limited:
             async with self._streams.setdefault(stream, trio.StrictFIFOLock()), self._turns:
                 if self.is_limited:
@@ -39,6 +44,6 @@ class Pace:
                 self.spend(count)
 
     def spend(self, count: int) -> None:
-        """These bytes are sent or requested now."""
+        """Count bytes that are sent or requested now. They delay the next ``turn``."""
         if self.is_limited:
             self._free_at = max(self._free_at, trio.current_time() - SLACK_S) + count / self.bytes_per_s

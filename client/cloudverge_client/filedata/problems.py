@@ -42,7 +42,7 @@ class Troubles:
         self._damage: deque[DamageSeen] = deque(maxlen=DAMAGE_NOTES)
         self._notes: dict[str, float] = {}  # text -> when last seen
         self.failed_reads: dict[InodeId, tuple[int, float, str]] = {}  # offset, time and reason
-        self.nursery: trio.Nursery  # for reports; set when the background work starts
+        self.nursery: trio.Nursery  # runs the reports to the metaserver; set when the background work starts
 
     @property
     def damage(self) -> deque[DamageSeen]:
@@ -66,7 +66,7 @@ class Troubles:
             del self._notes[next(iter(self._notes))]
 
     def read_failed(self, ino: InodeId, offset: int, error: CloudVergeError) -> None:
-        """A program could not read this file. That is no problem of the servers if it is deleted, or we are offline."""
+        """Note that a program could not read this file, unless the file was deleted or the mount is offline."""
         if not self._rights.contact.is_away and not isinstance(error, Refused):
             self.failed_reads[ino] = offset, time.time(), error.message
             if len(self.failed_reads) > DAMAGE_NOTES:

@@ -1,7 +1,12 @@
 """What a mount may fetch of a chunk, and how. Only this differs between the reads of members and of guests.
 
-A member may read every chunk of its space. A *guest*, a mount of one granted folder or of a reader, may read only the
-ranges of its tickets, because a block can also contain bytes of other files.
+A member may read every chunk of its space. A *guest*, here a mount of one granted folder or of a user with the role
+reader, may read only the ranges of its tickets, because a block can also contain bytes of other files.
+
+Example: Ann's report.odt and salary.ods share a block, and she has shared only the report with Bob. Her own mount
+fetches the whole block. Bob's mount gets a range ticket for the bytes of the report, and fetches only those.
+
+``readahead`` explains the patterns of reads. The pattern "needed" asks for no extra bytes.
 """
 
 from collections import OrderedDict
@@ -26,12 +31,14 @@ from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent
 
 AREA_BYTES: Final = 1024 * 1024
-EXACT_MISSES: Final = 8  # in one area; after them, the program will probably read the rest, too
+# After this many misses in one area, the program will probably read the rest of the area, too.
+EXACT_MISSES: Final = 8
 AREAS_MAX: Final = 8192
 MOVED_TRIES: Final = 5
 MOVED_RETRY: Final = RetryPolicy(0.3, 1.05)
 NEIGHBOURS_BYTES: Final = 1024 * 1024
-SLOW_BYTES_PER_S: Final = 4 * RANDOM_BYTES  # below it, a piece delays a read more than further requests do
+# Below this speed, fetching extra bytes delays a read more than further requests would.
+SLOW_BYTES_PER_S: Final = 4 * RANDOM_BYTES
 GUEST_PATIENCE_S: Final = 10.0
 MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
 
@@ -53,18 +60,18 @@ class Wanted(NamedTuple):
 
 
 class Access(Protocol):
-    """``is_confined``: bytes can be fetched only for a file that has them."""
+    """The rules for fetching. ``is_confined`` is true for guests, who can fetch only the bytes of their files."""
 
     is_confined: bool
 
     def rounded(self, start: int, end: int) -> tuple[int, int]:
-        """The range with the rest of its blocks, if that may be read."""
+        """Extend the range to whole blocks, if this mount may read them."""
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """What to fetch when a read misses ``wanted`` in memory: these bytes, and more if that pays."""
+        """Choose the range to fetch when ``wanted`` is not in memory: these bytes, and more if that pays."""
 
     async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
-        """Verified bytes of [start, end) from a server, at least those of ``wanted``."""
+        """Fetch and verify [start, end) from a server. The result contains at least the bytes of ``wanted``."""
 
     async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Call ``read`` again after errors that newer extents or tickets can end."""
@@ -76,10 +83,13 @@ class _Pieces:
     def __init__(self, sources: Sources, disk: DiskCache) -> None:
         self._sources = sources
         self._disk = disk
-        self._misses: OrderedDict[tuple[ChunkId, int], int] = OrderedDict()  # by area
+        # The number of misses in each area of a chunk.
+        self._misses: OrderedDict[tuple[ChunkId, int], int] = OrderedDict()
 
     def _piece_for(self, extent: Extent, at: int) -> int | None:
-        """Count the miss of a short read. Returns the size of the aligned piece to fetch; None: only its bytes."""
+        """Count the miss of a short read. Returns the size of the aligned piece to fetch, or None to fetch only the
+        requested bytes.
+        """
         speed = self._sources.speed
         if not speed.is_nearby or not self._disk.wants_parts or self._disk.has(extent.chunk, at):
             return RANDOM_BYTES
@@ -91,12 +101,13 @@ class _Pieces:
             return None
         if min(extent.length, speed.of_piece(AREA_BYTES)) < AREA_BYTES:
             return RANDOM_BYTES
-        del self._misses[area]  # or a file that is larger than the caches would cost an area for each read
+        # Count anew, or each read of a file that is larger than the caches would fetch a whole area.
+        del self._misses[area]
         return AREA_BYTES
 
 
 class MemberAccess(_Pieces):
-    """Whole blocks, except for sparse short reads from a server nearby."""
+    """Fetches whole blocks, except for scattered short reads from a nearby server."""
 
     is_confined = False
 
@@ -105,7 +116,10 @@ class MemberAccess(_Pieces):
         return start - start % BLOCK_BYTES, end + -end % BLOCK_BYTES
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """The start of a file gets no more: the trail brings its neighbours, and nobody may want its rest."""
+        """See ``Access``. A read at the start of a file gets at most the rest of its blocks.
+
+        ``Trails`` fetches the neighbouring small files, and the program may not want the rest of a large one.
+        """
         _, extent, start, end = wanted
         extent_end = extent.chunk_offset + extent.length
         if pattern == "random":
@@ -115,7 +129,7 @@ class MemberAccess(_Pieces):
             first = start - start % size
             start, end = max(first, extent.chunk_offset), max(end, min(first + size, extent_end))
         elif pattern in ("header", "start") and extent.length > FIRST_TRAIL and self._disk.wants_parts:
-            # The bytes before a file are those of another one.
+            # Do not round down beyond the start of the extent: the bytes before it belong to another file.
             return max(start - start % BLOCK_BYTES, extent.chunk_offset), end + -end % BLOCK_BYTES
         elif pattern == "stream":
             start -= start % BLOCK_BYTES
@@ -127,7 +141,7 @@ class MemberAccess(_Pieces):
         return await self._sources.read(wanted.extent.chunk, start, end, wanted.end, purpose)
 
     async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """``Sources`` itself waits for servers and renews tickets."""
+        """Retry only after MOVED, because ``Sources`` itself waits for servers and renews tickets."""
         for failures in range(1, MOVED_TRIES):
             try:
                 return await read(*arguments)
@@ -139,7 +153,7 @@ class MemberAccess(_Pieces):
 
 
 class GuestAccess(_Pieces):
-    """Exact ranges, each within one ticket."""
+    """Fetches exact ranges, each within one range ticket."""
 
     is_confined = True
 
@@ -157,11 +171,12 @@ class GuestAccess(_Pieces):
         return start, end
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """A short read also gets what its ticket covers of the piece around it, or of the small files around it."""
+        """See ``Access``. A short read also gets the bytes around it, as far as its ticket covers them."""
         _, extent, start, end = wanted
         if end - start >= LONG_READ or pattern == "needed" or self._disk.has(extent.chunk, start):
             return start, end
-        if self._contact.is_away:  # the read has little time then
+        # Fetch nothing extra, because reads have a short time limit while the servers are away.
+        if self._contact.is_away:
             return start, end
         most: int | None = None
         if not wanted.offset and extent.length <= FIRST_TRAIL:
@@ -177,21 +192,23 @@ class GuestAccess(_Pieces):
     async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
         """See ``Access``."""
         chunk, right = wanted.extent.chunk, await self._right(wanted)
+        # The ticket may be newer than the one that ``range_for`` saw, and cover another range.
         start, end = (
             max(start, right.start),
             min(end, right.end),
-        )  # it may be a newer one than in ``range_for``
+        )
         try:
             return await self._sources.read_exactly(chunk, start, end, purpose, right)
         except CloudVergeError:
-            if not self._contact.is_away:  # or there is no other ticket to get
-                self._ranges.forget(chunk, right.ticket)  # it or the places may be outdated
+            # While the metaserver is away, no new ticket could replace this one.
+            if not self._contact.is_away:
+                self._ranges.forget(chunk, right.ticket)  # the ticket or its list of replicas may be outdated
             raise
 
     async def _right(self, wanted: Wanted) -> Right:
         chunk = wanted.extent.chunk
         right = await self._ranges.right(wanted.ino, wanted.offset, chunk, wanted.start, wanted.end)
-        if right is None:  # our own Write may not be committed
+        if right is None:  # perhaps our own Write of these bytes is not committed yet
             raise ChunkFault(Code.MOVED, f"no right to these bytes of chunk {chunk} yet")
         return right
 

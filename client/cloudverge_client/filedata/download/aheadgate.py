@@ -1,7 +1,7 @@
-"""Lets only a short queue of read-ahead onto the line. The rest waits here, where a seek can still drop it.
+"""Limits how much read-ahead is requested at a time. The other fetches wait here, where a seek can still drop them.
 
-Bytes that were requested cannot be called back, and those of a new position would arrive behind them. So the queue is
-even shorter after a random read of any file, such as a player makes when it opens a video.
+A request cannot be taken back, so after a seek the bytes of the new position would arrive behind all requested ones.
+The limit is even lower after a random read of any file, such as a player makes when it opens a video.
 """
 
 import math
@@ -12,12 +12,14 @@ import trio
 
 from cloudverge_client.filedata.download.linespeed import LineSpeed
 
-STEP_BACK_S: Final = 1.0  # the kernel's own read-ahead at the old position gives way for this time
-SEEKING_S: Final = 60.0  # after a jump, further ones are expected for this time
+# If a seek drops a fetch that a read still waits for, the fetch is queued again after this time. Such a read is usually
+# the kernel's own read-ahead at the old position.
+STEP_BACK_S: Final = 1.0
+SEEKING_S: Final = 60.0  # after a seek, further seeks are expected for this time
 
 
 class Turn:
-    """The place of one fetch. ``is_awaited``: a read waits for its bytes."""
+    """The place of one fetch in the queue. ``is_awaited`` says that a read waits for its bytes."""
 
     __slots__ = ("decided", "is_admitted", "is_awaited", "length")
 
@@ -28,7 +30,10 @@ class Turn:
 
 
 class AheadGate:
-    """The fetches of each stream pass in order, and the streams take turns. The readers limit their number."""
+    """The queue of read-ahead. The fetches of each stream pass in order, and the streams take turns.
+
+    The queue has no limit of its own, because ``Reader`` bounds all read-ahead.
+    """
 
     def __init__(self, speed: LineSpeed) -> None:
         self._speed = speed
@@ -44,26 +49,27 @@ class AheadGate:
         return turn
 
     async def passed(self, turn: Turn) -> bool:
-        """Wait until the fetch may begin. False: it is not needed any more."""
+        """Wait until the fetch may begin. Returns False if a seek has made it unnecessary."""
         if not turn.decided.is_set():
             await turn.decided.wait()
         if not turn.is_admitted and turn.is_awaited:
             await trio.sleep(STEP_BACK_S)
             turn.decided = trio.Event()
-            self._waiting.setdefault(0, deque()).append(turn)  # no file has this number, so no seek drops it
+            # No file has the stream number 0, so no further seek drops the fetch.
+            self._waiting.setdefault(0, deque()).append(turn)
             self._admit()
             await turn.decided.wait()
         return turn.is_admitted
 
     def leave(self, turn: Turn) -> None:
-        """The fetch has ended."""
+        """Note that the fetch has ended, and admit the next ones."""
         turn.decided.set()
         if turn.is_admitted:
             self._admitted_bytes -= turn.length
             self._admit()
 
     def moved(self, stream: int) -> None:
-        """The stream continues elsewhere: drop its waiting fetches."""
+        """Drop the waiting fetches of a stream, because the program has sought to another position."""
         self._moved_at = trio.current_time()
         for turn in self._waiting.pop(stream, ()):
             turn.decided.set()

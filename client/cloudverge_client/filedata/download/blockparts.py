@@ -1,7 +1,7 @@
-"""The disk cache's index of bytes that begin inside a block. Pure.
+"""The disk cache's index of *parts*: cached ranges that begin inside a block. Pure.
 
-A grantee may read only its own files' bytes of a block, and evicting a file leaves the bytes of its neighbours.
-Short random reads fetch parts, too.
+Parts arise in three ways. A guest may read only its own files' bytes of a block. Evicting a file leaves the bytes of
+the other files in its blocks. And short random reads fetch less than a block.
 """
 
 from collections import OrderedDict
@@ -32,7 +32,7 @@ class BlockParts:
         return next((part for part in self.of(key) if part.low <= low < part.high), None)
 
     def add(self, key: int, part: Block) -> None:
-        """Add a part, in place of those that it contains."""
+        """Add a part, and drop the older parts that it contains."""
         self.drop(key, lambda old: part.low <= old.low and old.high <= part.high)
         self._parts.setdefault(key, []).append(part)
         self._count += 1

@@ -1,17 +1,18 @@
 """The disk cache of chunk bytes: records in append-only segment files of the cache folder.
 
 ``diskformat`` describes the records, ``segments`` the files and their eviction. The index is in RAM, block by block,
-and is rebuilt from the headers of the records at start.
+and is rebuilt from the headers of the records at start. ``growingblocks`` has the last, incomplete block of each chunk
+that this mount appends to.
 
-Bytes come from reads (``offer``) and from this mount's own appends (``appended``). The cache never slows them down:
-they wait in a ``WriteQueue``, and a thread writes them. ``depth`` is the offset of the bytes in a large file, or None
-for bytes of small files. A file is kept whole up to a quarter of the cache. While ``is_third_copy`` says that the
-servers use the same disk, appends of large files wait in ``uncommitted`` instead.
+Bytes come from reads (``offer``) and from this mount's own appends (``appended``). The cache never slows these down:
+the bytes wait in a ``WriteQueue``, and a thread writes them. ``depth`` is the offset of the bytes in a large file, or
+None for bytes of small files. A file is cached whole if it is at most a quarter of the cache. While ``is_third_copy``
+says that the servers use the same disk, appends of large files wait in ``uncommitted`` instead.
 
 A block that fails its checksum when it is read back is forgotten. A full or failing disk only switches the cache off.
 
-Small random reads use ``part``. The first one in a block reads and verifies the whole block, and stores a checksum of
-each of its pages in memory for the next ones.
+Small random reads use ``part``. The first one in a block reads and verifies the whole block, and keeps a checksum of
+each of its pages in memory. Later ones read and verify only their pages.
 """
 
 import contextlib
@@ -54,13 +55,14 @@ log = structlog.get_logger(__name__)
 
 READ_BLOCKS = 16  # at most, in one read of the disk
 PAGE_BYTES = 4096
-WANTED_PARTS = 40_000  # each costs as much memory, and time at the start, as a block or more
-GATHER_S = 0.02  # for one write to take several runs
+# A soft limit for parts of blocks, because each costs at least as much memory and start-up time as a whole block.
+WANTED_PARTS = 40_000
+GATHER_S = 0.02  # the writer waits this long, so that one write takes several queued ranges
 SAVE_EVERY_S = 1.0  # the shortest time between two writes of a growing block
 
 
 class DiskCache:
-    """Records in ``folder``, up to ``limit_bytes``. Only ``_write_all`` and ``rewrite`` write in a thread."""
+    """The cache in ``folder``, up to ``limit_bytes``. Only ``_write_all`` and ``rewrite`` write in a thread."""
 
     def __init__(
         self,
@@ -82,15 +84,15 @@ class DiskCache:
             folder, limit_bytes, self._evicted, is_tagged=is_tagged, must_keep=must_keep
         )
         self._growing = GrowingBlocks()
-        self._save_at = math.inf  # when the growing blocks are written as they are
+        self._save_at = math.inf  # when the growing blocks are next written, although they are not full
         self._is_scanned = trio.Event()
         self._wake = trio.Event()
         self._reads = FileReads()
         self._writing = trio.Lock()
-        self._new_limit: int | None = limit_bytes  # until ``run`` has applied it
+        self._new_limit: int | None = limit_bytes  # a limit that ``run`` has yet to apply
         self._has_ended = False
-        self.used_bytes = 0  # written and read
-        self.changed = Signal()  # its contents, or its limit
+        self.used_bytes = 0  # counts all bytes written and read, to tell whether the cache is idle
+        self.changed = Signal()  # notified when the contents or the limit have changed
 
     @property
     def _off(self) -> bool:
@@ -108,7 +110,9 @@ class DiskCache:
         return 0
 
     async def shrink(self, kept_bytes: int, is_allowed: Callable[[], bool]) -> None:
-        """Remove all but this much once, large files first. ``is_allowed`` is asked at that moment."""
+        """Shrink the cache to ``kept_bytes`` once, large files first, if ``is_allowed`` agrees just before
+        the removal.
+        """
         async with self._writing:
             if is_allowed():
                 with contextlib.suppress(OSError):
@@ -121,11 +125,11 @@ class DiskCache:
 
     @property
     def wants_parts(self) -> bool:
-        """False if it has so many parts of blocks that a reader with a choice should fetch whole ones."""
+        """Whether more parts of blocks are welcome. If not, a reader with a choice should fetch whole blocks."""
         return len(self._parts) < WANTED_PARTS
 
     async def scanned(self) -> None:
-        """Wait until the lookups know the files of earlier mounts."""
+        """Wait until the index includes the segment files that earlier mounts have left."""
         if not self._is_scanned.is_set():
             await self._is_scanned.wait()
 
@@ -200,7 +204,10 @@ class DiskCache:
         return None
 
     async def part(self, chunk: int, offset: int, end: int) -> memoryview | None:
-        """The verified bytes from ``offset`` to ``end``, or to the end of the block. None also if some may be gone."""
+        """Read and verify the bytes from ``offset`` to ``end``, or to the end of the block.
+
+        Returns None if the block is not cached, or if the chunkserver had freed some of its pages.
+        """
         key, low = key_of(chunk, offset), offset % BLOCK_BYTES
         block = self._index.get(key)
         if block is None or low >= block.length or block.unused:
@@ -224,7 +231,9 @@ class DiskCache:
         return None
 
     def pieces(self, chunk: int, start: int, end: int) -> Iterator[tuple[int, bytes]]:
-        """All verified bytes of a range that are here or in the queue, with their offsets. Waits for the disk."""
+        """Yield all verified bytes of a range that are on disk or queued, with their offsets. This blocks on
+        the disk.
+        """
         for first in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
             at = max(first, start)
             if data := max(self._copies(chunk, first), key=len, default=b"")[at - first : end - first]:
@@ -248,7 +257,7 @@ class DiskCache:
                     yield first + part.low, data
 
     def _copies(self, chunk: int, first: int) -> Iterator[bytes]:
-        """The block at ``first``, in each length that it had when it was offered."""
+        """Yield every copy of the block at ``first``, from memory and disk. The copies can differ in length."""
         if (grown := self._growing.get(chunk, first)) is not None:
             yield bytes(grown.data)
         for each in (*self.queue, *self.uncommitted):
@@ -280,11 +289,13 @@ class DiskCache:
         return blocks
 
     def offer(self, run: Run, depth: int | None = None) -> None:
-        """Verified bytes that may be kept; cheap, and refused whenever that is better."""
+        """Queue verified bytes for the cache. This is cheap, and the queue may refuse them."""
         self._enqueue(Stretch(run.chunk, run.start, len(run.data), [run.data], run.unused), depth)
 
     def appended(self, chunk: int, at: int, buffers: Iterable[Buffer], depth: int | None = None) -> None:
-        """This mount appended ``buffers`` at ``at``, and they are durable; to be told of in the chunk's order."""
+        """Cache durable bytes that this mount has appended at offset ``at``. Calls must follow the order of
+        the chunk.
+        """
         if self._off:
             return
         full = self._growing.add(chunk, at, buffers)
@@ -300,9 +311,10 @@ class DiskCache:
             self._wake.set()
 
     def reused(self, extent: Extent, buffers: Iterable[Buffer]) -> None:
-        """A written file names these stored bytes. Salvage and offline reads need them here, like appended ones.
+        """Cache the bytes of a written file that needed no upload, because the servers have them at ``extent``.
 
-        They never wait in ``uncommitted``, where the commit of another Write of the same range would drop them.
+        Offline reads and the copies for the recovery folder need them here, like appended bytes. They never wait in
+        ``uncommitted``, where the commit of another Write of the same range would drop them.
         """
         chunk, start = extent.chunk, extent.chunk_offset
         if not self._off and self.count(chunk, start, start + extent.length) < extent.length:
@@ -371,7 +383,9 @@ class DiskCache:
             self._enqueue(stretch)
 
     async def _write_queued(self) -> None:
-        """Write what waits now. A stream would never let this end if later bytes counted."""
+        """Write what is queued now. Later bytes are left for the next call, or a long download would never
+        let it end.
+        """
         left = len(self.queue)
         while left > 0 and self.queue:
             is_large, batch = self.queue.first()
@@ -409,7 +423,8 @@ class DiskCache:
         segment = self._segments[record.segment]
         segment.size = max(segment.size, record.position + record.length)
         for key, block in record.blocks():
-            segment.keys.append(key)  # also of a copy that is not used, because ``evict`` must find it
+            # List the key even if the index uses another copy, because ``evict`` must find every copy.
+            segment.keys.append(key)
             known = self._index.get(key)
             if block.low:
                 self._parts.add(key, block)
@@ -454,11 +469,11 @@ class DiskCache:
             for key in range(key_of(chunk, start), key_of(chunk, end - 1) + 1)
         }
         async with self._writing:
-            self._save_growing()  # for the neighbours in these blocks
+            self._save_growing()  # other files' bytes in these blocks must stay cached
             for chunk, ranges in unwanted.items():
                 if (grown := self._growing.of(chunk)) is not None and ranges.meets(grown.start, grown.end):
                     self._growing.forget(chunk)
-            with contextlib.suppress(OSError):  # ``run`` meets the same error
+            with contextlib.suppress(OSError):  # ``run`` meets any such error, too, and handles it
                 await self._write_queued()
             self.queue.forget_gaps(lambda gap: unwanted.get(gap.chunk, Ranges()).meets(gap.start, gap.end))
         freed, failure = 0, None
@@ -468,9 +483,9 @@ class DiskCache:
                     if number in self._segments and not keys.isdisjoint(self._segments[number].keys):
                         freed += await self._rewrite(number, unwanted)
             except FileNotFoundError:
-                pass  # a cleaner was faster
+                pass  # a program that cleans caches has deleted the file
             except OSError as error:
-                failure = error  # on a full disk, the other files may still make room
+                failure = error  # go on: on a full disk, rewriting the other files may still free space
         if failure is not None:
             raise disk_fault(failure, f"some cached bytes stay in {self._folder}") from failure
         return freed
@@ -494,9 +509,8 @@ class DiskCache:
         self._save_growing()
         with contextlib.suppress(OSError):
             self._write_queued_now()
-            for held in self.uncommitted.take_late(
-                math.inf, math.inf
-            ):  # one by one, because the queue is smaller
+            # Write these bytes one by one, because together they would overflow the queue.
+            for held in self.uncommitted.take_late(math.inf, math.inf):
                 self._enqueue(held.stretch, held.depth)
                 self._write_queued_now()
         self._has_ended = True

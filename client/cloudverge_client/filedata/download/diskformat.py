@@ -1,11 +1,11 @@
 """The files of the disk cache: records, one after the other.
 
-A record is a header (magic, chunk, offset, length, a CRC per block, the header's own CRC) and up to ``RECORD_BYTES``
-of verified bytes, whole blocks from a block's start. A file is read up to the first incomplete or invalid header,
-because the machine stopped while the rest was written.
+A record is a header (magic, chunk, offset, length, a CRC per block, the header's own CRC) and up to ``RECORD_BYTES`` of
+verified bytes, whole blocks from a block's start. A file is read up to the first incomplete or invalid header, because
+the machine stopped while the rest was written.
 
-If a chunkserver has freed some pages of these blocks, another header precedes it. In place of the CRCs, that one has a
-bit for each of these pages, because their zeroes are not the bytes that a file had there.
+If a chunkserver has freed some pages of these blocks, a second header precedes the normal one. In place of the CRCs, it
+has a bit for each freed page. These pages read as zeroes, which must not be taken for the contents of a file.
 
 A *part* begins inside a block, and ends in the same block. It has its own magic, at which older versions stop reading.
 """
@@ -31,13 +31,13 @@ HEADER_BYTES: Final = _HEADER.size + _CRC.size
 
 
 class Block(NamedTuple):
-    """Where the bytes of one block (the last of a chunk may be short) lie."""
+    """The position of one cached block, or of a part of a block, in a segment file."""
 
     segment: int
     position: int
     length: int
     crc: int
-    unused: int = 0  # a bit for each page with bytes that no file used any more
+    unused: int = 0  # a bit for each page that the chunkserver had freed
     low: int = 0  # the offset of a part in its block
 
     @property
@@ -46,14 +46,14 @@ class Block(NamedTuple):
         return self.low + self.length
 
     def unused_from(self, start: int) -> Iterator[tuple[int, int]]:
-        """The ranges of these pages, if the block is at ``start`` of its chunk."""
+        """The ranges of the freed pages in the chunk, if the block begins at ``start`` of the chunk."""
         for page in range(BLOCK_PAGES if self.unused else 0):
             if self.unused >> page & 1:
                 yield start + page * PAGE_BYTES, start + (page + 1) * PAGE_BYTES
 
 
 class Record(NamedTuple):
-    """``length`` bytes from ``start`` of ``chunk`` at ``position`` of ``segment``, with the CRC of each block."""
+    """One record: ``length`` bytes from ``start`` of ``chunk``, stored at ``position`` of the file ``segment``."""
 
     segment: int
     position: int
@@ -61,10 +61,10 @@ class Record(NamedTuple):
     start: int
     length: int
     crcs: tuple[int, ...]
-    unused: tuple[int, ...] = ()  # as in ``Block``, or empty
+    unused: tuple[int, ...] = ()  # ``Block.unused`` of each block; empty if no page was freed
 
     def blocks(self) -> Iterator[tuple[int, Block]]:
-        """Its blocks by key."""
+        """The blocks of this record, each with its key in the index."""
         first, low = key_of(self.chunk, self.start), self.start % BLOCK_BYTES
         for index, crc in enumerate(self.crcs):
             at = index * BLOCK_BYTES
@@ -74,7 +74,7 @@ class Record(NamedTuple):
 
 
 def unused_pages(ranges: Iterable[tuple[int, int]], start: int, length: int) -> tuple[int, ...]:
-    """The field ``unused`` of a record with [start, start + length), if no file uses these ranges of the chunk."""
+    """Compute ``Record.unused`` for [start, start + length) from the ``ranges`` of the chunk that were freed."""
     masks = [0] * -(-length // BLOCK_BYTES)
     for first, end in ranges:
         for at in range(max(first - first % PAGE_BYTES, start), min(end, start + length), PAGE_BYTES):
@@ -84,7 +84,7 @@ def unused_pages(ranges: Iterable[tuple[int, int]], start: int, length: int) -> 
 
 
 def header_of(record: Record) -> bytes:
-    """The header, or the two, to stand before the record's bytes."""
+    """The bytes that precede the record's data: its header, and before that the header of freed pages, if any."""
     unused = _header(UNUSED_MAGIC, record, record.unused) if record.unused else b""
     return unused + _header(PART_MAGIC if record.start % BLOCK_BYTES else MAGIC, record, record.crcs)
 

@@ -1,4 +1,7 @@
-"""Writes a file of the disk cache again without some bytes. Otherwise the next start would find them again."""
+"""Removes bytes from the disk cache by rewriting their segment file.
+
+Dropping them only from the index would not do, because the next start rebuilds the index from the files.
+"""
 
 import os
 from collections.abc import Iterable, Iterator, Mapping
@@ -11,9 +14,9 @@ from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.inodes import Extent
 
-SCRATCH: Final = "evicting"  # one name, so that kills leave at most one such file
+SCRATCH: Final = "evicting"  # always the same name, so that crashes leave at most one scratch file
 
-Unwanted = Mapping[int, Ranges]  # by chunk
+Unwanted = Mapping[int, Ranges]  # the ranges to remove, by chunk
 
 
 def unwanted_of(extents: Iterable[Extent], spared: Iterable[Extent]) -> Unwanted:
@@ -32,9 +35,10 @@ def unwanted_of(extents: Iterable[Extent], spared: Iterable[Extent]) -> Unwanted
 
 
 def rewrite(path: Path, segment: int, unwanted: Unwanted) -> list[Record] | None:
-    """Write the other bytes of a file to ``SCRATCH`` beside it. Returns their records; None if all would stay.
+    """Copy a segment file to ``SCRATCH`` beside it, without the ``unwanted`` bytes.
 
-    It waits for the disk, and raises OSError. If no record is left, it needs no free space.
+    Returns the new records, or None if the file has no unwanted bytes. It blocks on the disk, and raises OSError. If no
+    record is left, it needs no free space.
     """
     old = list(records_in(path, segment))
     if not any(_meets(record, unwanted) for record in old):
@@ -65,7 +69,7 @@ def _remains(record: Record, source: BinaryIO, unwanted: Unwanted) -> Iterator[t
         gaps = unwanted[record.chunk].gaps(first, first + block.length)
         data = os.pread(source.fileno(), block.length, block.position) if gaps else b""
         if crc32c(data) != block.crc:
-            continue  # a new checksum would hide the damage
+            continue  # drop a damaged block, because new checksums for its parts would hide the damage
         for start, end in (each for gap in gaps for each in unused.gaps(*gap)):
             part = data[start - first : end - first]
             yield Record(record.segment, HEADER_BYTES, record.chunk, start, len(part), (crc32c(part),)), part

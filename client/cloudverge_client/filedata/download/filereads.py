@@ -10,20 +10,20 @@ from cloudverge_protocol.checksum import Buffer
 
 
 class FileReads:
-    """For the files of one file system."""
+    """A reader for the files of one file system. It remembers whether that file system can read without blocking."""
 
     def __init__(self) -> None:
         self._can_tell = True  # whether the file system supports RWF_NOWAIT
-        self._has_nowait = hasattr(os, "RWF_NOWAIT")  # not in a Python that was built for an old C library
+        # The flag is missing in a Python that was built for an old C library.
+        self._has_nowait = hasattr(os, "RWF_NOWAIT")
 
     async def read(self, fd: int, position: int, length: int) -> memoryview:
         """The bytes at ``position``, and fewer at the end of the file. Raises OSError."""
         data = self._read_at_hand(fd, position, length)
         if data is not None:
             return memoryview(data)
-        buffer = buffer_of(
-            length
-        )  # a thread would allocate in another arena, which keeps free memory of its own
+        # Allocate here: the thread would use another malloc arena, which keeps freed memory for itself.
+        buffer = buffer_of(length)
         return buffer[: await trio.to_thread.run_sync(os.preadv, fd, [buffer], position)]
 
     def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:

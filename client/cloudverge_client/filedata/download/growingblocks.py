@@ -18,9 +18,10 @@ CHUNKS_MAX: Final = 16  # a mount appends to two or three at a time
 
 
 class Stretch(NamedTuple):
-    """Verified bytes of ``chunk`` from ``start`` on, which is the start of a block unless they are a part.
+    """Verified bytes of ``chunk`` from ``start`` on, on their way to the disk cache.
 
-    ``unused``: ranges of the chunk that have zeroes here, because no file used them any more.
+    ``start`` is the start of a block, unless the bytes are only a part of one block (see ``blockparts``). ``unused``
+    has the ranges that the chunkserver has freed, and that are zeroes here.
     """
 
     chunk: int
@@ -40,7 +41,7 @@ class GrowingBlocks:
     def add(self, chunk: int, at: int, buffers: Iterable[Buffer]) -> Stretch | None:
         """Add ``buffers`` at offset ``at`` of ``chunk``. Returns the blocks that are full now."""
         known = self._runs.pop(chunk, None)
-        start = at  # inside a block, if its start was dropped
+        start = at  # lies inside a block if the earlier bytes of that block were dropped
         if known is not None and known.end == at:
             start, buffers = known.start, [known.data, *buffers]
         buffers = list(buffers)

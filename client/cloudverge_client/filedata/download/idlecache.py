@@ -1,6 +1,7 @@
 """Shrinks the disk cache of an idle mount whose servers store the same bytes on the same disk.
 
-A lower limit would not do: if a Write is never committed, only the cache has its bytes.
+The cache cannot simply have a lower limit. It must keep uploaded bytes until their Write is committed, because they are
+copied from the cache to the recovery folder if the commit never happens.
 """
 
 from collections.abc import Callable
@@ -11,13 +12,16 @@ from cloudverge_client.waiting import RetryPolicy
 
 KEPT_BYTES: Final = 32 << 20
 LOOKS: Final = RetryPolicy(2.0, 60.0)
-BUSY_BYTES_PER_S: Final = 256 << 10  # written or read
+BUSY_BYTES_PER_S: Final = 256 << 10  # a cache that writes or reads more than this is not idle
 
 
 async def shrink_when_idle(
     disk: DiskCache, is_wanted: Callable[[], bool], is_redundant: Callable[[], bool]
 ) -> None:
-    """Runs until cancelled. ``is_redundant``: whether all cached bytes are committed, and stored on this disk."""
+    """Shrink the cache whenever it is idle and ``is_wanted``, until cancelled.
+
+    ``is_redundant`` tells whether all cached bytes are committed, and stored by servers on this disk.
+    """
     await disk.scanned()
     while await disk.changed.until(lambda: disk.held_bytes > KEPT_BYTES and is_wanted()):
         failures = 0

@@ -1,8 +1,9 @@
 """Reads sealed chunks from the files of chunkservers on this machine, without a request to them.
 
 The permissions of the files decide who may do this: root, and the owner of the cluster. The metaserver still names the
-replicas, and every block is checked against the checksums in the sidecar. In any doubt the answer is None, and the
-caller asks a chunkserver. No file stays open, so a deleted chunk frees its space at once.
+replicas. Every block is checked against the *table* of checksums in the chunk's *sidecar*, the file beside its data. In
+any doubt the answer is None, and the caller asks a chunkserver. No file stays open, so a deleted chunk frees its space
+at once.
 """
 
 import math
@@ -27,7 +28,8 @@ log = structlog.get_logger(__name__)
 
 TABLE_BYTES_MAX: Final = 16 * 1024  # a table has 4 KiB, and 8 bytes for each range that was cleaned
 TABLES_MAX: Final = 256
-FOLDERS_VALID_S: Final = 5.0  # the operator can add a disk or a bucket while the mount runs
+# The folders are looked up again after this time, because the operator can add a disk or a bucket.
+FOLDERS_VALID_S: Final = 5.0
 
 DataFolders = Callable[[], Mapping[ServerId, Path]]
 
@@ -39,7 +41,7 @@ class LocalRun(Run):
 
 
 class LocalChunks:
-    """``find_folders`` gives the data folders of the chunkservers on the disk of the cache, or none."""
+    """Reads the chunk files. ``find_folders`` gives the chunkservers' data folders if they are on the cache's disk."""
 
     def __init__(self, find_folders: DataFolders, rights: Rights) -> None:
         self._find_folders, self._rights = find_folders, rights
@@ -47,15 +49,20 @@ class LocalChunks:
         self._found_at = -math.inf
         self._tables: OrderedDict[tuple[Path, ChunkId], Table] = OrderedDict()
         self._reads = FileReads()
-        self.is_wanted = True  # False: the user has asked for a cache
+        self.is_wanted = True  # false if the user has set a size for the disk cache, and so wants it used
 
     def is_in_use(self) -> bool:
-        """Whether this mount reads such files now. Without servers, it cannot know that they are still its own."""
+        """Whether this mount reads chunk files directly now.
+
+        It does not while the servers are away, because it cannot check then that the files still belong to its cluster.
+        """
         if not self.is_wanted or self._rights.confined or self._rights.contact.is_away:
             return False
         if (now := trio.current_time()) > self._found_at + FOLDERS_VALID_S:
             self._folders = self._find_folders()
-            self._found_at = now if self._folders else math.inf  # a look at another disk could block the loop
+            # If no folder was found, never look again: the folders may be on another disk, where a look could block the
+            # event loop.
+            self._found_at = now if self._folders else math.inf
         return bool(self._folders)
 
     async def read(
@@ -71,7 +78,8 @@ class LocalChunks:
             end = min(end, table.length)
             return None if end < need or end <= start else await self._verified(folder, table, start, end)
         except (OSError, SidecarDamaged) as error:  # most often, the chunk is still open
-            self._tables.pop((folder, chunk), None)  # cleaning and repair replace a table
+            # Read the table again next time, because cleaning and repair replace it.
+            self._tables.pop((folder, chunk), None)
             log.debug("a chunk is not read from its file", chunk=chunk, reason=str(error))
             return None
 
@@ -91,7 +99,8 @@ class LocalChunks:
         low, high = start - start % BLOCK_BYTES, min(table.length, end + -end % BLOCK_BYTES)
         cleaned = zip(table.unused[::2], table.unused[1::2], strict=True)
         if table.unused and any(first < high and low < last for first, last in cleaned):
-            return None  # these bytes read as zeroes, and the reply of a chunkserver says so
+            # Cleaned bytes read as zeroes; ask the chunkserver, whose reply says which bytes these are.
+            return None
         chunk = table.header.chunk
         with opened_in(folder, chunk_file(folder, chunk, "data")) as (fd, _):
             blocks = await self._reads.read(fd, low, high - low)

@@ -12,15 +12,16 @@ from cloudverge_client.filedata.ranges import Ranges
 
 CACHED_BYTES: Final = 64 << 20
 FAST_BYTES_PER_S: Final = 125e6  # gigabit Ethernet carries a little less
-SAMPLE_BYTES: Final = 48 << 20  # twice all read-ahead, which can arrive at once
+# The speed is measured over this many bytes: twice the limit of read-ahead, which can all arrive at once.
+SAMPLE_BYTES: Final = 48 << 20
 CHUNKS_MAX: Final = 4096
 
 
 class LongReads:
-    """The speed of all streams together, and the bytes that have bypassed the cache."""
+    """Measures the speed of all streams together, and remembers the bytes that have bypassed the cache."""
 
     def __init__(self) -> None:
-        self._began_at = 0.0  # of the sample
+        self._began_at = 0.0  # when the current measurement began
         self._sample_bytes = 0
         self._was_fast = False
         self._bypassed: OrderedDict[int, Ranges] = OrderedDict()  # by chunk

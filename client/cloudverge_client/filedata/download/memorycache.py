@@ -15,7 +15,8 @@ from cloudverge_protocol.messages import ReadReply
 
 BLOCKS = CHUNK_BYTES // BLOCK_BYTES
 LEAST_WEIGHT = 2048  # a shorter run counts as this many bytes, because its objects take memory, too
-PASSED_BYTES = 8 * 1024 * 1024  # for reads of the kernel that arrive out of order
+# A stream keeps this much of what it has read, because the kernel's reads can arrive out of order.
+PASSED_BYTES = 8 * 1024 * 1024
 
 
 def key_of(chunk: int, offset: int) -> int:
@@ -72,7 +73,7 @@ class RangeIndex(Generic[R]):
 class Run(ChunkRange):
     """Verified bytes [start, end) of ``chunk``.
 
-    ``cleaned``: the reply that contained them, if it has zeroes in place of bytes that no file used any more.
+    ``cleaned`` is the chunkserver's reply, if that has zeroes in place of unused bytes that the server has freed.
     """
 
     __slots__ = ("cleaned", "data")
@@ -91,14 +92,14 @@ class Run(ChunkRange):
 
 
 class BlockCache:
-    """Runs within ``limit_bytes``, least recently used out first. It keeps few that a stream has passed."""
+    """An LRU cache of runs, up to ``limit_bytes``. Runs that a sequential read has consumed are dropped early."""
 
     def __init__(self, limit_bytes: int) -> None:
         self.limit_bytes = limit_bytes
         self.held_bytes = 0
         self._index: RangeIndex[Run] = RangeIndex()
         self._runs: OrderedDict[int, Run] = OrderedDict()  # by id
-        self._passed: dict[int, Run] = {}  # by id, oldest first
+        self._passed: dict[int, Run] = {}  # the runs that a stream has read to their end, by id, oldest first
         self._passed_bytes = 0
 
     def get(self, chunk: int, offset: int) -> Run | None:
@@ -109,7 +110,7 @@ class BlockCache:
         return run
 
     def has(self, chunk: int, offset: int) -> bool:
-        """Whether ``get`` would find one; does not count as use."""
+        """Whether a run has the byte at ``offset``. Unlike ``get``, this does not count as a use."""
         return self._index.at(chunk, offset) is not None
 
     def put(self, run: Run) -> None:
@@ -122,7 +123,7 @@ class BlockCache:
         self.resize(self.limit_bytes)
 
     def passed(self, run: Run) -> None:
-        """A stream has read ``run`` to its end. The kernel's page cache has these bytes now."""
+        """Note that a stream has read ``run`` to its end. It can go soon, because the kernel caches these bytes."""
         if id(run) not in self._runs or id(run) in self._passed:
             return
         self._passed[id(run)] = run
@@ -131,13 +132,13 @@ class BlockCache:
             self._evict(self._runs.pop(next(iter(self._passed))))
 
     def resize(self, limit_bytes: int) -> None:
-        """Set the limit, and evict runs above it. Passed ones go first, because read-ahead is still to be read."""
+        """Set the limit, and evict runs above it. Consumed runs go first, so that unread read-ahead stays."""
         self.limit_bytes = limit_bytes
         while self.held_bytes > limit_bytes and self._runs:
             self._evict(self._runs.pop(next(iter(self._passed or self._runs))))
 
     def drop(self, is_unwanted: Callable[[int, int, int], bool]) -> None:
-        """Forget the runs for whose chunk, start and end this is true."""
+        """Forget the runs for which ``is_unwanted(chunk, start, end)`` is true."""
         for run in [run for run in self._runs.values() if is_unwanted(run.chunk, run.start, run.end)]:
             self._evict(self._runs.pop(id(run)))
 

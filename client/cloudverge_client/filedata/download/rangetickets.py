@@ -1,9 +1,9 @@
-"""Range tickets of a session that is confined to a sub-tree: what it may read of which chunk, by file.
+"""Gets and caches the range tickets of a guest, who may read only those bytes of a chunk that belong to its files.
 
-A ticket is asked for with the span of a file that is about to be read, and some more of that file, and kept for most
-of its life. With a small file its neighbours are asked for: files that were made together have numbers that follow
-one another, and their bytes lie side by side. Numbers that are no files of ours get no ticket, and no harm is done.
-Nothing is known here of what lies beside those bytes in their chunk.
+To save requests, the mount asks for a longer span of the file than it is about to read, and uses each ticket for most
+of its life. For a small file, it also asks for the neighbouring inode numbers: files that were made together have
+consecutive numbers, and their bytes lie side by side. The metaserver gives no ticket for a number that is not a file of
+this guest, and that is no error.
 """
 
 from bisect import bisect_left, bisect_right
@@ -19,25 +19,25 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.ids import ROOT_INODE, ChunkId, InodeId
 from cloudverge_protocol.messages import Place, RangeTicket, Span, Tickets
 
-SPAN_BYTES: Final = 64 * 1024 * 1024  # of a file, asked for at once
-SMALL_BYTES: Final = 128 * 1024  # a file up to this size has neighbours
-NUMBERS: Final = 128  # asked for together: names have numbers, too, so these are some 64 files
-CHUNKS_MAX: Final = 1024  # of which something is remembered
-RANGES_MAX: Final = 4096  # remembered of one chunk
+SPAN_BYTES: Final = 64 * 1024 * 1024  # tickets are requested for up to this much of a file at once
+SMALL_BYTES: Final = 128 * 1024  # for a file up to this size, the neighbours' tickets are requested, too
+NUMBERS: Final = 128  # inode numbers per request; names use up numbers, too, so these are about 64 files
+CHUNKS_MAX: Final = 1024  # the most chunks whose tickets are cached
+RANGES_MAX: Final = 4096  # the most cached ranges of one chunk
 
 
 class Right(NamedTuple):
-    """A ticket to read [start, end) of a chunk, and where."""
+    """A ticket to read [start, end) of a chunk, with the replicas to read from."""
 
     start: int
     end: int
     ticket: str
     places: tuple[Place, ...]
-    until: float  # on the loop's clock
+    until: float  # the ticket is used until this time of the event loop's clock
 
 
 class RangeBook:
-    """Rights by chunk; ``clock`` is the loop's."""
+    """The cached range tickets by chunk. ``clock`` is the event loop's clock."""
 
     def __init__(
         self, meta: MetaClient, rights: Rights, clock: Callable[[], float] = trio.current_time
@@ -49,11 +49,15 @@ class RangeBook:
         self._asking = trio.Lock()
 
     async def right(self, ino: InodeId, offset: int, chunk: ChunkId, start: int, end: int) -> Right | None:
-        """A right to [start, end) of ``chunk``, which are bytes of ``ino`` from ``offset`` on; None: there is none."""
+        """Get a ticket for [start, end) of ``chunk``, which is the file ``ino`` from ``offset`` on.
+
+        Returns None if the metaserver gives none.
+        """
         found = self._find(chunk, start, end)
         if found is not None:
             return found
-        async with self._asking:  # who asked before us may have asked for ours, too
+        # Look again under the lock: an earlier request may have brought our ticket, too.
+        async with self._asking:
             found = self._find(chunk, start, end)
             if found is None:
                 await self._ask(spans_for(ino, offset, end - start))
@@ -61,7 +65,7 @@ class RangeBook:
         return found
 
     def forget(self, chunk: ChunkId, ticket: str) -> None:
-        """A server did not believe this ticket, or did not have the chunk: ask again, for places too."""
+        """Drop a ticket after a failed read, so that the next read asks for a new one, and for the replicas."""
         self._held[chunk] = [right for right in self._held.get(chunk, ()) if right.ticket != ticket]
 
     def _find(self, chunk: ChunkId, start: int, end: int) -> Right | None:
@@ -81,7 +85,7 @@ class RangeBook:
         until = asked_at + reply.life_s * USABLE
         for chunk in {given.chunk for given in reply.ranges}:
             self._drop_expired(chunk)
-        tickets: dict[str, str] = {}  # many ranges share one
+        tickets: dict[str, str] = {}  # many ranges have the same ticket, so store its string once
         for given in reply.ranges:
             self._take(given, tickets.setdefault(given.ticket, given.ticket), until)
 
@@ -96,14 +100,15 @@ class RangeBook:
         held = self._held.setdefault(given.chunk, [])
         index = _put(held, right)
         if len(held) > RANGES_MAX:
-            del held[0 if index > RANGES_MAX // 2 else -1]  # what is far from where we read
+            # Drop the range at the end that is farther from the new one.
+            del held[0 if index > RANGES_MAX // 2 else -1]
         self._held.move_to_end(given.chunk)
         if len(self._held) > CHUNKS_MAX:
             self._held.popitem(last=False)
 
 
 def spans_for(ino: InodeId, offset: int, length: int) -> tuple[Span, ...]:
-    """What to ask for, to read ``length`` bytes of a file at ``offset``: first of all that."""
+    """The spans to request tickets for, before reading ``length`` bytes at ``offset``. The needed span is the first."""
     first = Span(ino, offset, max(length, SPAN_BYTES - offset % SPAN_BYTES))
     if offset or length > SMALL_BYTES:
         return (first,)
@@ -113,7 +118,7 @@ def spans_for(ino: InodeId, offset: int, length: int) -> tuple[Span, ...]:
 
 
 def _put(held: list[Right], right: Right) -> int:
-    """Put ``right`` over what ``held`` has there; where it now stands. Only what it meets is touched."""
+    """Insert ``right`` into the sorted list ``held``, and trim the ranges that it overlaps. Returns its index."""
     low = bisect_right(held, right.start, key=_start)
     if low and held[low - 1].end > right.start:
         low -= 1
@@ -129,7 +134,7 @@ def _start(right: Right) -> int:
 
 
 def _beside(old: Right, new: Right) -> Iterator[Right]:
-    """What ``old`` gives beside ``new``: its ticket is good for parts of it."""
+    """The parts of ``old`` outside of ``new``. The old ticket stays valid for them."""
     if old.start < new.start:
         yield old._replace(end=min(old.end, new.start))
     if old.end > new.end:

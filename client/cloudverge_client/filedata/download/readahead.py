@@ -6,14 +6,15 @@ There are four patterns:
   ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when half of it is used. If a long stream
   jumps, as a player does, its window begins anew at once.
 - *Headers*: consecutive reads within the first ``HEADER_BYTES`` of a file. They get no window: the kernel reads ahead
-  by itself, and a photo manager wants no more. But after a long file was read to its end, the next is a stream at once.
-  While read-ahead is *cold*, its connections must be opened, and TCP begins slowly on them. A download would stall for
-  ten round trips after its header. So one header gets a single window then, which warms them meanwhile.
+  by itself, and a photo manager wants no more. But after a long file was read to its end, the next file counts as a
+  stream at once. There is one more exception. If read-ahead has not been used for a while, it is *cold*: its
+  connections must be opened, and TCP begins slowly on them. A download would stall for ten round trips after its
+  header. So one header gets a single window then, which warms up the connections.
 - *Starts*: a short first read at the start of a file. Usually the program reads many small files, which are in their
   chunk in the order in which they were written. The *trail* of such reads in a chunk decides how much of the chunk is
   fetched: at least ``FIRST_TRAIL``, and twice as much each time while the reads follow the trail. The next part is
-  fetched in advance. Reads in another order *jump*. If two of the latest miss the same area of a chunk, the program
-  will probably read all files there.
+  fetched in advance. Reads in another order *jump*. If two recent jumps miss the cache in the same area of a chunk, the
+  program will probably read all files there.
 - *Random* reads: one aligned piece of ``RANDOM_BYTES``, or what ``access`` chooses for short ones.
 
 All tables are bounded, and drop the least recently used entry.
@@ -30,12 +31,13 @@ FIRST_WINDOW = 1 * MIB
 LARGEST_WINDOW = 8 * MIB
 HEADER_BYTES = 512 * KIB
 WINDOW_SUM = 20 * MIB
-BACK_TOLERANCE = 2 * MIB  # for earlier reads of the kernel that arrive later
+# A read this far back still belongs to the stream, because the kernel reorders reads.
+BACK_TOLERANCE = 2 * MIB
 AHEAD_TOLERANCE = 2 * MIB
 LONG_READ = 128 * KIB
 SHORT_READ = 16 * KIB
-CHANCE_STREAK = 3  # so many short reads can be close to the one before by chance
-LONG_STREAK = 8  # of reads, after which a jump counts as a seek
+CHANCE_STREAK = 3  # this many short random reads in a row can be close to each other by chance
+LONG_STREAK = 8  # after this many consecutive reads, a jump counts as a seek within a stream
 RANDOM_BYTES = 128 * KIB
 STREAM_MISS_BYTES = 1 * MIB
 FIRST_TRAIL = 256 * KIB
@@ -44,11 +46,11 @@ TRAIL_REACH = 512 * KIB
 STREAMS_MAX = 4096
 TRAILS_MAX = 512
 AREAS_MAX = 4096
-BUSY_READS = 200  # a stream is active for this number of reads of all files
+BUSY_READS = 200  # a stream counts as active until this many reads of other files have followed its last one
 
 
 class Advice(NamedTuple):
-    """``pattern`` of a read, and the file range [ahead_start, ahead_end) to fetch ahead of need."""
+    """The pattern of a read, and the file range [ahead_start, ahead_end) to read ahead."""
 
     pattern: str  # "stream", "header", "start" or "random"
     ahead_start: int = 0
@@ -73,7 +75,7 @@ class _Stream:
 
 
 class Readahead:
-    """Patterns by file."""
+    """Follows the reads of each file, to recognise their pattern."""
 
     def __init__(self) -> None:
         self._streams: OrderedDict[InodeId, _Stream] = OrderedDict()
@@ -109,7 +111,7 @@ class Readahead:
         return self._ahead(stream)
 
     def reached_end(self) -> None:
-        """A file that is longer than ``LONG_READ`` was read to its end, or to the end of an extent."""
+        """Note that a long file or extent was read to its end, so that the next file counts as a stream at once."""
         self._expects_stream = True
 
     def forget(self, ino: InodeId) -> None:
@@ -128,7 +130,7 @@ class Readahead:
         return Advice("stream", start, stream.until)
 
     def _share(self) -> int:
-        """The largest window, when all active streams share the sum."""
+        """The largest window of one stream, if all active streams share ``WINDOW_SUM``."""
         active = 0
         for stream in reversed(self._streams.values()):
             if stream.tick < self._tick - BUSY_READS:
@@ -168,7 +170,8 @@ class Trails:
 
     def __init__(self) -> None:
         self._trails: OrderedDict[ChunkId, _Trail] = OrderedDict()
-        self._missed: OrderedDict[tuple[ChunkId, int], bool] = OrderedDict()  # by the start of the area
+        # The areas in which a jump has missed once, by chunk and start.
+        self._missed: OrderedDict[tuple[ChunkId, int], bool] = OrderedDict()
 
     def is_jump(self, chunk: ChunkId, at: int) -> bool:
         """Whether a small file that starts here is off the trail."""
@@ -176,7 +179,7 @@ class Trails:
         return trail is None or not trail.start <= at <= trail.end + TRAIL_REACH
 
     def missed(self, chunk: ChunkId, at: int, room_bytes: int) -> Range | None:
-        """A jump needs a server. Returns the area around it if that is worth fetching.
+        """Note that a jump has missed the caches. Returns the area around it if that is worth fetching.
 
         Only as many areas are remembered as fit ``room_bytes`` of the cache. So the files of a much larger data set are
         fetched one by one: their neighbours would be evicted before they are read.

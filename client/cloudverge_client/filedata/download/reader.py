@@ -1,12 +1,12 @@
 """Returns the clean bytes of files, cached or fetched. Holes are zeroes.
 
 Every byte comes from a ``Run``, which contains only bytes that have passed their checksum in this process: in
-``Sources`` after a transfer, or in ``DiskCache``. A read whose bytes are being fetched waits for that fetch, and
-asks for them itself if it fails. ``Access`` says which ranges may be fetched.
+``Sources`` after a transfer, or in ``DiskCache``. A read whose bytes are being fetched waits for that fetch, and asks
+for them itself if it fails. ``Access`` says which ranges may be fetched, and ``readahead`` explains the patterns.
 
 Read-ahead is bounded in bytes, and its errors are ignored: a read that needs the bytes gets the error itself. A cache
-miss fetches more than is needed. If it meets damage, its blocks are fetched one by one when they are needed, now and
-later. So good bytes stay readable next to damaged ones.
+miss fetches more than is needed. If such a fetch meets damage, its blocks become *doubted*: from then on, each is
+fetched alone, and only when it is needed. So good bytes stay readable next to damaged ones.
 """
 
 import math
@@ -40,16 +40,17 @@ from cloudverge_protocol.inodes import Extent, Extents
 
 log = structlog.get_logger(__name__)
 
-FETCH_BYTES = 2 * 1024 * 1024  # of one request for read-ahead
-AHEAD_BYTES = 24 * 1024 * 1024  # of all read-ahead in progress
+FETCH_BYTES = 2 * 1024 * 1024  # the largest single request
+AHEAD_BYTES = 24 * 1024 * 1024  # the limit for all read-ahead in progress
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
-COLD_AFTER_S = 120.0  # without read-ahead; a scan of headers pays one needless window in this time
-DOUBTED_MAX = 32_000  # blocks
-GAP_RETRY: Final = RetryPolicy(10.0)  # while no server can be reached
+# After this time without read-ahead, one header gets a window to warm up the connections.
+COLD_AFTER_S = 120.0
+DOUBTED_MAX = 32_000  # the most doubted blocks that are remembered
+GAP_RETRY: Final = RetryPolicy(10.0)  # the pause of ``_fill_gaps`` while no server can be reached
 
 
 class _Fetch(ChunkRange):
-    """Bytes on their way; ``run`` is there when ``done`` is set and nothing failed."""
+    """A fetch in progress. When ``done`` is set, ``run`` has its bytes, or is None after a failure."""
 
     __slots__ = ("done", "is_on_disk", "run", "turn", "wanted")
 
@@ -57,15 +58,16 @@ class _Fetch(ChunkRange):
         self.chunk = wanted.extent.chunk
         self.start = start
         self.end = end
-        self.wanted = wanted  # the other bytes may not exist
+        # The bytes that must arrive; the rest of the range may lie beyond the chunk's end.
+        self.wanted = wanted
         self.is_on_disk = is_on_disk
         self.done = trio.Event()
         self.run: Run | None = None
-        self.turn: Turn | None = None  # of read-ahead from a server
+        self.turn: Turn | None = None  # its place in the ``AheadGate``, if it is read-ahead from a server
 
 
 class Reader:
-    """Reads by inode. ``nursery`` runs the fetches ahead of need; it is set by ``run``."""
+    """Reads clean bytes by inode. Read-ahead works only while ``run`` is running."""
 
     def __init__(
         self, sink: Sink, sources: Sources, access: Access, cache: BlockCache, disk: DiskCache
@@ -122,7 +124,8 @@ class Reader:
         if advice.pattern == "random":
             self._gate.moved(ino)
         elif advice.pattern == "stream" and self._sources.speed.of_piece(FETCH_BYTES) < length:
-            # On a slow line, these bytes must not overtake earlier ones, which a program needs first.
+            # On a slow network, queue this read with the read-ahead. Otherwise it would overtake earlier bytes, which
+            # the program needs first.
             await self._read_ahead(ino, Advice("stream", offset, offset + length))
         if advice.ahead_end:
             await self._read_ahead(ino, advice)
@@ -177,7 +180,8 @@ class Reader:
                     views.append(part)
                     at += len(part)
                     continue
-            # A file that fills blocks of its own would only displace others from memory.
+            # Two kinds of bytes come straight from the disk cache: parts of blocks, and files longer than a block that
+            # are read from their start. These would only displace other files from the memory cache.
             if run is None and (
                 self._disk.has_part(chunk, at) or (pattern == "start" and stop - at > BLOCK_BYTES)
             ):
@@ -211,7 +215,7 @@ class Reader:
                 return cached
 
     async def _joined(self, fetch: _Fetch, wanted: Wanted) -> Run | None:
-        """The result of a fetch in progress. Bytes that are on the disk do not wait for a server."""
+        """Wait for a fetch in progress, unless the disk cache has the wanted bytes. Returns None if the fetch fails."""
         if not fetch.is_on_disk and (run := await self._disk.range(fetch.chunk, wanted.start, wanted.end)):
             return run
         if fetch.turn is not None:
@@ -220,16 +224,18 @@ class Reader:
         return fetch.run
 
     async def _missed(self, wanted: Wanted, pattern: str) -> Run | None:
-        """Fetch the first wanted bytes. None: try again."""
+        """Fetch the first wanted bytes after a cache miss. Returns None if the caller must try again."""
         ino, extent, at, stop = wanted
         chunk = extent.chunk
-        is_doubted = key_of(chunk, at) in self._doubted  # each replica may have other good blocks
+        # A doubted block is fetched alone, because each replica may have different good blocks.
+        is_doubted = key_of(chunk, at) in self._doubted
         most = BLOCK_BYTES if is_doubted else self._sources.speed.of_miss(FETCH_BYTES)
         stop = min(stop, at - at % BLOCK_BYTES + most)
         start, end = await self._access.range_for(
             Wanted(ino, extent, at, stop), "needed" if is_doubted else pattern
         )
-        if self._fetches.at(chunk, at) or self._cache.has(chunk, at):  # while we waited for a ticket
+        # Another task has begun to fetch these bytes while we waited for a ticket.
+        if self._fetches.at(chunk, at) or self._cache.has(chunk, at):
             return None
         is_on_disk = self._disk.has(chunk, at)
         start = self._start_alike(chunk, start, at, is_on_disk)
@@ -239,7 +245,8 @@ class Reader:
         try:
             return await self._fetch(fetch, "read")
         except ChunkFault as fault:
-            # A guest gets nothing of a range with unused bytes, which a restore can leave among the neighbours.
+            # A guest's request fails as a whole if its range has freed bytes, which a restore can leave in the
+            # neighbouring files. Handle that like damage, so that the next try asks only for the needed bytes.
             is_gap = fault.code == Code.MOVED and self._access.is_confined
             if is_doubted or not (is_gap or fault.code == Code.DAMAGED):
                 raise
@@ -247,9 +254,10 @@ class Reader:
         return None
 
     async def _asked_again(self, wanted: Wanted) -> Run:
-        """The block with a byte that counts as unused here, from a replica that has this byte.
+        """Fetch a block again whose wanted byte is marked as unused in the cache, from a replica that has this byte.
 
-        The disk cache knows only whole pages, and after a restore, some replicas can have bytes that others lack.
+        That can succeed, because the disk cache records unused bytes only by whole pages, and because after a restore
+        some replicas can have bytes that others have freed.
         """
         at = wanted.start
         start, end = self._access.rounded(at, min(wanted.end, _next_block(at)))
@@ -263,29 +271,31 @@ class Reader:
         self._doubted.update(fetch.blocks())
 
     def _start_alike(self, chunk: ChunkId, start: int, at: int, is_on_disk: bool) -> int:
-        """From where on, at ``start`` or later, the blocks up to that of ``at`` can be had together."""
+        """Extend a fetch backwards from the block of ``at``, at most to ``start``, over blocks that are
+        ``_is_alike``.
+        """
         block = at - at % BLOCK_BYTES
         while block > start and self._is_alike(chunk, block - BLOCK_BYTES, block, is_on_disk):
             block -= BLOCK_BYTES
         return max(block, start)
 
     def _end_alike(self, chunk: ChunkId, at: int, end: int, need: int, is_on_disk: bool) -> int:
-        """Up to where, ``end`` at most, the blocks from that of ``at`` on can be had together."""
+        """Extend a fetch forwards from the block of ``at``, at most to ``end``, over blocks that are ``_is_alike``."""
         block = _next_block(at)
         while block < end and self._is_alike(chunk, block, need, is_on_disk):
             block += BLOCK_BYTES
         return min(block, end)
 
     def _is_alike(self, chunk: ChunkId, block: int, need: int, is_on_disk: bool) -> bool:
-        """Whether the block is missing in RAM, and lies on disk or not as others do: one fetch goes to one place.
+        """Whether a block can join a fetch: it is not in memory, and has the same source, disk cache or server.
 
-        Otherwise bytes that are here would wait for bytes that a server has, and fail with them when it is away.
+        If a fetch mixed sources, cached bytes would wait for a server, and would fail while that server is away.
         """
         last = _last_needed(block, need)
         return not self._is_near(chunk, block, last) and self._disk.has(chunk, last) == is_on_disk
 
     def _is_near(self, chunk: ChunkId, first: int, last: int) -> bool:
-        """Whether both bytes of a block are cached in RAM or under way, or the block is only fetched alone."""
+        """Whether a fetch should leave this block out: both given bytes are in memory or coming, or it is doubted."""
         for at in (first, last):
             if not (self._fetches.at(chunk, at) or self._cache.has(chunk, at)):
                 return key_of(chunk, at) in self._doubted
@@ -310,12 +320,12 @@ class Reader:
             fetch.done.set()
 
     def _is_worth_caching(self, run: Run, depth: int, purpose: str) -> bool:
-        """For bytes of a large file."""
+        """Whether fetched bytes of a large file should go to the disk cache."""
         if isinstance(run, LocalRun):
             return False
         return purpose != AHEAD or not self._long.bypasses(run, depth, trio.current_time())
 
-    # --- ahead of need ----------------------------------------------------------------------------------
+    # --- read-ahead -------------------------------------------------------------------------------------
 
     def _follow_trail(self, ino: InodeId, extent: Extent, at: int) -> None:
         chunk = extent.chunk
@@ -324,7 +334,7 @@ class Reader:
         piece = self._trails.note(chunk, at)
         if piece is not None:
             self._ahead(-chunk, Wanted(ino, extent, *piece), need=0, loads_disk=not is_jump)
-        # Of a longer file, the program may want only the header.
+        # Fetch the surrounding area only for short files. Of longer ones, the program may want only the headers.
         if is_miss and extent.length <= LONG_READ and self._sources.speed.is_fast:
             area = self._trails.missed(chunk, at, self._disk.queue.whole_bytes)
             if area is not None:
@@ -340,9 +350,9 @@ class Reader:
                 self._ahead(ino, Wanted(ino, extent, at, stop), need=stop)
 
     def _ahead(self, stream: int, wanted: Wanted, need: int, *, loads_disk: bool = True) -> None:
-        """Fetch what of ``wanted`` is not here yet. The bytes from ``need`` on may not exist.
+        """Start read-ahead for the missing bytes of ``wanted``. The chunk may end anywhere from ``need`` on.
 
-        ``loads_disk``: bytes of the disk cache are loaded into memory, because they will probably be read next.
+        With ``loads_disk``, bytes of the disk cache are loaded into memory, because they will probably be read next.
         """
         speed, chunk = self._sources.speed, wanted.extent.chunk
         start, end = self._access.rounded(wanted.start, wanted.end)
@@ -356,7 +366,8 @@ class Reader:
             stop = self._end_alike(
                 chunk, start, min(end, start - start % BLOCK_BYTES + most), need, is_on_disk
             )
-            # The fetches of a guest can be tiny, and each may ask for a ticket.
+            # Count a guest's fetch with its full possible size. That limits the number of tiny fetches, each of which
+            # may ask for a ticket.
             weight = most if self._access.is_confined else stop - start
             if self._ahead_bytes + weight > speed.ahead(AHEAD_BYTES):
                 return
@@ -383,7 +394,7 @@ class Reader:
 
 
 def _depth(wanted: Wanted) -> int | None:
-    """Where the bytes lie in their file; None for small files, and for a trail, of which no byte is wanted."""
+    """The offset of the bytes in a large file. None for a small file, and for read-ahead along a trail of them."""
     return wanted.offset if wanted.extent.length >= LARGE_BYTES and wanted.start < wanted.end else None
 
 
@@ -392,5 +403,8 @@ def _next_block(at: int) -> int:
 
 
 def _last_needed(at: int, need: int) -> int:
-    """The last byte of the block of ``at`` that is below ``need``, or else ``at``. A cache may have only a part."""
+    """The last byte of the block of ``at`` that is below ``need``, but at least ``at``.
+
+    Callers look this byte up in the caches, because a cache may have only the beginning of a block.
+    """
     return max(at, min(_next_block(at), need) - 1)

@@ -2,12 +2,15 @@
 
 The replica with the lowest expected delay is asked first. If it fails, returns bad bytes or lacks the chunk, the next
 one is asked. If it is late, a second replica is asked at the same time (a *hedged* request). Bad and missing replicas
-are reported to the metaserver, which verifies them itself, and shown in ``cv status``.
+are shown in ``cv status``, and reported to the metaserver, which verifies them itself.
 
 Invariant: all returned bytes match their CRCs, block by block, verified here. If all replicas are bad, the error is
-DAMAGED. If some could not be asked, it is their error, after trying for ``PATIENCE_S``. While the metaserver is away,
-the chunkservers are still asked, but only briefly. For several blocks, one bad replica makes the error DAMAGED, so that
-the caller asks for them one by one.
+DAMAGED. If some servers could not be reached, their error is raised, after retries for ``PATIENCE_S``. While the
+metaserver is away, the chunkservers are still asked, but only briefly.
+
+If a request for several blocks fails and one replica had damage, the error is DAMAGED at once, so that the caller asks
+for the blocks one by one. Example: server 1 has lost block 3 of film.mp4, and server 2 block 5. Neither can answer a
+request for blocks 0 to 7, but each block can be read from one of them.
 """
 
 from collections.abc import Callable, Sequence
@@ -31,21 +34,21 @@ from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply
 
 log = structlog.get_logger(__name__)
 
-READ_TIMEOUT_S = 4.0  # without progress, of one replica
-PATIENCE_S = 10.0  # a read may have waited for a fetch ahead of need before
-CONGESTED_TRIES = 3  # however long they take
+READ_TIMEOUT_S = 4.0  # a request to one replica fails after this time without progress
+PATIENCE_S = 10.0  # short, because a program's read may already have waited this long for read-ahead
+CONGESTED_TRIES = 3  # a congested network gets this many tries, even beyond ``PATIENCE_S``
 RETRY = RetryPolicy(0.1, 1.0)
 LOCATING = RETRY.within(PATIENCE_S)
 HEDGE_AT_LEAST_S = 0.04
 HEDGE_FACTOR = 4.0
 LOOK_EVERY_S = 0.02
-HEDGES_PER_READ = 0.1  # so that servers that are slow because of too much work do not get twice as much
+HEDGES_PER_READ = 0.1  # few reads are hedged, so that overloaded servers do not get twice the work
 HEDGES_AT_ONCE = 4.0
-LOOK_FOR_S = 1.0  # the hedger goes on looking so long after the last request
+LOOK_FOR_S = 1.0  # ``hedge`` keeps polling this long after the last request, and then sleeps
 LISTING_WITHIN_S = 2.0
-LATENCY_BYTES = 256 * 1024  # a read of this size counts as one latency
-AHEAD = "ahead"  # the purpose of reads that nobody waits for: tried once
-IN_USE = "in use"  # of reads for which a replica is no good if it has cleaned the last needed byte
+LATENCY_BYTES = 256 * 1024  # the usual size of a read; longer reads may take proportionally longer
+AHEAD = "ahead"  # the ``purpose`` of read-ahead, which is tried only once
+IN_USE = "in use"  # the ``purpose`` of reads that skip a replica if it has cleaned the last needed byte
 OF_A_BLOCK = {Code.DAMAGED, Code.BAD_CHECKSUM}
 OF_THE_REPLICA = {*OF_A_BLOCK, Code.NO_CHUNK}
 
@@ -53,7 +56,7 @@ DamageNote = Callable[[ChunkId, ServerId, str], None]
 
 
 class _Attempt:
-    """A request under way that a hedge may overtake."""
+    """A request to one replica, together with the hedged request to a second one, if there is any."""
 
     __slots__ = (
         "chunk", "end", "failed", "hedge_at", "hedged", "need", "purpose", "rest", "result", "scope", "start", "ticket",
@@ -62,7 +65,7 @@ class _Attempt:
     def __init__(
         self, chunk: ChunkId, start: int, end: int, need: int, purpose: str, ticket: str = ""
     ) -> None:
-        self.ticket = ticket  # for exactly this range; "": the space's ticket
+        self.ticket = ticket  # a range ticket, or "" to use the member's ticket for the server
         self.chunk = chunk
         self.start = start
         self.end = end
@@ -72,12 +75,12 @@ class _Attempt:
         self.hedge_at = 0.0
         self.hedged: trio.Event | None = None
         self.result: Run | None = None
-        self.failed: CloudVergeError | None = None  # what became of the hedge
+        self.failed: CloudVergeError | None = None  # the error of the hedged request
         self.scope = trio.CancelScope()
 
 
 class Sources:
-    """Reads of chunk ranges; ``damage`` is told of every bad replica."""
+    """Reads ranges of chunks from their replicas. It calls ``damage`` for every bad replica."""
 
     def __init__(
         self,
@@ -103,7 +106,10 @@ class Sources:
         self._look = trio.Event()
 
     async def read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
-        """[start, end) of ``chunk``, as far as it exists but at least up to ``need``. Whole blocks may come."""
+        """Read [start, end) of ``chunk``, or to the chunk's end, but at least up to ``need``.
+
+        The result may be extended to whole blocks.
+        """
         with self._contact.limited():
             await self._pace.turn(end - start, stream=chunk)
             return await self._read(chunk, start, end, need, purpose)
@@ -111,7 +117,8 @@ class Sources:
 
     async def _read(self, chunk: ChunkId, start: int, end: int, need: int, purpose: str) -> Run:
         deadline = trio.current_time() + PATIENCE_S
-        may_wait = purpose != AHEAD and not self._contact.is_away  # for a metaserver that restarts
+        # Whether to wait for a metaserver that is restarting.
+        may_wait = purpose != AHEAD and not self._contact.is_away
         places = await (LOCATING.call(self._locations.of, chunk) if may_wait else self._locations.of(chunk))
         if self._local.is_in_use() and (local := await self._read_local(places, chunk, start, end, need)):
             return local
@@ -123,7 +130,7 @@ class Sources:
             if purpose != AHEAD and (fault := _of_some_block(errors, start, end)):
                 raise fault
             if moved := [error for error in errors if error.code == Code.MOVED]:
-                raise moved[0]  # the file has probably changed, so the caller looks at it again first
+                raise moved[0]  # the file has probably changed, so the caller must get its extents again
             failures += 1
             now = trio.current_time()
             is_excused = failures < CONGESTED_TRIES and now < self._clients.congestion.until
@@ -131,12 +138,12 @@ class Sources:
                 raise _worst(errors)
             bad = all(error.code in OF_THE_REPLICA for error in errors)
             if bad and failures > 1:
-                raise _worst(errors)  # asked again after looking for other places: still bad
+                raise _worst(errors)  # all replicas are still bad after a new lookup of their places
             await RETRY.pause(failures)
             places = await self._places_again(chunk, places)
 
     async def local_part(self, chunk: ChunkId, start: int, end: int) -> memoryview | None:
-        """Exactly these bytes from the file of a replica on this machine, if no server must be asked for that."""
+        """Read these bytes from a chunk file on this machine. None if that fails, or the replicas are not known yet."""
         if not self._local.is_in_use():
             return None
         run = await self._local.read(self._locations.known(chunk), chunk, start, end, end)
@@ -198,7 +205,7 @@ class Sources:
         return None, errors or [Unavailable(Code.UNREACHABLE, f"chunk {chunk} has no replica")]
 
     async def _hedged(self, attempt: _Attempt, place: Place) -> Run:
-        """Ask ``place``; while it is late another replica may be asked too, and the first good answer counts."""
+        """Ask ``place``. If it is late, ``hedge`` may ask another replica, too, and the first good answer counts."""
         now = trio.current_time()
         standing, shares = self._clients.standing(place.server), _shares(attempt.end - attempt.start)
         late = max(HEDGE_AT_LEAST_S, HEDGE_FACTOR * standing.expected_s(now) * shares)
@@ -226,7 +233,7 @@ class Sources:
         return attempt.result
 
     async def hedge(self, nursery: trio.Nursery) -> None:
-        """Watch over requests under way, for ever."""
+        """Start a hedged request for each request that is late, for ever."""
         async for _ in Rounds(LOOK_EVERY_S):
             if trio.current_time() > self._looking_until and not self._under_way:
                 self._look = trio.Event()
@@ -277,7 +284,7 @@ class Sources:
         return run
 
     async def _is_listed(self, chunk: ChunkId, place: Place) -> bool:
-        """Whether the server should have the chunk, or only had it when we last asked."""
+        """Whether the metaserver still lists this replica. If not, a missing chunk has moved, and is no damage."""
         with trio.move_on_after(LISTING_WITHIN_S):
             try:
                 places = await self._locations.ask(chunk)
@@ -287,7 +294,7 @@ class Sources:
         return False
 
     async def _ask_twice(self, attempt: _Attempt, place: Place) -> Run:
-        """Once more with fresh tickets if the server did not believe the first."""
+        """Ask one replica, and once more with a new ticket if it refuses the first ticket."""
         try:
             return await self._ask_once(attempt, place)
         except Denied as error:
@@ -296,7 +303,7 @@ class Sources:
             self._tickets.expire()
             self._clients.distrust(place.server)
             if attempt.ticket:
-                raise  # who gave it has to ask for another
+                raise  # a range ticket came from the caller, who must get the new one
         return await self._ask_once(attempt, place)
 
     async def _ask_once(self, attempt: _Attempt, place: Place) -> Run:
@@ -335,7 +342,7 @@ class Sources:
 
 
 def verified(chunk: ChunkId, start: int, need: int, reply: ReadReply, body: memoryview) -> Run:
-    """The run in a reply, if every block matches its CRC and it covers [start, need); else a ChunkFault."""
+    """Check that a reply matches its CRCs and covers [start, need), and return its bytes. Raises ChunkFault if not."""
     if reply.start > start or (reply.start % BLOCK_BYTES and (reply.start != start or reply.unused)):
         raise ChunkFault(
             Code.BAD_CHECKSUM, f"chunk {chunk}: a range starting at {reply.start} came for {start}"
@@ -361,13 +368,16 @@ def _shares(length: int) -> float:
 
 
 def _of_some_block(errors: Sequence[CloudVergeError], start: int, end: int) -> CloudVergeError | None:
-    """The damage that a request for several blocks has met. Waiting for other servers may be needless then."""
+    """A DAMAGED error, if a request for several blocks has met damage in some replica. Otherwise None.
+
+    The caller then asks for single blocks, which may succeed without waiting for absent servers.
+    """
     damage = [error for error in errors if error.code in OF_A_BLOCK]
     return _worst(damage) if damage and start // BLOCK_BYTES != (end - 1) // BLOCK_BYTES else None
 
 
 def _worst(errors: Sequence[CloudVergeError]) -> CloudVergeError:
-    """What to tell the reader: trouble that may pass before damage, damage before the rest."""
+    """Choose the error to raise. An unavailable server comes first, as it may return, then damage, then the rest."""
     for error in errors:
         if isinstance(error, Unavailable):
             return error

@@ -1,8 +1,8 @@
-"""The segment files of the disk cache: where to write next, and what to evict when there is no room.
+"""The segment files of the disk cache: where to write next, and what to evict when the cache is full.
 
 Bytes of large files have segments of their own, so that copying a film collection does not evict source trees: when
-both kinds need room, each gets half. Of one kind, the least recently used segment is evicted first. The cache also
-leaves as much of the disk free as it uses, because the spill needs that room more.
+both kinds need space, each gets half. Of one kind, the least recently used segment is evicted first. The cache also
+leaves as much of the disk free as it uses, because the spill file needs that space more urgently.
 """
 
 import math
@@ -40,9 +40,10 @@ class Segment:
 
 
 class Segments:
-    """The files in ``folder``, by number. ``evicted`` is called with number and keys of each that is removed.
+    """The segment files in ``folder``, by number. ``evicted`` gets the number and the keys of each removed file.
 
-    While ``must_keep`` is true, none is removed to make room: they may have last copies (invariant I34).
+    While ``must_keep`` is true, no file is removed to free space, because it may have the last copy of some bytes
+    (I34).
     """
 
     def __init__(
@@ -58,7 +59,7 @@ class Segments:
         self._folder = folder
         self._limit = limit_bytes
         self._evicted = evicted
-        self._current: dict[bool, int] = {}  # what is written to, by kind
+        self._current: dict[bool, int] = {}  # the number of the segment being written, by ``is_large``
         self._all: OrderedDict[int, Segment] = OrderedDict()  # least recently used first
         for is_large, suffix in SUFFIXES.items():
             for path in folder.glob(f"*{suffix}"):
@@ -67,9 +68,10 @@ class Segments:
                         self._all[int(path.stem)] = Segment(path, path.stat().st_size, is_large=is_large)
         self._all = OrderedDict(sorted(self._all.items()))
         self._last = max(self._all, default=0)
-        with suppress(OSError):  # then the first write switches the cache off
+        with suppress(OSError):  # after an error here, the first write fails and switches the cache off
             self.repair()
-            # On a full disk, the mount could not start otherwise. The user's limit may be higher, and comes later.
+            # Free some space now, or the mount could not start on a full disk. Do not apply ``limit_bytes`` yet: the
+            # user's limit may be higher, and is set later.
             self._make_room(math.inf)
 
     @property
@@ -103,7 +105,7 @@ class Segments:
             self._remove(number)
 
     def replace(self, number: int, scratch: Path) -> None:
-        """Put a new file in the place of one. Its keys are forgotten. No write may be in progress."""
+        """Replace a segment file by ``scratch``, and forget its keys. No write may be in progress."""
         segment = self._all[number]
         size = scratch.stat().st_size
         scratch.replace(segment.path)
@@ -118,7 +120,7 @@ class Segments:
         return number in self._all
 
     def repair(self) -> None:
-        """Make the folder if it is missing, and forget the files that a cleaner has deleted."""
+        """Make the folder if it is missing, and forget the files that another program has deleted."""
         self._folder.mkdir(parents=True, exist_ok=True, mode=0o700)
         if self._is_tagged:
             tag_as_cache(self._folder)
@@ -139,7 +141,7 @@ class Segments:
         return [(number, segment.path) for number, segment in sorted(self._all.items())]
 
     def reading(self, number: int) -> int:
-        """A descriptor to read the file with; it counts as used."""
+        """A descriptor for reading the segment. The segment becomes the most recently used one."""
         self._all.move_to_end(number)
         segment = self._all[number]
         if segment.fd < 0:
@@ -147,7 +149,7 @@ class Segments:
         return segment.fd
 
     def writable(self, *, is_large: bool) -> int:
-        """The file to append to; others may be evicted for it."""
+        """The number of the segment to append to. Starting a new segment may evict others."""
         number = self._current.get(is_large)
         if number is None or self._all[number].size >= SEGMENT_BYTES:
             number = self._last = self._last + 1
@@ -179,7 +181,7 @@ class Segments:
         segment.path.unlink(missing_ok=True)
 
     def _reserved(self, *kinds: bool) -> int:
-        """The room of the segments of these kinds, with what the current ones will still take."""
+        """The disk space of the segments of these kinds. Segments that are being written count as full."""
         return sum(
             max(segment.size, SEGMENT_BYTES) if number in self._current.values() else segment.size
             for number, segment in self._all.items()

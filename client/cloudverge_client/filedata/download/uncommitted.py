@@ -1,7 +1,8 @@
 """Holds uploaded bytes of large files in memory until their Writes are committed. Pure: times are passed in.
 
-On the disk of the servers, the disk cache would be a third copy of a large file. But if a Write is never committed,
-salvage can find its bytes only on this device. So these bytes go to the disk cache only if their commit is late.
+If the servers use the same disk as the mount, caching a large file would put a third copy on that disk. But if a Write
+is never committed, its bytes must be copied to the recovery folder, and only this mount's own copy can supply them. So
+these bytes go to the disk cache only if their commit is late.
 """
 
 import math
@@ -18,7 +19,7 @@ HELD_S: Final = 0.5  # a commit usually follows within a tenth of a second
 
 
 class Held(NamedTuple):
-    """``depth``: see ``DiskCache``."""
+    """Bytes that wait for their commit until ``due_at``. ``depth`` is their offset in the file."""
 
     stretch: Stretch
     depth: int
@@ -31,7 +32,8 @@ class Uncommitted:
     def __init__(self) -> None:
         self._held: deque[Held] = deque()
         self._size_bytes = 0
-        self._committed: OrderedDict[int, Ranges] = OrderedDict()  # of the latest chunks
+        # The committed ranges of the most recent chunks.
+        self._committed: OrderedDict[int, Ranges] = OrderedDict()
 
     def __iter__(self) -> Iterator[Stretch]:
         return (each.stretch for each in self._held)
@@ -50,7 +52,7 @@ class Uncommitted:
             self._committed.popitem(last=False)
 
     def committed(self, extents: Iterable[Extent]) -> None:
-        """Drop what these extents and earlier ones cover. They are not looked at if nothing is held."""
+        """Note committed extents, and drop the held bytes that are now completely committed."""
         if not self._held:
             return
         for extent in extents:
@@ -64,7 +66,9 @@ class Uncommitted:
         return ranges is not None and not ranges.gaps(stretch.start, stretch.start + stretch.length)
 
     def take_late(self, now: float, room_bytes: float) -> Iterator[Held]:
-        """Give up the oldest bytes above the limit, and as many late ones as fit ``room_bytes``."""
+        """Remove and yield the bytes for the disk cache: the oldest above the limit, and late ones up to
+        ``room_bytes``.
+        """
         while self._held:
             room_bytes -= self._held[0].stretch.length
             if self._size_bytes <= HELD_BYTES and (self._held[0].due_at > now or room_bytes < 0):

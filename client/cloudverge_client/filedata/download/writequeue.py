@@ -3,8 +3,8 @@
 The queue holds references to the bytes, at most ``QUEUE_BYTES``. Bytes that do not fit become a ``Gap``, which is
 fetched again later, because a file with gaps is of little use without servers.
 
-A file is admitted whole up to ``whole_bytes``. The part beyond is admitted at a bounded rate only, so that a huge file
-neither wears the disk nor evicts its own beginning for nothing.
+The first ``whole_bytes`` of a file are always admitted. Its later bytes are admitted at a bounded rate only, so that a
+huge file neither wears the disk nor evicts its own beginning for nothing.
 """
 
 from collections import deque
@@ -17,8 +17,8 @@ import trio
 from cloudverge_client.filedata.download.growingblocks import Stretch
 
 QUEUE_BYTES = 16 * 1024 * 1024
-GAPS_MAX = 500  # of up to 2 MiB each
-CALM_S = 0.1  # gaps wait until nothing else has waited for so long
+GAPS_MAX = 500  # the most gaps that are remembered; each has up to 2 MiB
+CALM_S = 0.1  # gaps are fetched only if the queue is empty after a pause of this length
 STREAM_BYTES_PER_S = 48 * 1024 * 1024
 STREAM_BURST_BYTES = 96 * 1024 * 1024
 
@@ -33,13 +33,14 @@ class Gap(NamedTuple):
 
 
 class WriteQueue:
-    """First in, first out. ``clock`` is the loop's."""
+    """The queue: first in, first out. ``clock`` is the event loop's clock."""
 
     def __init__(self, whole_bytes: int, clock: Callable[[], float]) -> None:
         self.size_bytes = 0
         self.whole_bytes = whole_bytes
         self._clock = clock
-        self._queue: deque[tuple[bool, Stretch]] = deque()  # with whether it is of a large file
+        # The flag says whether the bytes belong to a large file.
+        self._queue: deque[tuple[bool, Stretch]] = deque()
         self._gaps: deque[Gap] = deque(maxlen=GAPS_MAX)
         self._has_gaps = trio.Event()
         self._tokens = float(STREAM_BURST_BYTES)
@@ -52,7 +53,10 @@ class WriteQueue:
         return (stretch for _, stretch in self._queue)
 
     def offer(self, stretch: Stretch, depth: int | None = None) -> bool:
-        """Add these bytes if that is worth it; whether they were added. ``depth``: see ``DiskCache``."""
+        """Queue these bytes if they are admitted and fit. Returns whether they were queued.
+
+        ``depth`` is their offset in a large file, or None for small files.
+        """
         length = stretch.length
         if depth is not None and depth >= self.whole_bytes and not self._admits(length):
             return False
@@ -91,7 +95,7 @@ class WriteQueue:
     # --- gaps -------------------------------------------------------------------------------------------
 
     def missed(self, gap: Gap) -> None:
-        """These bytes should be in the cache, and are not."""
+        """Remember a gap, so that its bytes are fetched again later."""
         self._gaps.append(gap)
         self._has_gaps.set()
 
@@ -100,7 +104,9 @@ class WriteQueue:
         self._gaps = deque((gap for gap in self._gaps if not is_unwanted(gap)), maxlen=GAPS_MAX)
 
     async def gap(self) -> Gap:
-        """Bytes that came too fast, newest first, once there is time for them. The caller offers them again."""
+        """Wait until the queue is empty, and return the newest gap. The caller fetches its bytes and offers
+        them again.
+        """
         while self._queue or not self._gaps:
             if not self._gaps:
                 self._has_gaps = trio.Event()

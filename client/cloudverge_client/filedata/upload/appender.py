@@ -1,18 +1,22 @@
-"""A lane: sends appends to one chunk at a time, with several appends in progress.
+"""A *lane* uploads dirty bytes: it appends to one chunk at a time, with several appends in progress.
 
-The workers take turns as the *leader*. The leader waits for bytes to send, and prepares the chunk, the connection and
-the ticket. Then, in one step without suspension, it takes a parcel, reserves its offsets in the chunk, and starts the
-call. So appends are sent in the order of their offsets. ``ship_now`` does the same in the task that waits for an
-fsync, which saves two scheduler turns.
+Appends must overlap to fill the network, but a chunkserver refuses an append that would leave a gap in the chunk. A
+*parcel* is the bytes of one append (``packer``). A *chain* is an open chunk with its receipts (``openchunk``).
 
-After any failed append, the chain is broken. Its parcels that are not durable are unsent again, the chunk is sealed
-in the background, and the next parcel uses another chunk. The lane never gives up. After repeated failures it tries
-every two seconds, and each waiting caller decides how long it waits.
+The workers of a lane take turns. The one whose turn it is waits for bytes to send, and prepares the chunk, the
+connection and the ticket. Then, in one step without suspension, it takes a parcel, reserves its offsets in the chunk,
+and starts the call. So appends are sent in the order of their offsets. ``ship_now`` does the same in the task that
+waits for an fsync, which saves two scheduler turns.
+
+After any failed append, the chain is broken. Example: Ann's laptop sends film.mp4 in three parcels, and a chunkserver
+dies after the receipts for the first. The other two are unsent again and go to another chunk, while the old chunk is
+sealed in the background. The lane never gives up. After repeated failures it tries every two seconds, and each waiting
+caller decides how long it waits.
 
 An append does not wait for the answer to the HELLO before it. That HELLO may be refused, for example because another
 member has left the space, which ends all older tickets. The server has then not read the append. So the lane sends it
 once more with a new ticket, and keeps its chunk. Later appends wait meanwhile, or they would leave a gap. The second
-try has the same bytes at the same offset, because a proposed commit may name them already.
+try has the same bytes at the same offset, because a commit that an fsync has sent ahead may name them already.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -42,18 +46,20 @@ from cloudverge_protocol.ids import ChunkId
 log = structlog.get_logger(__name__)
 
 SYNC_IDLE_S = 0.1  # a receipt is requested this long after the last append
-PARCEL_TIME_S = 0.5  # the longest transfer time of a parcel
-SYNC_EVERY_S = 2.0  # of transfer time, because callers see progress only in receipts
+PARCEL_TIME_S = 0.5  # a parcel is only as large as can be sent in this time
+# Receipts are requested at least this often during a transfer, because waiting callers see progress only in them.
+SYNC_EVERY_S = 2.0
 RETRY = RetryPolicy(0.1, 2.0)
 WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
-KEEP_OPEN_S = 300.0  # after the last append, so that an occasional save does not have to connect again
+# The connection stays open this long after the last append, so that an occasional save need not connect again.
+KEEP_OPEN_S = 300.0
 KEEP_OPEN_EVERY_S = 40.0  # a server closes a connection a minute after the ticket in its HELLO has ended
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
 FULL_PAUSE_S = 1.0
 STALL_TRIES = 4  # consecutive failures, before the user is told
 
-# Takes chunk, offset, bytes, and the parcel's depth
+# Passes durable bytes to the disk cache. The arguments are the chunk, the offset, the bytes and ``Parcel.depth``.
 Keep = Callable[[ChunkId, int, Sequence[Buffer], int | None], None]
 
 
@@ -69,10 +75,11 @@ class Prepared(NamedTuple):
 
 
 class Lane:
-    """The appends of one kind.
+    """Sends the appends of small files, or those of large ones.
 
     When bytes are durable, it calls ``settle(files)`` with their files, and ``keep`` with the bytes in the order of the
-    chunk. After a failure, it calls ``trouble``. With a ``reuser``, it sends only bytes that this has examined.
+    chunk. After a failure, it calls ``trouble``. With a ``reuser``, it sends bytes only after the reuser has looked
+    whether the servers have them already.
     """
 
     def __init__(
@@ -108,7 +115,7 @@ class Lane:
         self._trouble = trouble
         self._sync_bytes = sync_bytes  # a receipt is requested at least after this many bytes
         self._wake = trio.Event()
-        self._wakes_at = 0.0  # when the leader checks again (0: it is not waiting)
+        self._wakes_at = 0.0  # when the waiting worker wakes by itself; 0 if no worker waits
         self._sync_wanted = False
         self._turn = trio.Lock()
         self._streak = 0  # failures since the last progress
@@ -127,11 +134,11 @@ class Lane:
         return self._speed.is_known or self._pace.is_limited
 
     def calm(self) -> None:
-        """No bytes wait any more: forget earlier failures."""
+        """Forget earlier failures, because no bytes wait any more."""
         self._streak, self.stall = 0, None
 
     def wake(self, due: float = 0.0) -> None:
-        """There may be work at time ``due``."""
+        """Wake the waiting worker, if it would otherwise sleep beyond the time ``due``."""
         if due < self._wakes_at:
             self._wake.set()
 
@@ -148,13 +155,13 @@ class Lane:
             Task.LANE.start(nursery, self._keep_open)
 
     async def _keep_open(self) -> None:
-        """Greet the server for some minutes after the last append. This needs a valid ticket, and never connects."""
+        """Keep the connection open for some minutes after the last append, by repeating HELLO. It never reconnects."""
         async for _ in Rounds(KEEP_OPEN_EVERY_S):
             chain = self.chain
             if chain is None or trio.current_time() > self._last_append_at + KEEP_OPEN_S:
                 continue
             if not chain.parcels and self._clients.is_connected(chain.grant.places[0], chain.purpose):
-                with suppress(CloudVergeError):  # the next append meets the same trouble, and handles it
+                with suppress(CloudVergeError):  # the next append meets any such error, and handles it
                     await self._clients.for_appends(chain.grant, chain.purpose, ahead=True)
 
     def rest(self, now: float) -> None:
@@ -184,17 +191,19 @@ class Lane:
                 await self._ship(prepared)
 
     async def _examine(self, reuser: Reuser) -> bool:
-        """Land the next bytes that the servers have already. Returns whether there is anything to send."""
+        """Let the reuser skip the next bytes that the servers have already. Returns whether anything must be sent."""
         if not reuser.is_on() or (found := self._packer.next_stream(trio.current_time())) is None:
             return True
         stream, is_due = found
         if reused_bytes := await reuser.examine(stream, is_due=is_due):
             self.progress += reused_bytes
-            self._sync_wanted = True  # the journal can name these bytes only after the sent ones below them
+            # The reused bytes can enter the journal only when the uploaded bytes before them have receipts.
+            self._sync_wanted = True
             self._settle((stream,))
         if stream.examined_bytes(1):
             return True
-        if reused_bytes:  # only here, because a stream that also has bytes to send may still fail
+        # Reuse clears the failures only if nothing is left to send, because sending may still fail.
+        if reused_bytes:
             self._streak, self.stall = 0, None
         self._packer.examined(stream, trio.current_time())
         return trio.current_time() >= self._sync_due()
@@ -252,7 +261,7 @@ class Lane:
             self._break(chain, error)  # the metaserver has sealed the chunk, for example to empty a server
             return None
         if self.chain is not chain or chain.retired or connection.closed or chain.lone_append is not None:
-            return None  # lost during the wait: start again
+            return None  # the chunk or the connection was lost during the wait; the worker starts again
         return self._take(chain, connection, ticket)
 
     async def _connection(self, chain: Chain, *, ahead: bool) -> Connection | None:
@@ -276,7 +285,7 @@ class Lane:
         return self.chain
 
     def _retire(self, chain: Chain) -> None:
-        if not chain.retired:  # the other lane may have retired it
+        if not chain.retired:  # the lanes can share a chunk, so the other lane may have retired it
             self._yard.retire(chain)
 
     def _take(self, chain: Chain, connection: Connection, ticket: str) -> Prepared | None:
@@ -297,7 +306,8 @@ class Lane:
         self._last_append_at = now
         self._pace.spend(0 if parcel is None else parcel.length)
         offset = chain.begin(parcel, sync)
-        if offset < chain.grant.limit // 2 <= chain.end:  # small files seldom fill a chunk
+        # Ask for the next chunk only when this one is half full, because small files seldom fill a chunk.
+        if offset < chain.grant.limit // 2 <= chain.end:
             self._yard.want()
         if connection.is_greeting:
             chain.lone_append = trio.Event()
@@ -335,7 +345,8 @@ class Lane:
         try:
             await chain.append(connection, ticket, offset, body, sync)
         except CloudVergeError as error:
-            # The code need not be that of the refusal: a server that closes with unread bytes resets the connection.
+            # Recognise a refused HELLO by the state of the connection, not by the error code: a server that closes with
+            # unread bytes resets the connection, and its refusal can get lost.
             if not (connection.closed and connection.is_greeting) or error.code == Code.TIMEOUT:
                 raise
             chain.failed_server = 0
@@ -379,13 +390,16 @@ class Lane:
         if error.code == Code.UNAUTHORIZED:
             self._tickets.expire()
             self._clients.distrust(chain.grant.places[0].server)
-        if error.code in (Code.TIMEOUT, Code.UNREACHABLE):  # a parcel that is stuck ends its connection
+        # The parcels may have been too large for a slow network.
+        if error.code in (Code.TIMEOUT, Code.UNREACHABLE):
             self._speed.timed_out()
         if self.chain is chain:
             self.chain = None
         self.ground(chain, error)
         self._yard.retire(chain)
-        if isinstance(error, NoRoom):  # of one server. The metaserver knows soon whether others have room
+        # Only one chunkserver is full, so the error gets a retry time: the metaserver soon knows whether others have
+        # free space.
+        if isinstance(error, NoRoom):
             error.retry_after_s = FULL_PAUSE_S
         self._note(error, is_refusal=False)
 
@@ -409,5 +423,8 @@ class Lane:
 
 
 def is_final(error: CloudVergeError) -> bool:
-    """Whether an error will not change soon. A lost session or a full quota can change soon, and servers free space."""
+    """Whether waiting callers should fail at once, because a retry would soon meet the same error.
+
+    That is not so for a lost session, an expired ticket, a full quota, or servers that are freeing space.
+    """
     return isinstance(error, NoRoom | Denied) and error.code not in PASSING and not error.retry_after_s

@@ -20,13 +20,13 @@ from cloudverge_protocol.ids import InodeId
 log = structlog.get_logger(__name__)
 
 PATIENCE_S = 20.0
-STALL_S = 2.0  # without progress, before bytes of open files are spilled
-SLOW_S = 1.0  # they are spilled at once if uploading the whole memory takes longer
-LOOK_AGAIN_S = 0.05  # between two searches through all files, if they free little memory
+STALL_S = 2.0  # after this time without progress, bytes of open files are spilled
+SLOW_S = 1.0  # open files are spilled at once if uploading a full memory would take longer than this
+LOOK_AGAIN_S = 0.05  # the pause after a search through all files that has freed too little memory
 
 
 class Room:
-    """Allows at most ``files_max`` dirty ``files``, with bytes in memory within ``budget``."""
+    """Admits a write only if there are at most ``files_max`` dirty files, and its bytes fit the memory ``budget``."""
 
     def __init__(
         self,
@@ -52,10 +52,10 @@ class Room:
         return len(self._files) < self._files_max or ino in self._files
 
     def check_spill(self, length: int, end: int) -> None:
-        """While the servers are away: raise NoRoom unless a close could spill these bytes, and all earlier ones."""
+        """Raise NoRoom unless a close could spill these bytes and all earlier ones. Used while the servers are away."""
         if self._fits_spill(self._budget.held_bytes + length, end):
             return
-        # Some bytes in memory may be spilled already. After this, all are.
+        # The check above counts bytes twice that are both in memory and spilled. Spill everything, and check again.
         is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
         self._budget.charge(-sum(file.release() for file in self._files.values() if file.weight))
         if not (is_spilled and self._fits_spill(length, end)):

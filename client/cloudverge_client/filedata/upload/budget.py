@@ -1,8 +1,8 @@
 """A limit for bytes in memory that tasks can wait for.
 
-``has`` answers at once, and ``wait`` suspends until bytes are released. Waiting tasks are woken in order. A request
-that is larger than the whole limit succeeds when no other bytes are held, so that it does not wait for ever. The
-caller decides how long it waits, because it knows about progress.
+``has_room`` answers at once, and ``wait`` suspends until bytes are released. Waiting tasks are woken in order. A
+request that is larger than the whole limit succeeds when no other bytes are held, so that it does not wait for ever.
+The caller decides how long it waits, because it knows about progress.
 """
 
 import trio
@@ -26,7 +26,7 @@ class Budget:
         return self.held_bytes + count <= self.limit_bytes or self.held_bytes == 0
 
     def charge(self, count: int) -> None:
-        """Add ``count`` to the held bytes (release if negative), and wake a task if there is room."""
+        """Add ``count`` to the held bytes. A negative count releases bytes, and wakes a task if the limit allows."""
         self.held_bytes += count
         if count < 0 and self._parked and self.held_bytes < self.limit_bytes:
             self._parked.unpark()
@@ -36,7 +36,7 @@ class Budget:
         await self._parked.park()
 
     def wake(self) -> None:
-        """Wake one task. After it has taken its bytes, it wakes the next one if there is room."""
+        """Wake one task if the limit is not reached. That task calls this in turn, after it has taken its bytes."""
         if self._parked and self.held_bytes < self.limit_bytes:
             self._parked.unpark()
 

@@ -30,7 +30,7 @@ GIVE_UP = {Code.FENCED, Code.NO_CHUNK, Code.NOT_YOURS, Code.SEALED}
 
 
 class ChunkYard:
-    """The supply of chunks. ``chains``: those that later Writes may name. The uploader removes them."""
+    """The supply of chunks. ``chains`` has the chunks that later Writes may name, until the uploader removes them."""
 
     def __init__(self, meta: MetaClient, rights: Rights, tickets: TicketBook) -> None:
         self.chains: dict[ChunkId, Chain] = {}
@@ -39,16 +39,17 @@ class ChunkYard:
         self._tickets = tickets
         self._spares: list[ChunkGrant] = []
         self._avoid: dict[ServerId, float] = {}
-        self.incomplete: dict[ChunkId, Chain] = {}  # sealed, but no reachable replica has all durable bytes
+        # Sealed chunks of which no reachable replica has all durable bytes.
+        self.incomplete: dict[ChunkId, Chain] = {}
         self._allocating = trio.Lock()
         self._is_wanted = False
         self._wanted = trio.Event()
         self._to_seal = trio.Event()
 
-    # --- grants -----------------------------------------------------------------------------------------
+    # --- allocation -------------------------------------------------------------------------------------
 
     async def open(self, purpose: str) -> Chain:
-        """A chunk to append to: a new one, or without room for it the open one of the other lane.
+        """Open a new chunk for appends. If the servers have no free space for one, share the chunk of the other lane.
 
         Raises NoRoom, Denied or Unavailable.
         """
@@ -67,7 +68,7 @@ class ChunkYard:
         if grant is None:
             async with self._allocating:
                 grant = self._pop_spare() or await self._allocate()
-        self._is_wanted = False  # this is the chunk that was wanted, even if ``keep_spares`` has not got it
+        self._is_wanted = False  # the caller has its chunk now, so ``keep_spares`` need not allocate another
         return grant
 
     def want(self) -> None:
@@ -138,7 +139,7 @@ class ChunkYard:
         self._to_seal.set()
 
     async def seal_next(self) -> ChunkId:
-        """Wait for a retired chunk, and seal it, with new tries after failures. Returns it."""
+        """Wait for a retired chunk, and seal it, with retries after failures. Returns its id."""
         failures = 0
         while True:
             ripe = next((chain for chain in self.chains.values() if _is_ripe(chain)), None)

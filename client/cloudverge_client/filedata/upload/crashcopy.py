@@ -1,10 +1,15 @@
 """Saves bytes of closed files in the spill file and the journal, and restores them after a crash.
 
+Example: Ann closes report.odt, and her mount is killed before the upload ends. The close has written the bytes to the
+spill file, and a record of their position to the journal. The next start finds that record without a later Write, so
+the bytes are dirty again, and are uploaded.
+
 Dirty bytes are in memory or in the spill file. ``bytes_of`` reads both.
 
-Replaying the records and Writes of the journal in order restores the dirty map. A record makes its range dirty, with
-the bytes in the spill file. A Write or a truncation removes the ranges that it covers. At the end, all restored bytes
-are verified once. Missing or bad bytes are reported, and stay dirty and *stuck*. They do not stop the rest.
+Replaying the records and Writes of the journal in order restores the dirty map (``dirtyfile``). A record makes its
+range dirty, with the bytes in the spill file. A Write or a truncation removes the ranges that it covers. At the end,
+all restored bytes are verified once. Missing or bad bytes are reported, and are *stuck*: they stay dirty, but cannot be
+read or uploaded. Other bytes are still uploaded.
 """
 
 import contextlib
@@ -57,7 +62,7 @@ class Keeper:
     # --- before a crash ---------------------------------------------------------------------------------
 
     def keep(self, file: DirtyFile) -> None:
-        """Save the rest of ``file`` in the spill file. Raises NoRoom, possibly after saving a part."""
+        """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part."""
         group: list[Piece] = []
         length = 0
         for piece in file.to_spill():
@@ -94,7 +99,7 @@ class Keeper:
     # --- after a crash ---------------------------------------------------------------------------------------
 
     def is_whole(self, record: Spilled) -> bool:
-        """Whether the spill file has the bytes of this record, or does not need them."""
+        """Whether the bytes of this record are intact in the spill file, or were discarded as unnecessary."""
         if self._spill.was_discarded(record):
             return True
         try:
@@ -169,7 +174,10 @@ class Keeper:
         return memoryview(self._last_load[1])[start - record.offset : end - record.offset]
 
     def load(self, parcel: Parcel) -> bool:
-        """Fill the parcel's ``body``. Returns whether all bytes are there. Lost ranges leave it, and become stuck."""
+        """Fill the parcel's ``body``. Returns whether all its bytes could be read.
+
+        Ranges that the spill file has lost are removed from the parcel, and become stuck.
+        """
         body: list[Buffer] = []
         length, items = parcel.length, parcel.items
         parcel.items = []
@@ -191,7 +199,8 @@ class Keeper:
     def spilled_pieces(self, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
         """See ``FileData``."""
         for record in records:
-            with contextlib.suppress(ChunkFault):  # reported already
+            # Unreadable records are skipped; their loss was reported already.
+            with contextlib.suppress(ChunkFault):
                 yield record.offset, self._spill.read(record)
 
     def unstored_pieces(self, ino: InodeId, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:

@@ -1,10 +1,12 @@
 """The dirty map of one file: the bytes that no Write in the journal names yet. Pure: no I/O, no clock.
 
+A program can change a file while its earlier bytes are being uploaded. The journal must then get the newer bytes.
+
 The dirty bytes of a file are divided into *pieces*. They are sorted and never overlap. Each contains the bytes of one
 write call, or a part of them. A piece is in one of these states:
 
 - *unsent*: it is not being uploaded.
-- *flying*: it was sent in the parcel with the number ``flight``.
+- *flying*: it was sent in the parcel (the bytes of one append) with the number ``flight``.
 - *stuck*: it was flying, but its spilled bytes are lost. It can only be overwritten or dropped.
 - *landed*: every replica of ``chunk`` has it on its disk (at offset ``at``), but the journal does not name it yet.
 
@@ -13,16 +15,19 @@ only pieces that still have its flight number. So overwritten bytes never enter 
 The parts of a trimmed piece keep its state, and flight numbers are never reused.
 
 *Reporting* removes landed pieces from the map, as extents for the journal. A piece beyond the size in the journal may
-be reported only if all dirty bytes below it have landed, and are in this report or an earlier one. So a committed
-size is never above a byte that is not durable.
+be reported only if all dirty bytes below it have landed, and are in this report or an earlier one. So a committed size
+is never above a byte that is not durable.
+
+Example: Ann writes [0, 100) of the new file report.odt, and parcel 7 takes these bytes. She overwrites [40, 60). When
+parcel 7 lands, [0, 40) is reported. [60, 100) has landed, too, but waits until the new [40, 60) has landed.
 
 *Spill*. A piece of a closed file has a spill ``record``, and its bytes can be dropped from memory (``data`` is None).
 ``floor`` is the lowest record number that a replay still needs while the journal does not name this piece. For a
 spilled piece, this is its own number. For newer bytes over a spilled piece, it is the number of the older piece,
-because a crash now must restore the older bytes. All records below every floor have been replaced.
+because a crash now must restore the older bytes. So no replay needs a record below the lowest floor of the file.
 
-Counters: ``size`` is the number of dirty bytes, ``unsent`` the number of unsent bytes, and ``weight`` the used
-memory. (A trimmed piece may keep a buffer of up to twice its length. Otherwise, its bytes are copied.)
+Counters: ``size`` is the number of dirty bytes, ``unsent`` the number of unsent bytes, and ``weight`` the used memory.
+(A trimmed piece may keep a buffer of up to twice its length. Otherwise, its bytes are copied.)
 """
 
 from bisect import bisect_left, bisect_right
@@ -119,7 +124,9 @@ class DirtyFile:
         return taken
 
     def land(self, flight: int, chunk: ChunkId, landings: Iterable[Landing]) -> None:
-        """The current bytes of these ranges have landed in ``chunk``."""
+        """Note that the parcel ``flight`` has landed in ``chunk``. Pieces that were overwritten since are not
+        changed.
+        """
         for start, end, at in landings:
             for piece in self.overlapping(start, end):
                 if piece.flight == flight:
@@ -128,7 +135,7 @@ class DirtyFile:
                     self.landed_count += 1
 
     def ground(self, flight: int, taken: Iterable[tuple[int, int]]) -> None:
-        """The parcel is lost: the current bytes of these ranges are unsent again."""
+        """Make the pieces of the failed parcel ``flight`` unsent again."""
         for start, end in taken:
             for piece in self.overlapping(start, end):
                 if piece.flight == flight:
@@ -136,7 +143,7 @@ class DirtyFile:
                     self._unsend(piece)
 
     def strand(self, flight: int, start: int, end: int) -> None:
-        """The spill has lost the bytes of this part of a parcel: they are stuck."""
+        """Make this range of the parcel ``flight`` stuck, because the spill file has lost its bytes."""
         for piece in self.overlapping(start, end):
             if piece.flight == flight:
                 piece.flight = STUCK
@@ -147,7 +154,7 @@ class DirtyFile:
         return self._stuck and any(piece.flight == STUCK for piece in self._pieces)
 
     def lift(self) -> None:
-        """Landed pieces are unsent again, because the journal may not name their chunk any more."""
+        """Make all landed pieces unsent again, because the journal may not name their chunk any more."""
         for piece in self._pieces:
             if piece.chunk:
                 piece.chunk, piece.is_examined = 0, False
@@ -184,13 +191,13 @@ class DirtyFile:
     # --- reuse ----------------------------------------------------------------------------------------
 
     def unsent_pieces(self) -> Iterator[Piece]:
-        """In the order in which ``take`` takes them."""
+        """The unsent pieces, in the order in which ``take`` takes them."""
         first = self._span(self._hint, FILE_BYTES_MAX)[0]
         pieces = (self._pieces[index] for index in range(first, len(self._pieces)))
         return (piece for piece in pieces if not piece.flight and not piece.chunk)
 
     def examined_bytes(self, limit: int) -> int:
-        """How many bytes ``take`` can take, up to ``limit``, before it meets one that is not examined."""
+        """How many bytes ``take`` can take, up to ``limit``, before it meets one that ``reuse`` has not examined."""
         count = 0
         for piece in self.unsent_pieces():
             if count >= limit or not piece.is_examined:
@@ -199,12 +206,15 @@ class DirtyFile:
         return min(count, limit)
 
     def mark_examined(self, start: int, end: int) -> None:
-        """The unsent bytes of [start, end) may be uploaded."""
+        """Note that ``reuse`` need not examine the unsent bytes of [start, end), so that they may be uploaded."""
         for piece in self._unsent_within(start, end):
             piece.is_examined = True
 
     def land_stored(self, extent: Extent, seq: int) -> None:
-        """The servers have the bytes of this range as they were after write ``seq``: land those that are unchanged."""
+        """Land a range without an upload, because ``extent`` has the bytes that it had after write number ``seq``.
+
+        Pieces of later writes stay unsent.
+        """
         for piece in self._unsent_within(extent.offset, extent.end):
             if piece.seq <= seq:
                 piece.chunk, piece.at = extent.chunk, extent.chunk_offset + piece.start - extent.offset
@@ -212,7 +222,7 @@ class DirtyFile:
                 self.landed_count += 1
 
     def _unsent_within(self, start: int, end: int) -> list[Piece]:
-        """The unsent bytes of [start, end), as pieces of their own."""
+        """The unsent pieces in [start, end). Pieces that cross a border of the range are split first."""
         for edge in (start, end):
             low, high = self._span(edge, edge + 1)
             if low < high and (piece := self._pieces[low]).start < edge and not (piece.flight or piece.chunk):
@@ -226,7 +236,7 @@ class DirtyFile:
         return [piece for piece in self._pieces if piece.record is None] if self.unspilled else []
 
     def spilled(self, pieces: Iterable[Piece], record: Spilled) -> None:
-        """These pieces, which form the range of ``record``, are in the spill now."""
+        """Note that these pieces, which form the range of ``record``, are in the spill file."""
         for piece in pieces:
             assert piece.record is None
             piece.record, piece.floor = record, record.number
@@ -255,7 +265,7 @@ class DirtyFile:
         self._hint = min(self._hint, piece.start)
 
     def spilled_through(self) -> int:
-        """The highest record number of this file that journal entries or truncations have replaced."""
+        """The number up to which a replay needs none of this file's spill records."""
         return min((piece.floor for piece in self._pieces if piece.floor), default=ALL_RECORDS + 1) - 1
 
     # --- inside ---------------------------------------------------------------------------------------
@@ -334,7 +344,7 @@ class DirtyFile:
         chosen: list[Piece] = []
         rest: list[Piece] = []
         runs: list[list[int]] = []  # start, end, chunk, at
-        clear = True  # no remaining piece is below
+        clear = True  # true while all pieces below the current one are chosen
         for piece in self._pieces:
             if not piece.chunk or not (clear or piece.end <= journaled_size):
                 rest.append(piece)

@@ -1,15 +1,20 @@
-"""Estimates how fast a lane sends, which decides the size of its parcels and how often it asks for receipts. Pure."""
+"""Estimates how fast a lane (``appender``) sends. That decides the size of its appends and how often it asks for
+receipts. Pure.
+"""
 
 from typing import Final
 
-FIRST_BYTES_PER_S: Final = 256e3  # a higher guess would fill a slow line for longer than callers wait
+# With a higher first guess, the first appends would take longer on a slow network than callers wait.
+FIRST_BYTES_PER_S: Final = 256e3
 SLOWEST_PARCEL_BYTES: Final = 64 * 1024
 SLOWER: Final = 64  # the factor by which a timeout lowers the estimate; successful appends raise it soon
-KEPT_SHARE: Final = 0.7  # of the earlier measurements, with each new one
+KEPT_SHARE: Final = 0.7  # the weight that earlier measurements keep when a new one is added
 
 
 class LaneSpeed:
-    """It averages bytes and seconds, not rates, because two replies that arrive together give a huge rate."""
+    """A moving average of the speed. It averages bytes and seconds separately, not their ratio, because two replies
+    that arrive together would give a huge rate.
+    """
 
     def __init__(self) -> None:
         self.bytes_per_s = FIRST_BYTES_PER_S
@@ -18,7 +23,7 @@ class LaneSpeed:
         self._answered_at = 0.0
 
     def answered(self, length: int, sent_at: float, now: float) -> None:
-        """An append has got its reply."""
+        """Measure an append of ``length`` bytes whose reply has just arrived."""
         taken_s = max(1e-4, now - max(sent_at, self._answered_at))
         self._answered_at = now
         if length >= SLOWEST_PARCEL_BYTES:
@@ -27,6 +32,6 @@ class LaneSpeed:
             self.bytes_per_s, self.is_known = min(1e9, self._bytes / self._seconds), True
 
     def timed_out(self) -> None:
-        """An append was stuck."""
+        """Lower the estimate after an append has timed out."""
         self.bytes_per_s = max(SLOWEST_PARCEL_BYTES, self.bytes_per_s / SLOWER)
         self._bytes = self._seconds = 0.0

@@ -1,9 +1,13 @@
-"""One open chunk that receives appends, with its receipts.
+"""One open chunk that receives appends, with its receipts. It is called a ``Chain``, because its servers forward the
+bytes to each other.
 
-Several appends are in progress at once. They are sent in the order of their offsets, and replies arrive in any order.
-A byte is durable when each replica of the chunk has sent a receipt for a length that covers it. After any failure,
-the chain is *broken* for ever: nothing is appended to the chunk again, later replies are ignored, and bytes that are
-not durable go to another chunk.
+Several appends are in progress at once. They are sent in the order of their offsets, and replies arrive in any order. A
+byte is durable when each replica of the chunk has sent a receipt for a length that covers it. After any failure, the
+chain is *broken* for ever: nothing is appended to the chunk again, later replies are ignored, and bytes that are not
+durable go to another chunk.
+
+Example: Ann's laptop has appended 6 MiB. Server 1 has sent a receipt for 6 MiB, and server 2 for 4 MiB. So 4 MiB are
+durable. If server 2 fails now, the last 2 MiB are sent again to another chunk.
 
 Pure, except for ``Chain.append``, which makes the call.
 """
@@ -24,9 +28,12 @@ from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, class_
 from cloudverge_protocol.inodes import Extent, Extents
 from cloudverge_protocol.messages import Append, AppendReply, ChunkGrant, FrameType, Receipt
 
-RETIRE_BYTES = 256 * 1024  # a chunk with less room is full (a small one: with less than a quarter)
-PROPOSED_BYTES_MAX = 128 * 1024  # other commits wait behind a proposal until its bytes have arrived (I29)
-APPEND_TIMEOUT_S = 6.0  # without progress
+# A chunk counts as full when less than this is left, or less than a quarter of a small chunk.
+RETIRE_BYTES = 256 * 1024
+# The largest append whose commit an fsync may send ahead, because other commits wait behind that commit until the bytes
+# have arrived (I29).
+PROPOSED_BYTES_MAX = 128 * 1024
+APPEND_TIMEOUT_S = 6.0  # an append fails after this time without progress
 
 
 class Chain:
@@ -44,7 +51,8 @@ class Chain:
         self.failed_server = 0  # the server that caused the failure, or 0
         self.retired = False  # full or broken: no further append
         self.sealed = False
-        self.lone_append: trio.Event | None = None  # the end of an append that no other may follow yet
+        # Exists while an append follows an unanswered HELLO; later appends wait for this event.
+        self.lone_append: trio.Event | None = None
         self._acked: dict[int, Receipt] = {}
 
     @property
@@ -118,7 +126,9 @@ class Chain:
             self.durable = min(receipt.length for receipt in proofs)
 
     def extents_in_flight(self, file: DirtyFile) -> Extents:
-        """What ``file`` will report, if the only unanswered append is small and has all its dirty bytes."""
+        """The extents of the next Write of ``file``, if the only unanswered append is small and has all its dirty
+        bytes. Otherwise none.
+        """
         if len(self.parcels) != 1 or self.unasked or self.end - self.durable > PROPOSED_BYTES_MAX:
             return ()
         parcel, extents = self.parcels[0], list[Extent]()

@@ -1,16 +1,19 @@
 """Decides when bytes are uploaded, and which bytes share an append. Pure: time and sizes are passed in.
 
-Files with unsent bytes first wait in one of two queues. *Aging* files are still being written. *Closing* files are
-closed, and wait briefly so that many small files share an append. When a file is *due*, it is ready in one of two
-lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB never waits behind a stream:
+The bytes of one append are a *parcel*. Files with unsent bytes first wait in one of two queues. *Aging* files are still
+being written. *Closing* files are closed, and wait briefly so that many small files share a parcel. When its wait is
+over, a file is *due*, and is ready in one of two lanes. Each lane appends to its own chunk, so that an fsync of 4 KiB
+never waits behind a large file:
 
-- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. Then *awaited* files
-  and the *saves* of recalled names get half of each parcel, so that neither kind starves the other. In both, the
-  latest goes first. The other files of *recalled* folders follow. They can be hundreds.
-- ``bulk``: streams. A file that once had ``bulk_bytes`` unsent stays in this lane until it is clean, so that its
-  bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is due. The streams
-  take turns, but the last one that another device has asked for gets every second parcel. A stream that can be
-  committed only after another gives its turn to that one. Otherwise it could use up the chunks that both need.
+- ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. The *preferred* files
+  follow, by ``Priority``. Among them, *awaited* files, which another device has asked for, and *saves*, whose pending
+  rename has a recalled name, get half of each parcel each, so that neither kind starves the other. In both, the latest
+  goes first. Then come the other files of *recalled* folders, which can be hundreds.
+- ``bulk``: large files, called *streams*. A file that once had ``bulk_bytes`` unsent stays in this lane until it is
+  clean, so that its bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is
+  due. The streams take turns, but the last one that another device has asked for gets every second parcel. A stream
+  that can be committed only after another gives its turn to that other stream. Otherwise it could use up the chunks
+  that both need.
 
 Closed files are due together: when the oldest has waited for ``gather_s``, or when they fill a parcel.
 
@@ -30,7 +33,8 @@ MIB = 1024 * 1024
 PARCEL_BYTES = 2 * MIB
 BULK_BYTES = 1 * MIB
 COMPANY_BYTES = 256 * 1024  # the most bytes of other files in the parcel of an urgent file
-SHARE_BYTES = 64 * 1024  # of each parcel for preferred files, or a series of fsyncs would starve them
+# The part of each parcel that is reserved for preferred files, or a series of fsyncs would starve them.
+SHARE_BYTES = 64 * 1024
 GATHER_S = 0.06
 AGE_S = 1.0
 NEVER = float("inf")
@@ -52,7 +56,10 @@ class Priority(enum.IntEnum):
 
 
 class Parcel:
-    """The bytes of one append. ``hurried``: a task waits for it, or it ends a stream. A file can be in two items."""
+    """The bytes of one append, as ranges of files. A file can occur twice in ``items``.
+
+    ``hurried`` asks for receipts at once, because a task waits for the parcel, or because it ends a stream.
+    """
 
     __slots__ = ("body", "depth", "end", "flight", "hurried", "items", "length")
 
@@ -85,7 +92,7 @@ class Packer:
         self._urgent: dict[DirtyFile, None] = {}
         self._preferred = {priority: OrderedDict[DirtyFile, None]() for priority in Priority}
         self._small: dict[DirtyFile, None] = {}
-        self._bulk: dict[DirtyFile, bool] = {}  # file -> all of it is due
+        self._bulk: dict[DirtyFile, bool] = {}  # file -> whether its last, partial parcel is due, too
         self._streams: set[DirtyFile] = set()
         self._awaited_stream: DirtyFile | None = None
         self._flights = 0
@@ -93,7 +100,7 @@ class Packer:
     # --- what happens to files --------------------------------------------------------------------------
 
     def wrote(self, file: DirtyFile, now: float) -> float:
-        """Bytes were written. Returns the time of the next work because of them (NEVER: not earlier than before)."""
+        """Queue a file after a write. Returns when a lane must wake for it, or NEVER if the file was queued already."""
         if file in self._bulk or file in self._small or self._is_hurried(file):
             return NEVER
         if file.unsent >= self._bulk_bytes:
@@ -108,7 +115,7 @@ class Packer:
         return due
 
     def closed(self, file: DirtyFile, now: float) -> float:
-        """The file was closed: its bytes go soon. Returns as ``wrote``."""
+        """Queue a closed file, so that its bytes are sent soon. Returns when a lane must wake, as ``wrote`` does."""
         if not file.unsent or file in self._closing or file in self._small or self._is_hurried(file):
             return NEVER
         self._unqueue(file)
@@ -122,7 +129,7 @@ class Packer:
         return now if self._closing_bytes >= self._parcel_bytes else due
 
     def hurry(self, file: DirtyFile) -> LaneName:
-        """A task waits for this file. Returns its lane."""
+        """Send this file before all others, because a task waits for it. Returns its lane."""
         lane = self.lane_of(file)
         if not file.unsent:
             return lane
@@ -134,7 +141,7 @@ class Packer:
         return lane
 
     def prefer(self, file: DirtyFile, priority: Priority) -> LaneName:
-        """Like ``hurry``, but behind the urgent files. It never moves a file back."""
+        """Like ``hurry``, but behind the urgent files. It never lowers the priority that a file has."""
         if not file.unsent:
             return self.lane_of(file)
         if self.lane_of(file) is LaneName.BULK:
@@ -168,7 +175,9 @@ class Packer:
             self._bulk[file] = True
 
     def examined(self, stream: DirtyFile, now: float) -> None:
-        """The stream has had a turn without a parcel, because its bytes were stored already, or wait for more."""
+        """Queue a stream again after a turn in which it sent nothing: its bytes were reused, or wait for more
+        writes.
+        """
         if stream not in self._bulk:
             if not stream.unsent:
                 self._unqueue(stream)
@@ -295,7 +304,7 @@ class Packer:
             self._fill_from(queue, parcel, limit)
 
     def _fill_bulk(self, parcel: Parcel, limit: int, now: float) -> list[DirtyFile]:
-        """Returns the streams that have had a turn."""
+        """Fill the parcel from the streams, in turn. Returns the streams that have had a turn."""
         turns = []
         while self._bulk and parcel.length < limit:
             turn = next(iter(self._bulk))

@@ -6,7 +6,7 @@ from cloudverge_client.filedata.interface import Spilled
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.inodes import Extents
 
-STUCK = -1  # the flight of a stuck piece
+STUCK = -1  # the value of ``Piece.flight`` for a piece whose spilled bytes are lost
 
 
 class Piece:
@@ -27,7 +27,7 @@ class Piece:
         self.chunk = 0
         self.at = 0
         self.floor = 0
-        self.is_examined = False  # ``reuse`` has found no place for it on the servers
+        self.is_examined = False  # true once the package ``reuse`` has released this piece for upload
         self.record: Spilled | None = None
 
     def view(self, start: int, end: int) -> Buffer:
@@ -57,7 +57,7 @@ class Piece:
 
 
 class Taken(NamedTuple):
-    """A range in a parcel. ``piece``: the piece with its bytes at that time."""
+    """A range of a file that was taken for an append. ``piece`` has its bytes as they were at that time."""
 
     start: int
     end: int

@@ -3,15 +3,18 @@
 With it, a kill of the mount loses no bytes of closed files. A power cut loses them, unless ``localdisk`` has synced the
 files for an fsync while the servers were away. ``Spilled`` records in the journal contain the position of each range.
 
-Invariants:
+Example: Ann closes report.odt while she is offline. ``append`` writes its bytes, and ``adopt`` keeps them once the
+journal has their record. If she overwrites them, ``discard`` can free the older bytes, although their record is still
+in the journal. When the upload is committed, ``free`` drops the rest.
 
-- The bytes of a record stay from ``adopt`` until ``free`` reports the commit of the entry that replaces it, or
-  until ``discard``. The file ``discarded`` lists the records of the latter kind, so that a replay does not miss them.
-- A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its
-  number is not reused while a record may refer to it.
+Invariants:
+- The bytes of a record stay from ``adopt`` until ``free`` reports the commit of the entry that replaces it, or until
+  ``discard``. The file ``discarded`` lists the discarded records, so that a replay does not report their bytes as lost.
+- A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
+  is not reused while a record may refer to it.
 - Bytes that are read back have passed their checksum.
 - All files together stay within ``limit_bytes``, and leave ``SPARE_BYTES`` of the disk free. The journal and the local
-  database need them: without a Write in the journal, no bytes can ever be freed here.
+  database need that space: without a Write in the journal, no bytes can ever be freed here.
 """
 
 import contextlib
@@ -39,7 +42,8 @@ from cloudverge_protocol.ids import InodeId
 SEGMENT_BYTES = 64 * 1024 * 1024
 EMPTY_BYTES = 4 * 1024 * 1024  # a current segment of this size is closed when it has no live records
 SPARE_BYTES = 32 * 1024 * 1024
-FREE_KNOWN_S = 0.02  # asking for each small file would cost more than writing it
+# The free disk space is cached this long, because asking costs more than writing a small file.
+FREE_KNOWN_S = 0.02
 IOV_MAX = 1000
 DISCARDED = "discarded"
 PUNCH_HOLE = 3  # FALLOC_FL_PUNCH_HOLE and FALLOC_FL_KEEP_SIZE
@@ -58,8 +62,9 @@ class Spill:
         self._folder = folder
         self.limit_bytes = limit_bytes
         self._give_way = give_way
-        self._listed = _read_numbers(folder / DISCARDED)  # until the replay has ended
-        self._discarded: set[int] = set()  # numbers of records that the journal still has
+        # The records that earlier runs have discarded; needed only until the replay has ended.
+        self._listed = _read_numbers(folder / DISCARDED)
+        self._discarded: set[int] = set()  # discarded records that are still in the journal
         self._number = max((first_number, *self._listed))
         self._lives: dict[int, set[int]] = {}  # segment -> numbers of its live records
         self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
@@ -112,7 +117,7 @@ class Spill:
             self._lives.setdefault(record.segment, set()).add(record.number)
 
     def was_discarded(self, record: Spilled) -> bool:
-        """During a replay: whether later records have made the bytes of this one unnecessary."""
+        """Whether an earlier run has discarded the bytes of this record. Valid only during a replay."""
         return record.number in self._listed
 
     def read(self, record: Spilled) -> bytes:
@@ -132,7 +137,7 @@ class Spill:
         self._remove_if_dead(record.segment)
 
     async def discard(self, records: Sequence[Spilled]) -> None:
-        """Free the disk space of records that later, durable ones cover. One task at a time may call it."""
+        """Free the disk space of records that later, synced records overwrite. One task at a time may call this."""
         by_segment: dict[int, list[Spilled]] = {}
         for record in filter(self._is_live, records):
             by_segment.setdefault(record.segment, []).append(record)
@@ -179,7 +184,8 @@ class Spill:
             self._discarded.add(record.number)
         self._remove_if_dead(segment)
         if segment in self._sizes:
-            with contextlib.suppress(OSError):  # then the space is free when the whole segment is
+            # If punching holes fails, the space is freed when the whole segment is deleted.
+            with contextlib.suppress(OSError):
                 _punch(
                     self._path(segment),
                     Ranges((each.position, each.position + each.length) for each in records),

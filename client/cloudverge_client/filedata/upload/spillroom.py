@@ -1,7 +1,7 @@
-"""Decides how large the spill may become. Pure.
+"""Decides how large the spill file may become. Pure.
 
-A large copy must not take the room that the user needs to save a document. So the end of the spill, and of the memory
-for dirty bytes, is reserved for small files.
+A large copy must not take the space that the user needs to save a document. So the last part of the spill's limit, and
+of the memory for dirty bytes, is reserved for small files.
 """
 
 import enum
@@ -12,15 +12,16 @@ from cloudverge_client.filedata.limits import MIB
 SMALL_FILE_BYTES: Final = 16 * MIB
 RESERVED_BYTES: Final = 256 * MIB
 RESERVED_MEMORY_BYTES: Final = 4 * MIB
-LEFT_FREE_BYTES: Final = 2048 * MIB  # of the disk, for other programs
+LEFT_FREE_BYTES: Final = 2048 * MIB  # the spill leaves this much of the disk free for other programs
 
 
 class Claim(enum.Enum):
-    """Whose bytes need room."""
+    """The kind of bytes that need space. Each kind may fill the spill further than the one before."""
 
     LARGE = enum.auto()
     SMALL = enum.auto()
-    ACCEPTED = enum.auto()  # the servers are away, and ``write`` has returned
+    # Bytes that must be spilled, because ``write`` has accepted them and the servers are away.
+    ACCEPTED = enum.auto()
 
 
 def claim_of(end: int) -> Claim:
@@ -29,9 +30,10 @@ def claim_of(end: int) -> Claim:
 
 
 def allowed(claim: Claim, limit_bytes: int, disk_bytes: float) -> float:
-    """The size up to which the spill takes such bytes. ``disk_bytes``: its size if it filled the disk.
+    """The size up to which the spill takes bytes of this claim. ``disk_bytes`` is its size if it filled the disk.
 
-    A small disk or limit keeps a share instead of the fixed amounts, or no file could be saved.
+    On a small disk or with a small limit, a fraction is reserved instead of the fixed amounts. Otherwise no file could
+    be saved.
     """
     if claim is Claim.ACCEPTED:
         return min(limit_bytes, disk_bytes)
@@ -40,5 +42,5 @@ def allowed(claim: Claim, limit_bytes: int, disk_bytes: float) -> float:
 
 
 def reserved_memory(claim: Claim, limit_bytes: int) -> int:
-    """How much of the memory for dirty bytes such a file must leave free."""
+    """How much of the memory for dirty bytes a file with this claim must leave free."""
     return min(RESERVED_MEMORY_BYTES, limit_bytes // 8) if claim is Claim.LARGE else 0

@@ -5,6 +5,10 @@ has *landed* when every replica has sent its receipt. Then ``Sink.enter_write`` 
 order of the file's bytes allows. The byte stays dirty until the journal contains it. After any failure, it is sent
 again.
 
+Example: Ann's editor calls fsync on report.odt. ``flush`` moves the file to the front of its lane, and waits. When the
+receipts arrive, ``settle`` writes the Write to the journal, and wakes the caller. The chunk stays pinned until it is
+sealed and the journal names all bytes that have landed in it.
+
 A caller waits while bytes become durable in its lane. After ``PATIENCE_S`` without progress, it gets the last error.
 Errors that will not change soon (no space, no right) are raised at the first failure after the call.
 """
@@ -36,16 +40,19 @@ from cloudverge_protocol.messages import Place, Receipt
 
 log = structlog.get_logger(__name__)
 
-PATIENCE_S = 20.0  # without progress; the caller's own limit is 30 s
+# ``flush`` fails after this time without progress, before the system call's own limit of 30 s.
+PATIENCE_S = 20.0
 TEND_EVERY_S = 1.0
 SYNC_BYTES = 8 * 1024 * 1024
-UNKNOWN_BYTES_PER_S = 64e6  # until a large file was sent
-LONG_S = 0.005  # an entry that takes longer is about a file with very many extents
-REST = 10  # times as long as the last entry took, before the next one
+UNKNOWN_BYTES_PER_S = 64e6  # the assumed speed until the upload of a large file has measured it
+# Adding a Write to the journal takes longer than LONG_S for a file with very many extents. Such a file then *rests*: it
+# collects landed bytes for REST times that duration before its next Write.
+LONG_S = 0.005
+REST = 10
 
 
 class Uploader:
-    """``files`` is the dirty map of every file that has dirty bytes; shared with ``Content``."""
+    """Runs both lanes. ``files`` has the dirty map of every file with dirty bytes, and is shared with ``Content``."""
 
     def __init__(
         self,
@@ -86,7 +93,7 @@ class Uploader:
         self._both = tuple(self._lanes.values())
         self._waiting: dict[DirtyFile, trio.Event] = {}
         self._held: set[DirtyFile] = set()  # files with landed bytes that cannot be added to the journal yet
-        self._rests: dict[DirtyFile, float] = {}  # until when a file with very many extents collects bytes
+        self._rests: dict[DirtyFile, float] = {}  # file -> the end of its rest (see ``LONG_S``)
 
     async def run(self) -> None:
         """Run all uploads, for ever."""
@@ -107,7 +114,7 @@ class Uploader:
     # --- what happens to files --------------------------------------------------------------------------
 
     def wrote(self, file: DirtyFile) -> None:
-        """Bytes were written to ``file``."""
+        """Queue ``file`` for upload after a write."""
         self._wake(self.packer.wrote(file, trio.current_time()))
 
     def closed(self, file: DirtyFile) -> None:
@@ -115,7 +122,7 @@ class Uploader:
         self._wake(self.packer.closed(file, trio.current_time()))
 
     def forgot(self, file: DirtyFile) -> None:
-        """Bytes of ``file`` were dropped. Landed bytes above them may go to the journal now."""
+        """Call this after dirty bytes of ``file`` were dropped. Landed bytes above them may enter the journal now."""
         if file.landed_count or not file.size:
             self.settle((file,))
 
@@ -130,7 +137,7 @@ class Uploader:
         return self._send(file, self.packer.hurry(file))
 
     def prefer(self, file: DirtyFile, priority: Priority = Priority.RECALLED) -> Lane:
-        """``hurry`` that delays no fsync: see ``Packer.prefer``."""
+        """Like ``hurry``, but behind the files that an fsync waits for. See ``Packer.prefer``."""
         return self._send(file, self.packer.prefer(file, priority))
 
     def _send(self, file: DirtyFile, name: LaneName) -> Lane:
@@ -143,7 +150,7 @@ class Uploader:
         return lane
 
     def want_chunk(self) -> None:
-        """Bytes will need a chunk soon."""
+        """Allocate a chunk in the background if no lane has one, because bytes will soon be sent."""
         if self._lanes[LaneName.SMALL].chain is None and self._lanes[LaneName.BULK].chain is None:
             self._yard.want()
 
@@ -174,9 +181,8 @@ class Uploader:
         hurry: Callable[[DirtyFile], Lane] = self.prefer if may_give_up else self.hurry
         lane = hurry(file)
         refusals, progress = self.refusals, lane.progress
-        if (
-            file.unsent and lane.name is LaneName.SMALL and not may_give_up
-        ):  # a cancelled append ends its chunk
+        # A caller that may give up must not send the append itself, because cancelling an append breaks its chunk.
+        if file.unsent and lane.name is LaneName.SMALL and not may_give_up:
             await lane.ship_now()
         deadline = trio.current_time() + PATIENCE_S
         while not file.settled_through(seq):
@@ -277,7 +283,7 @@ class Uploader:
         self._end_pins()
 
     def _is_resting(self, file: DirtyFile) -> bool:
-        """Whether ``file`` collects bytes for a longer entry, because each entry costs the same."""
+        """Whether ``file`` should collect more bytes first, because a long Write costs it no more than a short one."""
         is_urgent = file in self._waiting or self._budget.held_bytes > self._budget.limit_bytes // 2
         return not is_urgent and trio.current_time() < self._rests[file]
 
@@ -319,11 +325,12 @@ class Uploader:
 
     def _receipts(self, report: Report) -> tuple[Receipt, ...]:
         chains, first = self._yard.chains, report.extents[0].chunk
-        if len(report.extents) == 1 and first in chains:  # the sender skips a tuple that it has just seen
+        # Return the chain's own tuple, not a copy: when the journal is sent, a tuple that was just seen is skipped.
+        if len(report.extents) == 1 and first in chains:
             return chains[first].receipts
         receipts: list[Receipt] = []
         for chunk in dict.fromkeys(extent.chunk for extent in report.extents):
-            if chunk not in self._reuser.pins.held or chunk in chains:  # a reused chunk needs none
+            if chunk not in self._reuser.pins.held or chunk in chains:  # a reused chunk needs no receipts
                 receipts += chains[chunk].receipts
         return tuple(receipts)
 
@@ -335,7 +342,7 @@ class Uploader:
             self._end_pins()
 
     def _send_again(self, chunk: ChunkId) -> None:
-        """Bytes in this chunk that are not in the journal yet go to another chunk."""
+        """Upload the bytes again that have landed in this chunk and are not in the journal yet."""
         for file in self._landed_in(chunk):
             file.lift()
             self.packer.retry(file)
@@ -379,7 +386,8 @@ class Uploader:
 
     async def _tend_reuse(self) -> None:
         pins = self._reuser.pins
-        if self.stall is not None and self.stall.code == Code.QUOTA:  # pinned chunks count against new ones
+        # Chunks that are pinned for reuse count against the quota, and may block new chunks. So stop using them.
+        if self.stall is not None and self.stall.code == Code.QUOTA:
             for chunk in pins.held.keys() - self._yard.chains.keys():
                 self._send_again(chunk)
         try:

@@ -1,7 +1,11 @@
-"""Has the metaserver pin chunks again, so that Writes may name their bytes, and ends these pins.
+"""Asks the metaserver to pin older chunks again, so that Writes may reuse their bytes, and ends these pins.
 
-A ChunkDone ends any pin of its chunk. So none may be under way when a pin is asked for, and none is written while
-the chunk is in ``held``. If the answer is lost, the chunk counts as pinned, but is not used.
+Example: Ann saves disk.img again, and most of its bytes are in chunk 7 already. Without a pin, the servers could clean
+or delete chunk 7 before her new Write is committed.
+
+A ChunkDone operation in the journal ends the pin of its chunk when it is committed, even a pin that was granted later.
+So no pin is requested while a ChunkDone for that chunk is uncommitted, and no ChunkDone is written while the chunk is
+in ``held``. If the answer to a request is lost, the chunk is not used, but counts as pinned, so that its pin is ended.
 """
 
 from collections.abc import Callable, Collection
@@ -19,17 +23,23 @@ from cloudverge_protocol.ids import ChunkId
 from cloudverge_protocol.messages import ChunkPin
 from cloudverge_protocol.messages.chunks import PINS_AT_ONCE
 
-GRANTED_S: Final = 5.0  # then the metaserver is asked again whether the chunk is healthy
+# A granted pin is used this long; then the metaserver is asked again whether the chunk is healthy.
+GRANTED_S: Final = 5.0
 REFUSED_S: Final = 1.0
-LINGER_S: Final = 3.0  # longer than the pause before a failed request is repeated
+# An unused pin is ended only after this further time, which outlasts the pause before a retry.
+LINGER_S: Final = 3.0
 HELD_MAX: Final = 128
-AWAY: Final = (Code.FENCED, Code.UNREACHABLE, Code.TIMEOUT)  # an upload would fail, too
+# These errors are raised, because uploading the bytes instead would fail, too.
+AWAY: Final = (Code.FENCED, Code.UNREACHABLE, Code.TIMEOUT)
 
 _log = structlog.get_logger()
 
 
 class _Pin(NamedTuple):
-    """``length``: the durable bytes that may be used ``until`` this time; None: none."""
+    """The metaserver's answer for one chunk, valid ``until`` that time.
+
+    ``length`` is the number of durable bytes that may be reused, or None if the chunk may not be used.
+    """
 
     length: int | None
     until: float
@@ -37,7 +47,7 @@ class _Pin(NamedTuple):
 
 
 class ChunkPins:
-    """``held``: the chunks that were asked for lately, or that landed bytes are in."""
+    """The pins for reuse. ``held`` has the chunks that were requested recently, or that landed bytes refer to."""
 
     def __init__(self, meta: MetaClient, rights: Rights, yard: ChunkYard, sink: Sink) -> None:
         self._meta, self._rights, self._yard, self._sink = meta, rights, yard, sink
@@ -55,7 +65,8 @@ class ChunkPins:
         if rights.contact.is_away:
             raise Unavailable(Code.UNREACHABLE, "the metaserver cannot be reached")
         were_pinned = {chunk for chunk in wanted if chunk in held and held[chunk].is_pinned}
-        held.update(dict.fromkeys(wanted, _Pin(None, now, is_pinned=True)))  # until the answer tells
+        # Count the chunks as pinned already, in case the answer is lost.
+        held.update(dict.fromkeys(wanted, _Pin(None, now, is_pinned=True)))
         request = ChunkPin(rights.session, rights.incarnation, rights.lease_epoch, tuple(wanted))
         self._asking = wanted
         try:
@@ -79,20 +90,22 @@ class ChunkPins:
             return 0
         if chain is None:
             return pin.length
-        return max(pin.length, chain.durable) if chain.broken is None else 0  # the Write brings the receipts
+        # A chunk that we still write is usable up to its receipts, which are sent with the Write.
+        return max(pin.length, chain.durable) if chain.broken is None else 0
 
     def end_unused(self, is_used: Callable[[ChunkId], object]) -> None:
-        """End the pins that have run out. Raises if the journal is full.
+        """End the pins that have expired and that no landed bytes need. Raises if the journal is full.
 
-        While the servers are away, a ChunkDone would only keep the chunk from being pinned at their return.
+        While the servers are away, no pin is ended: the uncommitted ChunkDone would prevent a new pin at their return.
         """
         now = trio.current_time()
         for chunk, pin in () if self._rights.contact.is_away else list(self.held.items()):
             if pin.until + LINGER_S <= now and chunk not in self._asking and not is_used(chunk):
-                if pin.is_pinned and chunk not in self._yard.chains:  # the uploader ends those
+                # The uploader itself ends the pins of chunks that it has written.
+                if pin.is_pinned and chunk not in self._yard.chains:
                     self._sink.chunk_done(chunk)
                 del self.held[chunk]
 
     def reopened(self) -> None:
-        """Closing the old incarnation ends its pins."""
+        """Forget all pins, because closing the old incarnation has ended them."""
         self.held = {}

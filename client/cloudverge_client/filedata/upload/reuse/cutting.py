@@ -1,4 +1,4 @@
-"""Divides bytes into cuts at places that their contents decide (FastCDC). Pure.
+"""Content-defined chunking (FastCDC): divides bytes into *cuts*, at places that the bytes themselves decide. Pure.
 
 The result does not depend on the sizes of the buffers. Only the bytes around the end of a buffer are copied.
 """
@@ -14,7 +14,8 @@ from cloudverge_protocol.checksum import Buffer
 
 AVERAGE_BYTES: Final = 32 * 1024
 LONGEST_BYTES: Final = 4 * AVERAGE_BYTES
-JOINED_BYTES: Final = LONGEST_BYTES + AVERAGE_BYTES  # so they have at least one whole cut
+# Short buffers are joined to this length, which always contains a whole cut.
+JOINED_BYTES: Final = LONGEST_BYTES + AVERAGE_BYTES
 
 _CUTTER: Final = FastCDC(AVERAGE_BYTES, max_size=LONGEST_BYTES)
 

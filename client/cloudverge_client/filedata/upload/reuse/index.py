@@ -1,8 +1,9 @@
-"""Hashes the cuts of a window, and remembers where this device has stored each cut. One thread at a time may use it.
+"""Hashes the cuts (see ``cutting``) of written bytes, and remembers where this device has stored each cut.
 
-The index is only a cache. Each row ends with a hash of the whole digest, of its places and of its *scope*, which names
-the cluster, its history and the session. So a row that is damaged, or comes from another device or an earlier
-history, is not found. After any error of SQLite, the index begins again.
+The index is only a cache, and one thread at a time may use it. Each row ends with a check value: a hash of the cut's
+digest, of its places and of its *scope*, which names the cluster, its database history, the space and the session. So a
+row that is damaged, or comes from another device or from before a restore, is not found. After any error of SQLite, the
+index is deleted and begins empty.
 """
 
 import contextlib
@@ -27,12 +28,13 @@ _SCHEMA: Final = """
     pragma locking_mode = exclusive; pragma journal_mode = wal; pragma synchronous = off; pragma cache_size = -1000;
     create table if not exists cuts (age integer primary key, prefix integer not null unique, stored blob not null);
 """
-_FAULTS: Final = (sqlite3.Error, UnicodeDecodeError, MemoryError)  # a damaged file can raise each
+# A damaged database file can cause each of these errors.
+_FAULTS: Final = (sqlite3.Error, UnicodeDecodeError, MemoryError)
 _log = structlog.get_logger()
 
 
 class Row(NamedTuple):
-    """The bytes with this hash are at these places."""
+    """A row of the index: the bytes with the hash ``digest`` are at the places ``stored``."""
 
     scope: bytes
     digest: bytes
@@ -47,7 +49,10 @@ class ReuseIndex:
         self._connection: sqlite3.Connection | None = None
 
     def examine(self, scope: bytes, start: int, buffers: Sequence[Buffer], *, goes_on: bool) -> list[Cut]:
-        """The cuts of ``buffers``, which begin at ``start`` of a file. If it ``goes_on``, the last one is left out."""
+        """Divide ``buffers``, which begin at ``start`` of a file, into cuts, and look them up.
+
+        If more bytes may follow (``goes_on``), the last cut is left out.
+        """
         cuts = []
         for data in cut_up(buffers, goes_on=goes_on):
             cuts.append(Cut(start, start + len(data), blake3(data).digest(), ()))
@@ -55,7 +60,7 @@ class ReuseIndex:
         return self.find(scope, cuts)
 
     def find(self, scope: bytes, cuts: Sequence[Cut]) -> list[Cut]:
-        """The same cuts, with the places that the index has for them."""
+        """Look these cuts up, and return them with the places that the index has for them."""
         rows = self._rows([cut.digest for cut in cuts])
         return [
             cut._replace(stored=_unpacked(scope, cut.digest, row))

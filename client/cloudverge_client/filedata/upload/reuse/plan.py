@@ -1,7 +1,7 @@
-"""Chooses the bytes to examine, and the stored ranges to use for them. Pure.
+"""Chooses which unsent bytes are *examined*, that is, looked up in the index, and which hits are reused. Pure.
 
-A *window* is a range of consecutive unsent bytes. Its contents decide where it is divided into *cuts*, so that the
-same bytes give the same cuts at any offset.
+A *window* is a range of consecutive unsent bytes. Its contents decide where it is divided into *cuts*, so that the same
+bytes give the same cuts at any offset.
 """
 
 from collections.abc import Iterable, Iterator
@@ -14,15 +14,17 @@ from cloudverge_protocol.ids import ChunkId
 from cloudverge_protocol.inodes import Extent
 
 WINDOW_BYTES: Final = 4 * 1024 * 1024
-SHORTEST_BYTES: Final = 256 * 1024  # the cuts of a shorter range would depend mostly on its ends
-BYTES_PER_RANGE: Final = 128 * 1024  # on average, at least; shorter extents make reading slow
+# A shorter range is not examined, because its cuts would depend mostly on its ends.
+SHORTEST_BYTES: Final = 256 * 1024
+# The least average length of reused ranges; shorter extents make reading slow.
+BYTES_PER_RANGE: Final = 128 * 1024
 SPARE_RANGES: Final = 2
 
 Stored = tuple[tuple[ChunkId, int, int], ...]  # chunk, offset and length of each part of a cut
 
 
 class Window(NamedTuple):
-    """The bytes [start, end) in ``pieces``. ``goes_on``: more may follow, so its end is not the end of a cut."""
+    """The bytes [start, end) of a file, in ``pieces``. If ``goes_on``, more may follow, so no cut ends at ``end``."""
 
     start: int
     end: int
@@ -40,9 +42,10 @@ class Cut(NamedTuple):
 
 
 def next_window(file: DirtyFile, last_end: int, *, is_due: bool) -> Window | None:
-    """The next bytes to examine; None if a parcel is ready without them. Marks short ranges as examined.
+    """Choose the next bytes to examine. Returns None if there are none, or enough examined bytes come first.
 
-    ``last_end``: the end of the last cut of this file. ``is_due``: no byte may wait for further writes.
+    Ranges that are too short for reuse are marked as examined. ``last_end`` is the end of the last cut of this file.
+    ``is_due`` says that no byte may wait for further writes.
     """
     ready_bytes = 0
     for pieces in _ranges(file):
@@ -62,7 +65,7 @@ def next_window(file: DirtyFile, last_end: int, *, is_due: bool) -> Window | Non
 
 
 def _ranges(file: DirtyFile) -> Iterator[list[Piece]]:
-    """Consecutive unsent pieces that are all examined, or all not, until they fill a window."""
+    """Group the unsent pieces into consecutive ranges of at most about a window, each wholly examined or wholly not."""
     pieces: list[Piece] = []
     for piece in file.unsent_pieces():
         if pieces and (
@@ -78,7 +81,7 @@ def _ranges(file: DirtyFile) -> Iterator[list[Piece]]:
 
 
 def worth_reusing(hits: list[Cut], window_bytes: int) -> list[Cut]:
-    """The stored cuts of a window; none if they lie in too many places.
+    """Return the ``hits`` of a window, or none if reusing them would scatter the file over too many places.
 
     Each save scatters a file a little more. Uploading such a window whole makes it one extent again. A range that
     repeats, as zeroes do, counts less, because a reader fetches it once.
@@ -108,7 +111,7 @@ class Uploading:
 
     def __init__(self, cut: Cut, seq: int) -> None:
         self.digest = cut.digest
-        self.stored: Stored = ()  # as far as it has landed
+        self.stored: Stored = ()  # the places of the bytes that have landed so far
         self._at, self._end, self._seq = cut.start, cut.end, seq
 
     @property
@@ -117,7 +120,10 @@ class Uploading:
         return self._at == self._end
 
     def follow(self, file: DirtyFile) -> bool:
-        """Note where its bytes have landed. Returns whether it must wait for more; a changed cut does not."""
+        """Note where the cut's bytes have landed. Returns whether more of them are still to land.
+
+        It returns False for a cut that was overwritten meanwhile, which never becomes ``is_stored``.
+        """
         for piece in file.overlapping(self._at, self._end):
             if piece.start > self._at or piece.seq > self._seq:
                 break

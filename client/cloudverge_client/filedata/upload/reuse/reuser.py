@@ -1,10 +1,14 @@
-"""Examines the bytes of a stream just before they are uploaded, and lands those that the servers have already.
+"""Examines the bytes of a large file just before they are uploaded, and skips those that the servers have already.
 
-Hashing and pinning suspend, so programs can change the file meanwhile. Each write has a higher ``seq`` than all
-earlier ones, so a piece with the ``seq`` of the window, or a lower one, still has the bytes that were hashed. Only such
-pieces are landed, and only their places are added to the index.
+Example: Ann saves disk.img again, with one changed MiB. Each window of the file is hashed, and looked up in the index
+of this device's uploads. The chunks of the hits are pinned, and these pieces land without an upload. Only the rest is
+sent, and is added to the index when it has landed.
 
-A landed piece is the same as one that was uploaded: it stays dirty until the journal names it.
+Hashing and pinning suspend, so programs can change the file meanwhile. Each write has a higher ``seq`` than all earlier
+ones, so a piece with the ``seq`` of the window, or a lower one, still has the bytes that were hashed. Only such pieces
+are landed, and only their places are added to the index.
+
+A reused piece is treated like an uploaded one: it stays dirty until the journal names it.
 """
 
 from collections import deque
@@ -33,7 +37,7 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.inodes import Extent
 
-UPLOADING_MAX: Final = 4096  # cuts of one file
+UPLOADING_MAX: Final = 4096  # the most cuts of one file that are followed during their upload
 UNSAVED_MAX: Final = 4096
 
 
@@ -46,7 +50,10 @@ class _Stream:
 
 
 class Reuser:
-    """``is_on``: whether the user wants reuse, and the metaserver can pin. ``cache`` gets the reused bytes."""
+    """Finds and lands reusable bytes, and passes them to ``cache``.
+
+    ``is_on`` tells whether the user wants reuse, and the metaserver supports pinning chunks again.
+    """
 
     def __init__(
         self,
@@ -76,7 +83,8 @@ class Reuser:
         progress = self.streams[file].progress if file in self.streams else Progress()
         if (window := next_window(file, progress.end, is_due=is_due)) is None:
             return 0
-        if (buffers := self._bytes_of(window)) is None:  # the upload reports the loss
+        # The spill file has lost bytes; leave them to the upload, which reports that.
+        if (buffers := self._bytes_of(window)) is None:
             file.mark_examined(window.start, window.end)
             return 0
         seq, scope = max(piece.seq for piece in window.pieces), self._scope()
@@ -92,12 +100,13 @@ class Reuser:
         file.mark_examined(window.start, progress.end)
         stream, known = self.streams.setdefault(file, _Stream()), set(hits)
         stream.progress = progress
-        # A cut that tiles cover gets a row, too. Otherwise, each save would upload its changed part again.
+        # Index a cut even if its bytes were found as tiles (see ``tiles``). Otherwise, each save would upload the
+        # changed part of that cut again.
         stream.uploading.extend(Uploading(cut, seq) for cut in cuts if cut not in known)
         return self._land(file, extents_of(hits), seq, window.start, buffers)
 
     def follow(self, file: DirtyFile) -> None:
-        """Bytes of a file in ``streams`` may have landed. Call this before they are reported."""
+        """Note where cuts of ``file`` have landed. Call this before ``DirtyFile.report`` removes the landed pieces."""
         uploading, scope = self.streams[file].uploading, self._scope()
         while uploading and not uploading[0].follow(file):
             if (cut := uploading.popleft()).is_stored:
@@ -110,12 +119,12 @@ class Reuser:
                 await trio.to_thread.run_sync(self._index.add, rows)
 
     def reopened(self) -> None:
-        """The session has a new incarnation, and perhaps another history."""
+        """Forget all pins and progress, because the session has a new incarnation, and perhaps a restored database."""
         self.pins.reopened()
         self.streams.clear()
 
     def close(self) -> None:
-        """Call this when no other method runs any more."""
+        """Save the last rows, and close the index. No other method may be running."""
         if rows := self._take_unsaved():
             self._index.add(rows)
         self._index.close()
@@ -140,7 +149,7 @@ class Reuser:
     def _look_up(
         self, scope: bytes, window: Window, buffers: Sequence[Buffer], progress: Progress, rows: Sequence[Row]
     ) -> Findings:
-        """Runs in a thread."""
+        """Add ``rows`` to the index, and look the window up. This runs in a thread."""
         if rows:
             self._index.add(rows)
         return look_up(self._index, scope, Contents(window.start, buffers), progress, goes_on=window.goes_on)

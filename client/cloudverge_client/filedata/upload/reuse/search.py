@@ -1,8 +1,11 @@
 """Looks for the bytes of a window in the index. It runs in a thread.
 
-A window is either *searched* or *skimmed*. A search cuts all bytes, and looks for tiles where it finds no cuts. After
-``NEW_AFTER_BYTES`` without a hit, the stream is probably new, and its windows are only skimmed: they are hashed as
-tiles, and samples of them are cut. As soon as the index knows one of those, the window is searched after all.
+``plan`` explains windows and cuts, and ``tiles`` explains tiles, phases and landmarks.
+
+A window is either *searched* or *skimmed*. A search divides all bytes into cuts, and looks for tiles where the index
+knows no cuts. After ``NEW_AFTER_BYTES`` without a hit, the file is probably new, and its windows are only skimmed: they
+are hashed as tiles, and only samples are divided into cuts. As soon as the index knows one of these tiles or samples,
+the window is searched after all.
 """
 
 from typing import Final, NamedTuple
@@ -21,12 +24,15 @@ from cloudverge_client.filedata.upload.reuse.tiles import (
 from cloudverge_protocol.ids import ChunkId
 
 NEW_AFTER_BYTES: Final = 8 * 1024 * 1024
-PHASES_MAX: Final = 6  # for one window; each may hash it once more
+PHASES_MAX: Final = 6  # the most phases that are tried for one window, because each may hash it once more
 NO_CHUNK: Final = ChunkId(0)  # the row of a landmark has a distance instead of a place
 
 
 class Progress(NamedTuple):
-    """A stream is examined up to ``end``, and its last ``missed_bytes`` had no hit. ``phase``: of its last tile."""
+    """How far a file is examined: up to ``end``. Its last ``missed_bytes`` had no hit.
+
+    ``phase`` is the phase of the last tile that was found.
+    """
 
     end: int = -1
     missed_bytes: int = 0
@@ -34,7 +40,7 @@ class Progress(NamedTuple):
 
 
 class Findings(NamedTuple):
-    """``cuts`` have hashes for the index. ``hits`` are the stored bytes, sorted and without overlaps."""
+    """The result for a window. ``cuts`` are to be indexed. ``hits`` are stored already, sorted and without overlaps."""
 
     cuts: list[Cut]
     hits: list[Cut]
@@ -54,13 +60,13 @@ def look_up(
     if not hits:
         end = cuts[-1].end if cuts else contents.start
         return Findings(cuts, [], Progress(end, before.missed_bytes + end - contents.start, phase))
-    # The bytes after the last hit may be tiles whose end, or whose landmark, is only in the next window.
+    # Leave the bytes after the last hit to the next window. They may be tiles whose end or landmark lies only there.
     end = hits[-1].end if goes_on else contents.end
     return Findings([cut for cut in cuts if cut.end <= end], hits, Progress(end, 0, phase))
 
 
 def _skim(index: ReuseIndex, scope: bytes, contents: Contents, *, goes_on: bool) -> list[Cut]:
-    """The tiles of new bytes, whose landmarks are added to the index. Empty if the bytes may be stored already."""
+    """Hash a window as tiles, and add its landmarks to the index. Returns no tiles if the index knows any bytes."""
     tiles = tiles_of(contents, goes_on=goes_on)
     samples = list(samples_of(contents, tiles))
     landmarks = [contents.landmark(cut.end) for cut in samples]

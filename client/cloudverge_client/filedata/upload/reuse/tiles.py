@@ -1,12 +1,13 @@
 """Hashes a long stream of new bytes cheaply, and still lets a later save find them at any offset. Pure.
 
-Cutting new bytes and hashing each cut slows an upload on a fast network by a third. *Tiles* cost much less: they
-begin at each multiple of 64 KiB in the file, so no byte must be read to find their ends.
+Dividing new bytes into content-defined *cuts* (``cutting``) and hashing each cut slows an upload on a fast network by a
+third. *Tiles* cost much less: they begin at each multiple of 64 KiB in the file, so no byte must be read to find their
+ends.
 
 But if the next save inserts 1,000 bytes, all later tiles begin 1,000 bytes after such a multiple. This remainder is
-their *phase*. To reveal it, a sample of each MiB is cut, too. Each end of a cut there is a *landmark*, and the index
-remembers its distance to the next tile. The next save meets the same landmark, and so knows where to look for tiles.
-A wrong phase costs only time, because a tile is reused only if its own hash is found.
+their *phase*. To reveal it, a sample of each MiB is divided into cuts, too. Each end of a cut there is a *landmark*,
+and the index remembers its distance to the next tile. The next save meets the same landmark, and so knows where to look
+for tiles. A wrong phase costs only time, because a tile is reused only if its own hash is found.
 """
 
 from bisect import bisect_right
@@ -45,11 +46,11 @@ class Contents:
         return parts[0] if len(parts) == 1 else b"".join(parts)
 
     def hashed(self, start: int, end: int) -> Cut:
-        """These bytes as a cut without a place."""
+        """Hash [start, end), and return it as a cut whose stored place is not known yet."""
         return Cut(start, end, blake3(self.between(start, end)).digest(), ())
 
     def landmark(self, at: int) -> Cut:
-        """The bytes before ``at``, where a cut ends."""
+        """The landmark for a cut that ends at ``at``: a keyed hash of the last bytes before that offset."""
         start = max(self.start, at - LANDMARK_BYTES)
         return Cut(start, at, blake3(self.between(start, at), key=LANDMARK_KEY).digest(), ())
 
@@ -67,15 +68,16 @@ def tiles_around(contents: Contents, gaps: Iterable[Gap], phase: int) -> list[Cu
         low = max(contents.start, start - (start - phase) % TILE_BYTES)
         high = min(contents.end, end + (phase - end) % TILE_BYTES)
         tiles.update(_divided(low, high, phase))
-        tiles.add(next(_divided(start, high, phase)))  # the first tile of a stream begins where its cuts end
+        # Also try a short tile from the start of the gap: an upload's first tile begins where its cuts ended.
+        tiles.add(next(_divided(start, high, phase)))
     return [contents.hashed(*tile) for tile in sorted(tiles)]
 
 
 def samples_of(contents: Contents, tiles: Sequence[Cut]) -> Iterator[Cut]:
-    """A few cuts of each MiB.
+    """Divide a sample of each MiB into cuts.
 
-    The hashes of the tiles choose the place. At a fixed place, the samples of a shifted file would never meet those of
-    its original.
+    The sample begins at the tile with the lowest hash. At a fixed offset, the samples of a shifted file would never
+    meet those of its original.
     """
     for number in range(0, len(tiles), TILES_PER_SAMPLE):
         at = min(tiles[number : number + TILES_PER_SAMPLE], key=lambda tile: tile.digest).start
