@@ -19,10 +19,10 @@ T = TypeVar("T")
 async def first_answering(
     servers: Sequence[T], probe: Callable[[T], Awaitable[object]], first_s: float = HEAD_START_S
 ) -> T:
-    """The server whose probe succeeds first. Each has a head start over the next, unless it fails sooner.
+    """Return the server whose probe succeeds first. Each has a head start over the next, unless it fails sooner.
 
-    A single server is not probed. If none answers, it is the first, so that the request shows its error.
-    ``first_s`` is the head start of the first one.
+    A single server is not probed. If none answers, the first server is returned, so that the real request raises its
+    error. ``first_s`` is the head start of the first server.
     """
     answered: list[T] = []
 

@@ -20,20 +20,21 @@ from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkGrant, ChunkLocate, Hello, Place
 
 CONNECT_TIMEOUT_S = 3.0
-GREET_EVERY_S = 20.0  # a ticket that is shown has 25 s at least
+GREET_EVERY_S = 20.0  # HELLO is repeated this often; the ticket in it is valid for at least 25 s more
 NEW_SHARE = 0.2  # weight of a new latency in the average
-FADE_S = 10.0  # half of what is known of a server's speed is forgotten in this time
+FADE_S = 10.0  # the half-life of a server's measured latency
 SHUN_S = 3.0  # a server that failed is asked last for so long
 FIRST_GUESS_S = 0.005
 LOCATIONS_MAX = 8192
-SHARED_ASK_S = 0.2  # for the same request of another task; its time limit must not add to ours
+# How long a lookup waits for another task's lookup of the same chunk; short, so that their timeouts do not add up.
+SHARED_ASK_S = 0.2
 
-# How we introduce ourselves to one server. The chunk is the one that the connection appends to, if any.
+# Makes the HELLO for one server. Its second argument is the chunk that the connection appends to, if any.
 HelloTo = Callable[[ServerId, ChunkId | None], Awaitable[Hello]]
 
 
 class Standing:
-    """What is known of one server as a source of reads."""
+    """The latency and load of one chunkserver, by which reads choose a replica."""
 
     __slots__ = ("_answered_at", "failed_at", "in_flight", "latency_s")
 
@@ -44,24 +45,24 @@ class Standing:
         self.failed_at = -1e9
 
     def answered(self, elapsed_s: float, now: float) -> None:
-        """A read of usual size took so long (or longer, if it was overtaken)."""
+        """Add a measurement for a read of the usual size. It is a lower bound if another replica answered first."""
         known = self.expected_s(now)
         self.latency_s = known + NEW_SHARE * (elapsed_s - known)
         self._answered_at = now
 
     def expected_s(self, now: float) -> float:
-        """How long a read should take. What is known fades, so a server that was slow is tried again."""
+        """How long a read should take. Old measurements fade, so a server that was slow is tried again."""
         faded: float = 0.5 ** ((now - self._answered_at) / FADE_S)
         return FIRST_GUESS_S + (self.latency_s - FIRST_GUESS_S) * faded
 
     def cost(self, now: float) -> float:
-        """The lower, the sooner an answer is to be expected."""
+        """The expected wait for an answer, with a penalty after a failure. Reads ask the cheapest server first."""
         penalty = 1e3 if now < self.failed_at + SHUN_S else 0.0
         return penalty + self.expected_s(now) * (1 + self.in_flight)
 
 
 class ChunkClients:
-    """The connections, opened on demand in ``nursery``, which the owner sets before the first one."""
+    """The connections to chunkservers, opened on demand. The owner sets ``nursery`` before the first use."""
 
     nursery: trio.Nursery
 
@@ -71,11 +72,11 @@ class ChunkClients:
         self.congestion = Congestion()
         self._links: dict[tuple[ServerId, str], Link] = {}
         self._addresses: dict[ServerId, tuple[str, int]] = {}
-        self._chunks: dict[tuple[ServerId, str], ChunkId] = {}  # of the links that append
+        self._chunks: dict[tuple[ServerId, str], ChunkId] = {}  # the current chunk of each link that appends
         self._standings: dict[ServerId, Standing] = {}
 
     async def connection(self, place: Place, purpose: str, *, reads: bool = False) -> Connection:
-        """A standing connection to the server at ``place``; raises Unavailable or what HELLO was answered."""
+        """An open connection to the server at ``place``. Raises Unavailable, or the server's refusal of HELLO."""
         return await self._link(place, purpose, reads).connection()
 
     async def for_appends(self, grant: ChunkGrant, purpose: str, *, ahead: bool) -> Connection:
@@ -85,22 +86,22 @@ class ChunkClients:
         return await self._link(first, purpose, reads=False).connection(ahead=ahead)
 
     def is_connected(self, place: Place, purpose: str) -> bool:
-        """Whether a connection for this purpose stands already."""
+        """Whether a connection for this purpose is open already."""
         link = self._links.get((place.server, purpose))
         return link is not None and link.connected
 
     def distrust(self, server: ServerId) -> None:
-        """A server did not believe us: introduce ourselves anew on every connection to it."""
+        """Send a new HELLO on every connection to this server before its next call, because it refused a ticket."""
         for (known, _), link in self._links.items():
             if known == server:
                 link.distrust()
 
     def addresses(self) -> list[tuple[str, int]]:
-        """Of the servers that this mount has used."""
+        """The addresses of the chunkservers that this mount has used."""
         return list(self._addresses.values())
 
     def standing(self, server: ServerId) -> Standing:
-        """What reads know of ``server``."""
+        """The latency and load of ``server``, as reads have measured them."""
         known = self._standings.get(server)
         if known is None:
             known = self._standings[server] = Standing()
@@ -129,7 +130,7 @@ class ChunkClients:
 
 
 class Locations:
-    """The replicas of chunks, as the metaserver named them; asked for again when they were wrong.
+    """A cache of the replicas of chunks, as the metaserver has named them. ``ask`` refreshes an entry.
 
     ``own`` returns the replicas of chunks that this mount is writing.
     """
@@ -150,7 +151,8 @@ class Locations:
         known = self._known.get(chunk) or self._own(chunk)
         if known:
             return known
-        if chunk in self._asking:  # all read-ahead of a stream reaches a new chunk at once
+        # Share one lookup, because many fetches of read-ahead reach a new chunk at once.
+        if chunk in self._asking:
             with trio.move_on_after(SHARED_ASK_S):
                 await self._asking[chunk].wait()
             return self._known.get(chunk) or await self.ask(chunk)
@@ -161,7 +163,7 @@ class Locations:
             self._asking.pop(chunk).set()
 
     async def ask(self, chunk: ChunkId) -> tuple[Place, ...]:
-        """As ``of``, but not from memory."""
+        """Like ``of``, but always asks the metaserver."""
         self._known.pop(chunk, None)
         reply = await self._meta.locate(ChunkLocate(self._rights.space, (chunk,)))
         for found in reply.chunks:

@@ -22,7 +22,7 @@ from cloudverge_protocol.messages import ChunkGrant, Tickets
 
 log = structlog.get_logger(__name__)
 
-LIFE_S = 60.0  # of a ticket that came with a grant
+LIFE_S = 60.0  # the life of a ticket that came with the allocation of its chunk
 USABLE = 0.85
 LOOK_EVERY_S = 5.0
 IDLE_AFTER_S = 120.0
@@ -41,7 +41,7 @@ class _Held(NamedTuple):
 
 
 class TicketBook:
-    """Tickets by use. ``clock`` is the loop's."""
+    """The cache of chunk tickets. ``clock`` is the event loop's clock."""
 
     def __init__(
         self, meta: MetaClient, rights: Rights, clock: Callable[[], float] = trio.current_time
@@ -63,7 +63,7 @@ class TicketBook:
         self._append.pop(chunk, None)
 
     def expire(self) -> None:
-        """A server refuses our tickets: fetch new ones before the next use."""
+        """Expire all tickets, because a server has refused one. New ones are fetched before the next use."""
         self._read = {server: held._replace(life_s=0.0) for server, held in self._read.items()}
         self._append = {chunk: held._replace(life_s=0.0) for chunk, held in self._append.items()}
 
@@ -89,7 +89,7 @@ class TicketBook:
         return held is not None and held.is_usable(self._clock(), left_s)
 
     async def append(self, chunk: ChunkId, *, left_s: float = 0.0) -> str:
-        """A ticket to append to our open ``chunk``, as in ``read``. Raises Denied(FENCED) if that right has ended."""
+        """A ticket to append to our open ``chunk``, valid for ``left_s``. Raises Denied(FENCED) if the right ended."""
         now = self._last_use = self._clock()
         held = self._append.get(chunk)
         if held is not None and held.is_usable(now, left_s):

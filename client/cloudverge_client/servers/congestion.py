@@ -10,27 +10,31 @@ from typing import Final
 SLOW_FRAME_S: Final = 1.0  # a server sends a frame at once, so only the network makes it take this long
 LASTS_S: Final = 25.0
 IDLE_S: Final = 4.0
-SILENCE_S: Final = 40.0  # of one connection, while others make progress
+SILENCE_S: Final = 40.0  # the longest silence of one connection that congestion excuses
 
 
 class Congestion:
-    """Shared by all connections that read chunks. ``received_bytes`` includes parts of frames."""
+    """The state of the network, shared by all connections that read chunks. It is congested up to the time ``until``.
+
+    ``received_bytes`` includes parts of frames.
+    """
 
     def __init__(self) -> None:
         self.received_bytes = 0
         self.until = self._received_at = -math.inf
 
     def received(self, length: int, frame_began: float, now: float) -> None:
-        """These bytes belong to a frame whose first ones arrived at ``frame_began``."""
+        """Count received bytes of a frame that began at ``frame_began``. A slow frame shows congestion."""
         self.received_bytes += length
         self._received_at = now
         if now >= frame_began + SLOW_FRAME_S:
             self.until = now + LASTS_S
 
     def deadline(self, usual: float, progress_at: float, *, is_within_frame: bool) -> float:
-        """When a call times out that has made no progress since ``progress_at``.
+        """The time at which a call fails that has made no progress since ``progress_at``: ``usual``, or later.
 
-        A server that has begun no reply may hang, so only the traffic of other connections excuses it.
+        If no reply has begun to arrive, the server may hang. The deadline is then extended only while other connections
+        receive bytes.
         """
         excused_until = self.until if is_within_frame else min(self.until, self._received_at + IDLE_S)
         return max(usual, min(excused_until, progress_at + SILENCE_S))

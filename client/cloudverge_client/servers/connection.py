@@ -4,9 +4,10 @@ Many calls can be in progress at once. Replies arrive in any order and wake thei
 connection, invalid data, an incomplete send) the connection is closed for ever, and ``Link`` opens the next one.
 
 Timeouts count time without progress. While bytes arrive or leave on the connection, a call may take up to ``STRETCH``
-times its timeout, so that a large body on a slow line does not fail. While replies arrive in their order, only the
-queue before it delays a call, and that time does not count. One watchdog per connection checks all timeouts, because
-two cancel scopes per call would double its cost. The watchdog sleeps while no call is in progress.
+times its timeout, so that a large body on a slow network does not fail. As long as no later call has been answered, a
+call only waits behind earlier replies, and that time does not count. One watchdog per connection checks all timeouts,
+because two cancel scopes per call would double a call's cost. The watchdog sleeps while no call is in progress.
+
 A ``Congestion`` can extend the timeouts.
 """
 
@@ -31,7 +32,8 @@ from cloudverge_protocol.messages import ErrorReply, FrameType, Hello, HelloRepl
 STRETCH = 4
 WATCH_EVERY_S = 1.0
 WATCH_IDLE_S = 5.0  # the watchdog ends after this time without a call
-IDLE_CALLS = frozenset((FrameType.HELLO, FrameType.SESSION_RENEW, FrameType.EVENTS))  # those of an idle mount
+# The calls that even an idle mount makes.
+IDLE_CALLS = frozenset((FrameType.HELLO, FrameType.SESSION_RENEW, FrameType.EVENTS))
 HelloSource = Callable[[], Awaitable[Hello]]
 
 
@@ -54,9 +56,8 @@ class _Waiter:
         self.kind = kind
         self.started = self.queued_until = trio.current_time()
         self.timeout_s = timeout_s
-        self.is_idle = (
-            kind in IDLE_CALLS and timeout_s >= IDLE_TICK_S
-        )  # the idle ticks are enough to watch it
+        # For such a call, the watchdog need wake only once in ``IDLE_TICK_S``.
+        self.is_idle = kind in IDLE_CALLS and timeout_s >= IDLE_TICK_S
         self.is_sent = False
         self.event = trio.Event()
         self.frame: Frame | None = None
@@ -64,7 +65,7 @@ class _Waiter:
 
 
 class Connection:
-    """Made by ``Connection.open``; ``call`` is safe from many tasks."""
+    """One connection to a server. ``Connection.open`` makes it, and many tasks may ``call`` at the same time."""
 
     def __init__(
         self, transport: Transport, peer: str, nursery: trio.Nursery, congestion: Congestion | None = None
@@ -74,17 +75,17 @@ class Connection:
         self._peer = peer
         self._nursery = nursery
         self._is_watched = False
-        self._long_pause: trio.CancelScope | None = None  # of the watchdog
+        self._long_pause: trio.CancelScope | None = None  # cancelling this ends a long sleep of the watchdog
         self._ids = itertools.count(1)
         self._waiting: dict[int, _Waiter] = {}
         self._sending = trio.Lock()
         self._last_progress = trio.current_time()
         self._received_at = 0.0
         self._frame_began = math.inf  # when the first bytes of an incomplete frame arrived
-        self._answered_start = 0.0  # of the newest call that has its reply
-        self.fastest_s = math.inf  # of all answered calls
+        self._answered_start = 0.0  # when the newest answered call began
+        self.fastest_s = math.inf  # the duration of the fastest answered call
         self.closed = False
-        self.is_greeting = False  # the server has not accepted the HELLO of ``greet_ahead``
+        self.is_greeting = False  # true until the server accepts the HELLO of ``greet_ahead``
         self.server: HelloReply | None = None
 
     @classmethod
@@ -121,7 +122,7 @@ class Connection:
         return connection
 
     async def greet(self, hello: HelloSource, *, timeout_s: float = 5.0) -> None:
-        """Send HELLO, also again with a newer token."""
+        """Send HELLO, and wait for the answer. On an open connection, this renews the token."""
         reply, _ = await self.call(FrameType.HELLO, await hello(), timeout_s=timeout_s)
         assert isinstance(reply, HelloReply)
         self.server = reply

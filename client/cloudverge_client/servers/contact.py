@@ -1,14 +1,21 @@
 """Decides whether the servers are away. Only this module decides it.
 
-There are two reasons. *Silence*: for ``AWAY_AFTER_S``, no attempt has reached the metaserver. *An expired lease*: the
-metaserver can be reached, but could not renew the lease in time. A single lost packet is no reason, because TCP
-repeats it much earlier. A chunkserver is no reason, because others have the same data.
+A mount that gives up too early stops sharing its changes. One that gives up too late lets programs hang. The states:
 
-The first answer of the metaserver ends this state. The session asks for one about once a second. Meanwhile, all other
-requests fail at once, and ``limited`` ends waits that began earlier.
+- *online*: the metaserver answers.
+- *away, failing over*: the metaserver does not answer, but another server may. Other devices may go on working with a
+  standby, so locks wait (invariant I31). Being away begins with this state.
+- *away, isolated*: ``outage`` has found that no server of the cluster answers. The device grants locks itself.
 
-The state begins as a possible *failover*, in which other devices may go on, so locks wait (invariant I31). ``outage``
-finds out whether any server answers. If none does, the device is *isolated*, and grants locks itself.
+The servers count as away for two reasons. *Silence*: for ``AWAY_AFTER_S``, no attempt has reached the metaserver. *An
+expired session*: the metaserver can be reached, but could not renew the session's lease in time. A single lost packet
+is no reason, because TCP repeats it much earlier. A silent chunkserver is no reason, because others have the same data.
+
+The first answer of the metaserver makes the mount online again. The session asks for one about once a second.
+Meanwhile, all other requests fail at once, and ``limited`` ends waits that began earlier.
+
+Example: Ann's laptop loses its Wi-Fi. After four seconds the servers are away. No other server answers either, so the
+laptop is isolated, and her editor gets its lock on report.odt.
 """
 
 import time
@@ -23,7 +30,7 @@ from cloudverge_client.waiting import Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 
 AWAY_AFTER_S: Final = 4.0
-GRACE_S: Final = 0.8  # for reads from chunkservers, which may still answer
+GRACE_S: Final = 0.8  # reads from chunkservers get this much more time, because these may still answer
 
 _log = structlog.get_logger()
 
@@ -36,13 +43,13 @@ class Silence:
         self._began_at = float("inf")
 
     def answered(self, now: float) -> None:
-        """The metaserver has answered."""
+        """End the silence, because the metaserver has answered."""
         self._answered_at, self._began_at = now, float("inf")
 
     def failed(self, asked_at: float, now: float) -> float:
-        """An attempt that began at ``asked_at`` failed. Returns the length of the silence in seconds.
+        """Note that an attempt that began at ``asked_at`` has failed. Returns the length of the silence in seconds.
 
-        Requests overtake each other: this one can be older than the last answer, or than an earlier failure.
+        Requests overtake each other, so this attempt can be older than the last answer, or than an earlier failure.
         """
         self._began_at = min(self._began_at, max(asked_at, self._answered_at))
         return now - self._began_at
@@ -58,39 +65,39 @@ class Contact:
         self._listeners: list[Callable[[bool], None]] = []
         self.is_away = False
         self.is_failing_over = False
-        self.is_probed = False  # without ``outage``, a mount is isolated as soon as the servers are away
+        # True if ``outage`` runs; without it, a mount is isolated as soon as the servers are away.
+        self.is_probed = False
         self.changed = Signal()
         self.away_since = 0.0  # in seconds since the epoch, for the user
-        self.shortage = ""  # the reason if a change was refused since then, for the user
+        self.shortage = ""  # for the user: why a change was refused while the servers are away, or ""
         self.reason = ""
-        self.needs_operator = (
-            False  # the servers refuse this device until somebody decides about their rollback
-        )
+        # True if the servers refuse this device until the operator decides about a rollback of their database.
+        self.needs_operator = False
 
     def on_change(self, listener: Callable[[bool], None]) -> None:
-        """Call this whenever the state changes."""
+        """Call ``listener`` whenever the servers go away or return."""
         self._listeners.append(listener)
 
     # --- observations ------------------------------------------------------------------------------------
 
     def answered(self) -> None:
-        """The metaserver has answered a request, even with an error."""
+        """Note that the metaserver has answered a request, even with an error."""
         self._silence.answered(self._clock())
         if self.is_away:
             _log.warning("the servers are back")
             self._set(is_away=False)
 
     def failed(self, asked_at: float, error: CloudVergeError) -> None:
-        """A request or a connection, begun at ``asked_at``, did not reach the metaserver."""
+        """Note that a request or a connection, begun at ``asked_at``, did not reach the metaserver."""
         if self._silence.failed(asked_at, self._clock()) >= AWAY_AFTER_S:
             self._lose(error)
 
     def lapsed(self, error: CloudVergeError) -> None:
-        """The lease has run out, because the metaserver could not renew it."""
+        """Count the servers as away, because the metaserver could not renew the session's lease in time."""
         self._lose(error)
 
     def probed(self, has_answer: bool) -> None:
-        """The other servers of the cluster were asked."""
+        """Note whether any other server of the cluster has answered the probes of ``outage``."""
         self.is_failing_over = self.is_away and has_answer
         self.changed.notify()
 

@@ -1,10 +1,13 @@
 """Connects to a server directly or through the relay, whichever completes a verified handshake first.
 
-The direct way begins, unless the relay has lately won for this server. The other way follows after ``HEAD_START_S``,
-or as soon as the first has failed. A wrong certificate on the direct way only loses the race: another network can have
-the same private addresses.
+The *relay* is a service at the cluster's public HTTPS address that forwards connections to its servers (``route``).
 
-All failures are Unavailable. Nothing outside the cluster's own TLS can refuse a user.
+The direct way begins, unless the relay has lately won for this server. The other way follows after ``HEAD_START_S``, or
+as soon as the first has failed. A wrong certificate on the direct way only loses the race, and is no error: another
+network can have a different machine at the same private address.
+
+All failures are Unavailable, never Denied. Only a server inside the cluster's own TLS may refuse a user, not a proxy or
+the relay.
 """
 
 import os
@@ -25,7 +28,7 @@ from cloudverge_client.servers.webproxy import ask_to_connect, proxy_for
 from cloudverge_protocol.errors import Code, Unavailable
 
 HEAD_START_S: Final = 0.25
-RELAYED_WITHIN_S: Final = 10.0  # it takes up to five round trips
+RELAYED_WITHIN_S: Final = 10.0  # connecting through the relay takes up to five round trips
 
 
 async def dial(host: str, port: int, *, tls: ssl.SSLContext | None, timeout_s: float) -> Transport:
@@ -36,7 +39,7 @@ async def dial(host: str, port: int, *, tls: ssl.SSLContext | None, timeout_s: f
 
 
 async def reach_front(front: Address, outer: ssl.SSLContext, timeout_s: float) -> Transport:
-    """A TLS connection to a one address, through the user's proxy if there is one. Raises Unavailable."""
+    """Open TLS to the cluster's public address, through the user's proxy if there is one. Raises Unavailable."""
     proxy = proxy_for(front, os.environ)
     with _within(timeout_s, written(front)):
         wire = await connect(*(proxy.address if proxy else front), tls=None, timeout_s=timeout_s)
@@ -64,7 +67,7 @@ class _Race:
     def __init__(self, server: Address, tls: RoutedTls, timeout_s: float) -> None:
         self._server, self._tls, self._timeout_s = server, tls, timeout_s
         self._winner: Transport | None = None
-        self._errors: dict[bool, Unavailable] = {}  # by whether the way was the relay
+        self._errors: dict[bool, Unavailable] = {}  # the key is True for the relay, False for the direct way
         self._has_front = not tls.route.is_guess
 
     async def run(self) -> Transport:
@@ -99,9 +102,8 @@ class _Race:
         self._winner = made
         race.cancel()
         if is_relayed:
-            self._tls.relayed.setdefault(
-                self._server, True
-            )  # not renewed, so that the direct way gets its turn
+            # Do not renew an existing entry: it must expire, so that the direct way is tried first again.
+            self._tls.relayed.setdefault(self._server, True)
         else:
             self._tls.relayed.pop(self._server, None)
 
@@ -130,7 +132,7 @@ async def _secured(wire: Transport, tls: ssl.SSLContext, host: str) -> Transport
 
 
 def _why(error: OSError) -> str:
-    """The numbers of OpenSSL's errors are not those of the system."""
+    """The reason for a failure. An SSLError is treated apart, because its errno is not one of the system."""
     return (error.reason or "TLS failed") if isinstance(error, ssl.SSLError) else reason_of(error)
 
 

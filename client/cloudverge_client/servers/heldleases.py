@@ -1,13 +1,22 @@
 """The units of a space that this mount may change, and those that it may not read. Pure.
 
-Every other unit is shared: the mount may read it, but not change it. Messages of the metaserver can overtake each
-other, be lost and arrive twice. So every message about a unit carries a version, and only the newest one counts. A
-recall is compared with the newest grant, never with another recall, because two recalls of one unit may arrive in the
-wrong order.
+For this mount, each unit is in one of three states:
 
-With ``WHOLE_SPACE`` in ``held``, the mount has everything. With ``WHOLE_SPACE`` in ``foreign``, it may read only what
-it holds: it has not asked yet, or it rests. A guest is not told which units others have. So it may read everything, or
-the single folders and files that it has asked for, and each recall ends that.
+- *held*: this mount has the lease, and may read and change the unit.
+- *foreign*: another mount has the lease. This mount must ask before it reads.
+- *shared*: the unit is in neither table. This mount may read it, but not change it.
+
+Messages of the metaserver can overtake each other, be lost and arrive twice. So every message about a unit carries a
+version, and only the newest one counts. A recall is compared with the newest grant of a lease, never with another
+recall, because two recalls of one unit may arrive in the wrong order.
+
+Example: Ann's laptop is granted /docs with version 5, but that reply is slow. Bob wants /docs, and the laptop answers
+recall 6 first. When the reply with version 5 arrives, it is ignored. Otherwise both would believe that they hold /docs.
+
+With ``WHOLE_SPACE`` in ``held``, the mount holds everything. With ``WHOLE_SPACE`` in ``foreign``, it may read only what
+it holds: it has not asked yet, or it *rests*, which means that it has returned all rights. A guest is not told which
+units others have. So it may read either everything, or the single folders and files that it has asked for, and each
+recall ends that right.
 """
 
 from collections.abc import Collection, Iterable
@@ -17,18 +26,22 @@ from cloudverge_protocol.messages import UNITS_MAX, WHOLE_SPACE
 
 
 class HeldLeases:
-    """What the mount knows."""
+    """This mount's view of who holds which unit."""
 
     def __init__(self) -> None:
-        self.held: dict[InodeId, int] = {}  # version of the lease
-        self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}  # version at which another mount got the unit
+        self.held: dict[InodeId, int] = {}  # unit -> the version of our lease
+        # Unit -> the version at which another mount got it.
+        self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}
         self.version = 0  # the mount knows all leases of others up to this version
-        self.is_by_parts = False  # for a guest: others may hold files and names in its folders
-        self._readable: set[InodeId] = set()  # for a guest, although it may not read the whole space
-        self._granted: dict[InodeId, int] = {}  # the newest grant
+        # True for a guest that holds single units; others may hold files and names in its folders.
+        self.is_by_parts = False
+        # The single folders and files that a guest may read without the right to the whole space.
+        self._readable: set[InodeId] = set()
+        self._granted: dict[InodeId, int] = {}  # unit -> the version of its newest grant
         self._returned: dict[
             InodeId, int
-        ] = {}  # the newest recall that was answered, or lease that was released
+            # Unit -> the version of the newest recall that was answered, or of the newest lease that was released.
+        ] = {}
 
     def may_change(self, unit: InodeId) -> bool:
         """Whether this mount alone has the unit."""
@@ -42,13 +55,13 @@ class HeldLeases:
 
     @property
     def reads(self) -> bool:
-        """Whether this mount relies on units that have no lease."""
+        """Whether this mount may read units that it does not hold. Others must then recall that right first."""
         return self.may_read(WHOLE_SPACE) or bool(self._readable)
 
     # --- replies -----------------------------------------------------------------------------------------
 
     def told(self, version: int, taken: Iterable[tuple[InodeId, int]]) -> None:
-        """The reply to a request: the leases of other mounts up to ``version``. Everything else may be read."""
+        """Learn from a reply which units other mounts hold, as of ``version``. All other units may be read."""
         for unit, since in taken:
             if since > max(self._granted.get(unit, 0), self._granted.get(WHOLE_SPACE, 0)):
                 self.held.pop(unit, None)
@@ -58,7 +71,7 @@ class HeldLeases:
             self.version = max(version, self.version)
 
     def granted_to_change(self, unit: InodeId, version: int) -> None:
-        """The metaserver has given the unit to this mount."""
+        """Hold the unit, unless a newer message has taken it away already."""
         if version <= max(self.foreign.get(unit, 0), self._returned.get(unit, 0)):
             return
         if unit == WHOLE_SPACE:
@@ -69,13 +82,13 @@ class HeldLeases:
         self._granted[unit] = max(version, self._granted.get(unit, 0))
 
     def granted_to_read(self, unit: InodeId, version: int) -> None:
-        """The unit is shared."""
+        """Count the unit as shared, unless a newer message has given it to another mount."""
         if version >= self.foreign.get(unit, 0):
             self.foreign.pop(unit, None)
             self._granted[unit] = max(version, self._granted.get(unit, 0))
 
     def granted_part(self, ino: InodeId, version: int) -> None:
-        """For a guest: no lease covers this folder or file."""
+        """Let a guest read this folder or file, which no lease covers."""
         if version >= self.foreign.get(WHOLE_SPACE, 0):
             if len(self._readable) >= UNITS_MAX:
                 self._readable.clear()
@@ -92,10 +105,10 @@ class HeldLeases:
         kept: Collection[InodeId] = (),
         unused: Iterable[InodeId] = (),
     ) -> None:
-        """Answer a recall. ``kept``: parts of these units that the mount goes on holding.
+        """Give up the ``units`` of the recall ``number``, except for those in ``kept``.
 
-        ``unused``: other units that the mount releases with the same answer. It keeps those with a newer lease than the
-        recall, because the metaserver ignores them in the answer.
+        ``unused`` are other units that the mount releases with the same answer. Of these, it keeps the units whose
+        lease is newer than the recall, because the metaserver ignores them in the answer.
         """
         self._readable.clear()
         self.released([unit for unit in unused if self._is_older(unit, number)], number)
@@ -103,7 +116,7 @@ class HeldLeases:
         if number > self.held.get(WHOLE_SPACE, number):
             del self.held[WHOLE_SPACE]
         if WHOLE_SPACE not in self.held:
-            # a newer recall may have been answered already
+            # Do not keep a unit that the answer to a newer recall has given to another mount already.
             ours = [unit for unit in kept if unit not in self.foreign]
             self.held.update({unit: self.held.get(unit, 0) for unit in ours})
         for unit in units:
@@ -119,7 +132,8 @@ class HeldLeases:
     def released(self, units: Iterable[InodeId], known: int = 0) -> int:
         """Release units that no recall names. Returns the version up to which their leases end, at least ``known``.
 
-        The mount does not know the version of a unit that it has kept or made, and a late grant can have that version.
+        ``known`` is the newest version that the mount has heard of. It is needed because the mount does not know the
+        version of a unit that it has kept or created, and a delayed grant with that version must not bring it back.
         """
         versions = {unit: self.held.pop(unit, 0) for unit in units}
         newest = max((known, *versions.values()))
@@ -128,7 +142,7 @@ class HeldLeases:
         return newest
 
     def rest(self, known: int = 0) -> int:
-        """Release everything, and stop reading. Returns the same as ``released``."""
+        """Release all units, and stop reading. Returns the version up to which the leases end, as ``released`` does."""
         newest = self.released(list(self.held), known)
         self._readable.clear()
         self.foreign.clear()
@@ -137,12 +151,12 @@ class HeldLeases:
         return newest
 
     def forget_versions(self) -> None:
-        """The rights stay, but each further message counts as newer."""
+        """Keep all rights, but reset their versions to 0, so that every further message counts as newer."""
         self.version = 0
         for versions in (self.held, self.foreign, self._granted, self._returned):
             versions.update(dict.fromkeys(versions, 0))
 
     def made(self, folder: InodeId) -> None:
-        """This mount has created a folder. No other mount knows it."""
+        """Hold a folder that this mount has just created. No other mount knows it yet."""
         if WHOLE_SPACE not in self.held:
             self.held[folder] = 0

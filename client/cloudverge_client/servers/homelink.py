@@ -1,8 +1,9 @@
 """The link to the metaserver that is the home of our space, in a cluster with several metaservers.
 
-Any metaserver names the home, and the link goes there. If it cannot, the metaserver that it has reached forwards the
-requests: the link makes a *detour*, and tries the direct way again after growing pauses. When a metaserver fails, the
-link tries the others that the last one, or auth, has named. With only one metaserver, this is a plain ``Link``.
+Any metaserver names the home, and the link connects there. If it cannot, the metaserver that it has reached forwards
+the requests: the link makes a *detour*, and tries the direct way again after growing pauses. When a metaserver fails,
+the link tries the other metaservers, whose addresses come from the last HELLO reply and from the identity ticket. With
+only one metaserver, this is a plain ``Link``.
 """
 
 import ssl
@@ -25,18 +26,20 @@ from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.messages import FrameType, Hello, Message
 
-MOVES_MAX: Final = 4  # during one call
-OTHERS_MAX: Final = 3  # that one attempt to connect tries
-HURRIED_S: Final = 2.0  # to connect, if there is another way
+MOVES_MAX: Final = 4  # the most redirections that one call follows
+OTHERS_MAX: Final = 3  # the most other metaservers that one attempt to connect tries
+HURRIED_S: Final = 2.0  # the timeout for connecting while another way is left to try
 FIRST_DETOUR_S: Final = 5.0
 LONGEST_DETOUR_S: Final = 3600.0
 _DETOUR_GROWTH: Final = 8
 
 
 class HomeLink(Link):
-    """``address`` gives the metaserver that the cluster has named, and ``further`` HOST:PORT of those in the ticket.
+    """A ``Link`` that follows its space to the home metaserver.
 
-    ``admit`` gets the history of each new connection before its first call, and raises if the link must not use it.
+    ``address`` gives the metaserver that the cluster has named, and ``further`` the HOST:PORT of those in the ticket.
+    ``admit`` gets the id of the database history of each new connection before its first call, and raises if the link
+    must not use that connection.
     """
 
     def __init__(
@@ -54,8 +57,9 @@ class HomeLink(Link):
         super().__init__(address, self._greeting, nursery, tls=tls, distrusted=distrusted, contact=contact)
         self._plain_hello, self._further, self._admit = hello, further, admit
         self._known: list[Address] = []
-        self._tried: list[Address] = []  # the one tried last is the last
-        self._former: set[Connection] = set()  # until their calls are answered
+        self._tried: list[Address] = []  # in the order of the tries, the latest last
+        # Connections to earlier homes, open until their calls are answered.
+        self._former: set[Connection] = set()
         self._is_detour = False
         self._detour_until = 0.0
         self._detour_s = FIRST_DETOUR_S
@@ -77,7 +81,8 @@ class HomeLink(Link):
                 return await connection.call(kind, message, body, timeout_s=timeout_s)
             except Unavailable as error:
                 if error.code == Code.TIMEOUT and probes and self.named():
-                    connection.close()  # its spaces may have moved, and it cannot say so
+                    # Try another metaserver next: this one is silent, and its spaces may have moved.
+                    connection.close()
                 if error.code != Code.NOT_HOME:
                     raise
                 home = _address_in(error.message)
@@ -91,7 +96,7 @@ class HomeLink(Link):
     async def _follow(self, told_on: Connection, home: Address | None) -> None:
         async with self._opening:
             if told_on is not self._connection or trio.current_time() < self._detour_until:
-                return  # another call has heard it, too
+                return  # another call has followed the redirection already
             asked_at, direct = trio.current_time(), None
             if home is not None:
                 with suppress(CloudVergeError):
@@ -107,16 +112,18 @@ class HomeLink(Link):
             self._former = {each for each in (*self._former, told_on) if not each.closed}
 
     async def _connect(self, address: Address, timeout_s: float, *, ahead: bool = False) -> Connection:
-        """Try ``address`` and the others, the one that has just failed last. Raises the most telling error.
+        """Connect to ``address`` or another metaserver, the least recently tried first.
 
-        It ignores ``ahead``, because only the answer to HELLO shows whether a metaserver is the home.
+        If all fail, it raises a refusal of our ticket if there was one, else the error of ``address``. It ignores
+        ``ahead``, because only the answer to HELLO shows whether a metaserver is the home.
         """
         self._detour_until, self._detour_s = 0.0, FIRST_DETOUR_S
         named = self.named()
         self._tried = [each for each in self._tried if each in (address, *named)]
         others = sorted(set(named) - {address}, key=self._age)[:OTHERS_MAX]
         order = sorted([address, *others], key=self._age)
-        if self.server is None:  # a new mount must not wait for a frozen one, or it would start offline
+        # At the first connection, ping them all. A mount that waited for a frozen metaserver would start offline.
+        if self.server is None:
             begins = await first_answering(
                 [address, *sorted(set(named) - {address})], partial(ping, tls=self._tls)
             )
@@ -145,7 +152,10 @@ class HomeLink(Link):
         return self._tried.index(address) if address in self._tried else -1
 
     def named(self) -> list[Address]:
-        """The metaservers that were named last. One that is alone names none, and the others may return."""
+        """The addresses of the cluster's metaservers, from HELLO replies and from the ticket.
+
+        A metaserver that is alone names none. The earlier list is then kept, because the others may return.
+        """
         if self.server is not None and self.server.metaservers:
             self._known = list(filter(None, map(_address_in, self.server.metaservers)))
         return list(dict.fromkeys([*self._known, *filter(None, map(_address_in, self._further()))]))

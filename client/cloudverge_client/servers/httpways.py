@@ -14,21 +14,21 @@ from cloudverge_client.servers.dialing import RELAYED_WITHIN_S, dial, reach_fron
 from cloudverge_client.servers.route import RoutedTls
 from cloudverge_client.servers.transport import Transport
 
-KEEP_S: Final = 5.0  # our servers close idle connections after 7 s
+KEEP_S: Final = 5.0  # idle connections are dropped after this time, before our servers close them at 7 s
 CONNECTIONS_MAX: Final = 32
 
 Connect = Callable[[str, int, float], Awaitable[Transport]]
 
 
 def way_to_servers(tls: ssl.SSLContext | None) -> httpx.AsyncBaseTransport | None:
-    """For requests to auth and the metaserver. None: there is no route, and httpx connects by itself."""
+    """The httpx transport for auth and the metaserver. None if there is no relay, so that httpx connects itself."""
     if not isinstance(tls, RoutedTls):
         return None
     return _Way(lambda host, port, timeout_s: dial(host, port, tls=tls, timeout_s=timeout_s))
 
 
 def way_to_front(outer: ssl.SSLContext) -> httpx.AsyncBaseTransport:
-    """For requests to the one address itself."""
+    """The httpx transport for requests to the cluster's public address itself, not to a server behind its relay."""
     return _Way(lambda host, port, timeout_s: reach_front((host, port), outer, timeout_s))
 
 
@@ -69,7 +69,7 @@ class _Stream(httpcore.AsyncNetworkStream):
         return self
 
     def get_extra_info(self, info: str) -> bool | None:
-        """httpcore drops an idle connection that is readable: the other side has closed it."""
+        """Tell httpcore whether the socket is readable. For an idle connection, that means the peer has closed it."""
         return self._transport.is_readable() if info == "is_readable" else None
 
 
@@ -104,7 +104,8 @@ class _Body(httpx.AsyncByteStream):
 class _Way(httpx.AsyncBaseTransport):
     def __init__(self, connect: Connect) -> None:
         self._pool = httpcore.AsyncConnectionPool(
-            ssl_context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),  # unused; the default one is slow to load
+            # Never used; passing none would load the default context, which is slow.
+            ssl_context=ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT),
             max_connections=CONNECTIONS_MAX,
             keepalive_expiry=KEEP_S,
             network_backend=_Backend(connect),

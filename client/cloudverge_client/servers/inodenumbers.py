@@ -49,7 +49,10 @@ class IdRange:
 
 
 class IdSupply:
-    """``ask(count)`` fetches ids, or none if a new incarnation has begun. ``run`` must run in the background."""
+    """Hands out ids, and fetches more in time. ``run`` must run in the background.
+
+    ``ask(count)`` fetches a range of ids. It returns an empty range if a new incarnation has begun meanwhile.
+    """
 
     def __init__(self, ask: Callable[[int], Awaitable[range]]) -> None:
         self._ask = ask

@@ -32,7 +32,7 @@ class Lease(NamedTuple):
 
     @property
     def retry(self) -> RetryPolicy:
-        """For failed renewals, so that several attempts fit into a short lease, too."""
+        """The pauses between failed renewals. They are short enough that several tries fit even into a short lease."""
         return RetryPolicy(min(RETRY_MAX_S, self.lease_s / RETRIES_A_LEASE))
 
     def is_valid(self, now: float) -> bool:

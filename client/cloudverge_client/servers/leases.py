@@ -1,8 +1,17 @@
 """The rights of this mount to a space that several mounts use: what it may do now, and the requests for more.
 
+A mount answers programs from its own copy, and commits later. So two mounts must never change one unit at the same
+time, and none may read a unit that another is changing. ``heldleases`` has the states of a unit. The rules L1 to L12
+are in docs/ARCHITECTURE.md.
+
 Every operation asks first whether it may read or change its units. If not, it waits in ``acquire`` and starts again.
-The metaserver answers the EVENTS request of ``run`` when another mount needs some units. ``answer`` then commits the
-changes in them, and ``give_back`` ends the right.
+``run`` keeps a long poll (EVENTS) open, which the metaserver answers with a recall when another mount needs some units.
+``LeaseHolder.answer`` then pauses new changes of these units and commits the old ones, and ``give_back`` ends the
+right.
+
+Example: Ann's laptop holds /docs, and Bob's desktop wants to save report.odt there. The desktop waits in ``acquire``.
+The laptop gets a recall, commits its changes in /docs, and releases the folder. The desktop's reply then arrives. It
+applies Ann's changes first, and only then uses its lease.
 
 A mount that uses the space alone holds all of it, and ``is_free`` is all that its operations ask.
 
@@ -42,15 +51,18 @@ from cloudverge_protocol.messages import (
     SessionRef,
 )
 
-PATIENCE_S: Final = 20.0  # for other mounts, before an operation fails
+PATIENCE_S: Final = 20.0  # an operation fails after it has waited this long for other mounts
 RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
 NEW_LOCK_S: Final = 60.0
-LOOKUP_WAIT_S: Final = 1.0  # until a guest hears whether a name is pending
-CROWDED: Final = UNITS_MAX * 9 // 10  # held units, from which further ones wait
-LET_READ: Final = 1  # kinds of a recall: the mount may go on reading,
-GIVE_UP: Final = 2  # it may not,
-STOP_READING: Final = 3  # or it had no lease anyway
+# How long a guest's lookup waits before it is told that another mount keeps the name for a pending rename.
+LOOKUP_WAIT_S: Final = 1.0
+CROWDED: Final = UNITS_MAX * 9 // 10  # a mount that holds this many units waits before it takes more
+# The kinds of a recall. After LET_READ, the mount may go on reading the units, and after GIVE_UP it may not.
+# STOP_READING goes to a mount that had no lease on them.
+LET_READ: Final = 1
+GIVE_UP: Final = 2
+STOP_READING: Final = 3
 
 _log = structlog.get_logger()
 
@@ -64,7 +76,7 @@ class LeaseSource(Protocol):
 
 
 class LeaseHolder(Protocol):
-    """The part of the mount that has the rows and the changes."""
+    """The part of the mount that has the metadata and the uncommitted changes. ``Leases`` calls it."""
 
     async def take_in(self, seq: int, changes: Sequence[Change]) -> None:
         """Return when all changes up to ``seq`` are known."""
@@ -73,23 +85,26 @@ class LeaseHolder(Protocol):
         """Return when the recall is answered."""
 
     def is_quick(self, recall: Recall) -> bool:
-        """Whether the answer concerns nothing that the mount holds. It then needs no commit, and no earlier answer."""
+        """Whether the recall concerns nothing that the mount holds, so that it needs no commit and may go first."""
 
     async def restore_locks(self) -> None:
-        """Tell the metaserver of all locks, if a new term needs that."""
+        """Send all file locks to the metaserver again, if it has lost them at the start of a new term."""
 
     def opened(self) -> tuple[InodeId, ...]:
         """All open files and folders."""
 
     def space_changed(self, seq: int, changes: Sequence[Change]) -> None:
-        """The space is at ``seq`` now."""
+        """Learn that the space has reached ``seq``, by these ``changes``."""
 
     def others_changed(self) -> None:
-        """``Leases.others`` has changed, or the mount has got rights that tell whether it is alone."""
+        """Called when ``Leases.others`` has changed, or after a grant, which shows whether the mount is alone."""
 
 
 class _Request:
-    """An ACQUIRE under way. ``once``: the units that it may read as they are committed."""
+    """An ACQUIRE in progress, which equal requests share.
+
+    ``once`` has the units that the caller may read once in their committed state, because their holder is slow.
+    """
 
     def __init__(self) -> None:
         self.ended = trio.Event()
@@ -98,10 +113,13 @@ class _Request:
 
 
 class Leases(SoleUse):
-    """Operations need no rights until ``begin``, while the state in the cache folder is restored."""
+    """The rights of a mount to a shared space.
+
+    Before ``begin``, while the state in the cache folder is restored, operations need no rights.
+    """
 
     _holder: LeaseHolder
-    _nursery: trio.Nursery  # of ``run``
+    _nursery: trio.Nursery  # set by ``run``
 
     def __init__(
         self,
@@ -115,25 +133,28 @@ class Leases(SoleUse):
         self.term = self._heard = self._request = 0
         self._has_term = trio.Event()
         self._has_all = False
-        self._pause: trio.Event | None = None  # set when a recall has been answered
+        # Exists while a recall is being answered, and is set afterwards.
+        self._pause: trio.Event | None = None
         self._leaving = Leaving(set())
-        self._newest = 0  # version of leases that the metaserver has told
+        self._newest = 0  # the newest version of leases that the metaserver has sent
         self._under_way: dict[tuple[frozenset[int], frozenset[int]], _Request] = {}
         self._request_ended = Signal()
         self._answer_ended = Signal()
-        self._recalls = deque[Recall]()  # that wait for their turn; the metaserver bounds them
+        # The recalls that are not answered yet; the metaserver bounds their number.
+        self._recalls = deque[Recall]()
         self._has_paused_grant = False
         self._work_arrived = Signal()
         self._told_others = -1
         self._locked_at = -math.inf
-        self._is_new = True  # the session has no rights yet
+        # True until the session's first EVENTS reply, after which it asks for its first rights.
+        self._is_new = True
         self._granted_at = self._used_at = 0.0
-        self.seq = Seq(0)  # of the space, as it was told last
+        self.seq = Seq(0)  # the newest seq of the space that the metaserver has sent
         self.others: tuple[str, ...] = ()  # the other devices that use the space
         self.waits_for: tuple[str, ...] = ()  # devices that have not answered a recall, or keep a unit
 
     def begin(self, holder: LeaseHolder) -> None:
-        """Programs may use the space from now on."""
+        """Require rights from now on, because programs may use the space."""
         self._holder, self._has_begun = holder, True
 
     # --- for operations ----------------------------------------------------------------------------------
@@ -155,7 +176,7 @@ class Leases(SoleUse):
         return self._clock() < self._locked_at + NEW_LOCK_S
 
     def note_lock(self, *, is_held: bool) -> None:
-        """The metaserver has granted a lock, or the last one has ended."""
+        """Note that the metaserver has granted a file lock, or that the last lock has ended."""
         self._locked_at = self._clock() if is_held else -math.inf
 
     def may_change(self, unit: int) -> bool:
@@ -172,13 +193,20 @@ class Leases(SoleUse):
         return unit in self.committed or WHOLE_SPACE in self.committed
 
     async def room(self) -> None:
-        """See ``SoleUse``. A message holds ``UNITS_MAX``, and a folder stays held until its files are uploaded."""
+        """See ``SoleUse``. The list of held units must fit into a message, which takes ``UNITS_MAX``.
+
+        The list can grow that long, because a folder stays held until its files are uploaded.
+        """
         if self._is_crowded():
             with self.session.contact.limited(0):
                 await self._answer_ended.until(lambda: not self._is_crowded(), PATIENCE_S)
 
     def _is_crowded(self) -> bool:
-        """A recall of the whole space can leave more kept files than the limit. Waiting does not help then."""
+        """Whether the mount holds nearly ``UNITS_MAX`` units.
+
+        Above the limit this is false, because waiting would not help. That happens if the mount has kept very many
+        files after a recall of the whole space.
+        """
         return CROWDED <= len(self.known.held) <= UNITS_MAX
 
     def made(self, folder: int) -> None:
@@ -212,7 +240,8 @@ class Leases(SoleUse):
                 raise NameComing
             if not earlier.once or self._is_paused(*change, *read):
                 return ()
-            # Its answer can be older than this call. All that have waited share the next one, or some would starve.
+            # The earlier request may have been answered before this call began, so its permission to read once is too
+            # old for us. All callers that have waited share the next request, or some would starve.
             if (later := self._under_way.get(wanted)) is not None:
                 await later.ended.wait()
                 return later.once
@@ -239,7 +268,8 @@ class Leases(SoleUse):
         looked_up, read = read & change, read - change
         wait_s = LOOKUP_WAIT_S if looked_up else LEASE_WAIT_S / 4
         parts: tuple[InodeId, ...] = ()
-        # The inode numbers of a guest do not tell in which folders its files are.
+        # A guest cannot tell in which folders its files are. So it asks for the whole space, and names the inodes that
+        # it needs as ``parts``.
         if self.session.confined and change:
             parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
         elif self.session.confined:
@@ -263,26 +293,28 @@ class Leases(SoleUse):
             if reply.term != asked:
                 self.begin_term(reply.term)
             elif reply.once and reply.waits_for and self.has_new_lock() and left_s > PATIENCE_S / 2:
-                await (
-                    REPORT_RETRY.pause()
-                )  # the slow holder may have had this lock, and changed what it protects
+                # Do not read the committed state yet. We have just got a file lock, and the slow holder may have
+                # changed the protected files under that lock.
+                await REPORT_RETRY.pause()
             elif await self._take(reply):
                 return reply.once
             elif not looked_up.isdisjoint(reply.kept):
                 raise NameComing
 
     async def _take(self, reply: AcquireReply) -> bool:
-        """Use the granted rights, after the changes before them are known. Returns whether there are any."""
+        """Apply the changes that precede a grant (rule L8), and then take its rights. Returns whether there are any."""
         self.waits_for = reply.waits_for
         if not (reply.change or reply.read or reply.once):
             return False
         await self._holder.take_in(reply.seq, reply.changes)
-        while self._pause is not None:  # the answer to a recall must not get more to commit
+        # Wait for the answer to a recall, or new changes would add to what it must commit.
+        while self._pause is not None:
             self._has_paused_grant = True
             self._work_arrived.notify()
             await self._pause.wait()
         if reply.term != self.term:
-            return False  # the new term may have heard what we hold, without these
+            # Drop the grant: the new term may have got our list of leases already, without these units.
+            return False
         self.session.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
         self.seq = max(self.seq, reply.seq)
         self._newest = max(self._newest, reply.version)
@@ -306,7 +338,7 @@ class Leases(SoleUse):
 
     @property
     def whole_since(self) -> int | None:
-        """The version of the lease on the whole space; None: the mount does not hold it now."""
+        """The version of the lease on the whole space, or None if the mount does not hold it now."""
         is_valid = self._clock() < self.session.valid_until
         return self.known.held.get(WHOLE_SPACE) if is_valid else None
 
@@ -316,7 +348,11 @@ class Leases(SoleUse):
         return WHOLE_SPACE in self.known.held
 
     async def turn_ended(self, turn_s: float, idle_s: float) -> None:
-        """Wait while a lease is about to arrive, or arrived less than ``turn_s`` ago and was used ``idle_s`` ago."""
+        """Before a recall is answered, give this mount's operations up to ``turn_s`` to use a new lease (rule L4).
+
+        It waits while a request for a lease is in progress, or while the last lease is younger than ``turn_s`` and was
+        used within ``idle_s``.
+        """
         with trio.move_on_after(turn_s):
             while True:
                 left_s = min(self._granted_at + turn_s, self._used_at + idle_s) - self._clock()
@@ -327,7 +363,7 @@ class Leases(SoleUse):
                     await self._request_ended.wait()
 
     async def other_work_waits(self, can_wait: Callable[[Recall], bool]) -> None:
-        """Return when the current answer delays a grant to this mount, or a recall that cannot wait."""
+        """Return when the recall that is being answered holds up other work: a grant, or a recall that cannot wait."""
         await self._work_arrived.until(
             lambda: self._has_paused_grant or not all(map(can_wait, self._recalls))
         )
@@ -337,9 +373,9 @@ class Leases(SoleUse):
         return self.known.reads and self._clock() > self._used_at + idle_s
 
     def pause(self, leaving: Leaving) -> None:
-        """No new changes of these units may begin, because they are being committed. ``resume`` must follow.
+        """Block new changes of these units, because they are being committed. ``resume`` must follow.
 
-        Until then, no grant counts.
+        Until then, leases that the metaserver grants are not used.
         """
         if self._pause is None:
             self._pause = trio.Event()
@@ -347,7 +383,7 @@ class Leases(SoleUse):
         self._update()
 
     def resume(self) -> None:
-        """The recall has been answered: operations may go on, or ask for new rights."""
+        """End the pause after a recall was answered. Operations may go on, or ask for new rights."""
         if self._pause is not None:
             self._pause.set()
             self._pause = None
@@ -356,12 +392,13 @@ class Leases(SoleUse):
         self._update()
 
     def give_back(self, recall: Recall, unused: Units, kept: Units) -> Units:
-        """End the rights to ``unused`` units, and to those of a recall but for ``kept``. Returns all that are left.
+        """Give up the ``unused`` units, and those of the recall except for ``kept``. Returns all units still held.
 
-        The metaserver must be told all of them, because it may have granted the whole space meanwhile.
+        The answer must list all of these, because the metaserver may have granted us the whole space meanwhile.
         """
         units = recall.units
-        if self.session.confined:  # it stops reading everything, so it need not know which units others have
+        # A guest is not told which units others have, so each recall ends all its reading.
+        if self.session.confined:
             self.known.recalled(recall.number, units, may_read=True, kept=list(map(InodeId, kept)))
             units = (WHOLE_SPACE,)
         self.known.recalled(
@@ -372,7 +409,7 @@ class Leases(SoleUse):
         return self.known.held.keys() - {WHOLE_SPACE}
 
     async def rest(self, forget: Callable[[], Awaitable[None]]) -> None:
-        """Give up all rights until the next operation. All changes are committed, and the mount is paused."""
+        """Give up all rights until the next operation. The caller has paused the mount and committed all changes."""
         if self._under_way:
             return
         units = tuple(self.known.held)
@@ -382,26 +419,26 @@ class Leases(SoleUse):
         await self.report(0, units, version=version, rests=True)
 
     async def release(self, units: Units) -> None:
-        """See ``SoleUse``. All changes are committed, and the mount is paused."""
+        """See ``SoleUse``. The caller has paused the mount and committed all changes."""
         version = self.known.released([InodeId(unit) for unit in units], self._newest)
         await self.report(0, units, version=version)
 
     def confirm(self, recall: Recall) -> None:
-        """Report that this mount has stopped reading. The next answer does not wait for this round trip."""
+        """Report in the background that this mount has stopped reading, so that the next recall need not wait."""
         units, held = (*recall.units, WHOLE_SPACE), self.known.held.keys() - {WHOLE_SPACE}
         self._nursery.start_soon(
             self._send, self._release_of(recall.number, units, 0, held), self.session.ref()
         )
 
     def keep(self, recall: Recall) -> None:
-        """Report that this mount keeps all that it holds. That changes no lease, so the next answer need not wait."""
+        """Report that this mount keeps all that it holds. That changes no lease, so it is sent in the background."""
         release = self._release_of(recall.number, (), 0, recall.units)
         self._nursery.start_soon(self._send, release, self.session.ref())
 
     async def report(
         self, number: int, units: Units, *, version: int = 0, kept: Units = (), rests: bool = False
     ) -> None:
-        """Tell the metaserver what has become of a recall or a lease, until it answers."""
+        """Send the answer to the recall ``number``, or with 0 a release without a recall. Retries until it arrives."""
         await self._send(self._release_of(number, units, version, kept, rests=rests), self.session.ref())
 
     def _release_of(
@@ -431,7 +468,7 @@ class Leases(SoleUse):
     # --- news --------------------------------------------------------------------------------------------
 
     async def run(self) -> None:
-        """Wait for news, and answer recalls; runs until cancelled."""
+        """Poll the metaserver for events, and answer its recalls. Runs until cancelled."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._answer_all)
@@ -463,7 +500,8 @@ class Leases(SoleUse):
     async def _answer_all(self) -> None:
         while await self._work_arrived.until(lambda: self._recalls):
             oldest, *later = self._recalls
-            for recall in (*later, oldest):  # only those that are waiting now can overtake the oldest
+            # Quick recalls go first, but only those that wait now, so that the oldest cannot starve.
+            for recall in (*later, oldest):
                 if recall is oldest or self._holder.is_quick(recall):
                     self._recalls.remove(recall)
                     await self._holder.answer(recall)
@@ -479,7 +517,7 @@ class Leases(SoleUse):
         if reply.term != self.term:
             return self.begin_term(reply.term)
         for recall in sorted(reply.recalls, key=lambda recall: recall.number):
-            if recall.number > self._heard:  # each is answered once
+            if recall.number > self._heard:  # a recall can be sent twice, but is answered only once
                 self._heard = recall.number
                 self._recalls.append(recall)
                 self._work_arrived.notify()
@@ -492,24 +530,26 @@ class Leases(SoleUse):
             self._holder.space_changed(reply.seq, reply.changes)
 
     def begin_term(self, term: int) -> None:
-        """The metaserver has lost its memory of leases. The next EVENTS tells it what this mount has."""
-        if term < self.term:  # its machine has returned to a snapshot, and new messages would look outdated
+        """Begin a new term, in which the metaserver has forgotten all leases. The next EVENTS request lists ours."""
+        # The metaserver's machine was rolled back, so its new versions would look outdated.
+        if term < self.term:
             self._newest = 0
             self.known.forget_versions()
         self.term, self._heard = term, 0
         self._has_term.set()
 
     def reset(self) -> None:
-        """The session has been opened again: it has no rights."""
+        """Drop all rights, because the session has been opened again."""
         foreign, self.known = self.known.foreign, HeldLeases()
         foreign.clear()
         foreign[WHOLE_SPACE] = 0
-        self.known.foreign = foreign  # the kernel room has this object
+        # Keep this dict object, because the mount's kernel cache has a reference to it.
+        self.known.foreign = foreign
         self._heard, self._is_new = 0, True
-        self._newest = 0  # after a restore, versions can be lower
+        self._newest = 0  # after a restore of the database, versions can be lower
         self.resume()
 
     def status(self) -> MountStatus:
-        """lease (a word), shared_with and waits_for (devices)."""
+        """The status: the kind of lease, the other devices that use the space, and those that we wait for."""
         lease = "OFFLINE" if self.session.contact.is_away else "SHARING" if self.others else "EXCLUSIVE"
         return {"lease": lease, "shared_with": list(self.others), "waits_for": list(self.waits_for)}

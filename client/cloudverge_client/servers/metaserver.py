@@ -13,8 +13,9 @@ from cloudverge_protocol import messages as m
 from cloudverge_protocol.messages import FrameType, Message
 
 T = TypeVar("T", bound=Message)
-PURGE_STEP_S = 300.0  # a step has hundreds of transactions, which take turns with the commits of all devices
-WAIT_SPARE_S = 5.0  # for requests that the metaserver answers only when it has something to say
+# A step of a purge has hundreds of transactions, which take turns with the commits of all devices.
+PURGE_STEP_S = 300.0
+WAIT_SPARE_S = 5.0  # added to the waiting time of a long poll, to get its timeout
 
 
 class MetaClient:
@@ -42,15 +43,15 @@ class MetaClient:
         return answer
 
     async def open_session(self, request: m.SessionOpen) -> m.SessionReply:
-        """Become the active mount of a space."""
+        """Open this mount's session on a space."""
         return await self._ask(FrameType.SESSION_OPEN, request, m.SessionReply, probes=True)
 
     async def renew(self, request: m.SessionRef) -> m.SessionRenewed:
-        """Extend the lease."""
+        """Extend the session's lease."""
         return await self._ask(FrameType.SESSION_RENEW, request, m.SessionRenewed, timeout_s=5.0, probes=True)
 
     async def close_session(self, request: m.SessionRef) -> m.Empty:
-        """Give the lease back."""
+        """End the session, and with it its lease."""
         return await self._ask(FrameType.SESSION_CLOSE, request, m.Empty)
 
     async def close_incarnation(self, request: m.IncarnationClose) -> m.Empty:
@@ -74,9 +75,10 @@ class MetaClient:
         return await self._ask(FrameType.LOAD, request, m.LoadReply)
 
     async def moments(self, request: m.Moments) -> m.MomentsReply:
-        """List the kept moments of an inode, from all pages."""
+        """List the snapshots that contain an inode, from all pages of the answer."""
         reply = await self._ask(FrameType.MOMENTS, request, m.MomentsReply)
-        found = dict.fromkeys(reply.moments)  # later pages repeat the moments with a name
+        # Drop duplicates, because later pages repeat the named snapshots.
+        found = dict.fromkeys(reply.moments)
         while reply.next:
             reply = await self._ask(FrameType.MOMENTS, replace(request, before=reply.next), m.MomentsReply)
             found.update(dict.fromkeys(reply.moments))
@@ -113,7 +115,7 @@ class MetaClient:
         return await self._ask(FrameType.PURGE, request, m.Empty)
 
     async def purge_step(self, request: m.Purge) -> m.PurgeStep:
-        """Remove the next part of them."""
+        """Do the next step of a purge."""
         return await self._ask(FrameType.PURGE_STEP, request, m.PurgeStep, timeout_s=PURGE_STEP_S)
 
     async def purge_preview(self, request: m.Purge) -> m.PurgePreview:
@@ -137,7 +139,7 @@ class MetaClient:
         )
 
     async def release(self, request: m.Release) -> m.Empty:
-        """Give such a right back."""
+        """Give back a right that ``acquire`` has got."""
         return await self._ask(FrameType.RELEASE, request, m.Empty, timeout_s=5.0)
 
     async def lock(self, request: m.Lock) -> m.LockReply:
@@ -157,7 +159,7 @@ class MetaClient:
         return await self._ask(FrameType.CHUNK_SEAL, request, m.ChunkSealed)
 
     async def pin(self, request: m.ChunkPin) -> m.ChunksPinned:
-        """Pin chunks of this session again."""
+        """Pin earlier chunks of this session again, so that their bytes can be reused."""
         return await self._ask(FrameType.CHUNK_PIN, request, m.ChunksPinned)
 
     async def locate(self, request: m.ChunkLocate) -> m.ChunkLocateReply:

@@ -16,13 +16,14 @@ from cloudverge_protocol.messages import Empty, FrameType
 
 ANSWER_WITHIN_S: Final = 2.0
 EVERY_S: Final = 2.0
-SILENCES: Final = 2  # in a row, before a device that had an answer counts as isolated
+# After an answer, this many rounds of probes in a row must fail before the device counts as isolated.
+SILENCES: Final = 2
 
 Probe = Callable[[], Awaitable[object]]  # raises CloudVergeError unless a server has answered
 
 
 async def watch_outages(contact: Contact, probes: Callable[[], Iterable[Probe]]) -> None:
-    """Runs until cancelled."""
+    """Probe the servers during each outage, and tell ``contact`` the result. Runs until cancelled."""
     contact.is_probed = True
     contact.probed(has_answer=True)
     while True:
@@ -51,7 +52,10 @@ async def _any_answers(probes: Iterable[Probe]) -> bool:
 
 
 async def ping(address: Address, tls: ssl.SSLContext | None) -> None:
-    """A ``Probe`` for a frame port. A refusal is an answer, too. A connection is none: a frozen server accepts it."""
+    """A ``Probe`` for a metaserver or chunkserver. Any reply counts, even an error.
+
+    Connecting alone does not count, because the kernel of a frozen server still accepts connections.
+    """
     with closing(await dial(*address, tls=tls, timeout_s=ANSWER_WITHIN_S)) as transport, suppress(OSError):
         await transport.send((codec.encode_request(FrameType.PING, 1, Empty(), 0),))
         if await transport.receive_into(memoryview(bytearray(1))):

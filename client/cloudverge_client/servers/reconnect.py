@@ -23,7 +23,8 @@ from cloudverge_protocol.messages import FrameType, HelloReply, Message
 
 GREET_EVERY_S = 40.0  # tickets live 60 s
 RETRY = RetryPolicy(0.05, 2.0)
-RETRY_WHILE_ONLINE = RetryPolicy(0.05, 0.25)  # programs wait for the metaserver
+# Shorter pauses while the servers do not count as away, because programs are waiting.
+RETRY_WHILE_ONLINE = RetryPolicy(0.05, 0.25)
 
 
 class Link:
@@ -97,7 +98,7 @@ class Link:
     async def _call_believed(
         self, kind: FrameType, message: Message, body: Sequence[Buffer], timeout_s: float, probes: bool
     ) -> tuple[Message, memoryview]:
-        """One attempt, and another one with a new token if the server refuses the current one."""
+        """Make the call, and repeat it once with a new token if the server refuses the current token."""
         call = partial(self._call, kind, message, body, timeout_s, probes)
         try:
             return await call()
@@ -110,7 +111,7 @@ class Link:
     async def _call(
         self, kind: FrameType, message: Message, body: Sequence[Buffer], timeout_s: float, probes: bool
     ) -> tuple[Message, memoryview]:
-        """One attempt. Its result is reported to the ``Contact``."""
+        """Make the call once, and report to the ``Contact`` whether the server was reached."""
         contact = self._contact
         if contact is None:
             return await self._send(kind, message, body, timeout_s, probes)
@@ -119,7 +120,8 @@ class Link:
         try:
             answer = await self._send(kind, message, body, timeout_s, probes)
         except Unavailable as error:
-            if is_pausing:  # nothing was tried, and the server may be back
+            # No failure to report: the link did not try to connect, and the server may be back.
+            if is_pausing:
                 raise
             if (probes or not contact.is_away) and (error.code == Code.UNREACHABLE or not self.connected):
                 contact.failed(asked_at, error)
@@ -137,7 +139,7 @@ class Link:
         return await (await self._ready(probes=probes)).call(kind, message, body, timeout_s=timeout_s)
 
     def distrust(self) -> None:
-        """The server refuses our token: send HELLO with a new one before the next call."""
+        """Send HELLO with a new token before the next call, because the server has refused the old one."""
         self._greeted_at = float("-inf")
         if self._distrusted is not None:
             self._distrusted()
@@ -154,7 +156,8 @@ class Link:
             return connection
         if not (ahead and connection.is_idle):
             return await self._ready()
-        # Taking ``_opening`` would suspend an fsync before its append, and its commit could not go beside it.
+        # Do not take the lock ``_opening`` here. That would suspend an fsync before its append is sent, and its commit
+        # could then not be sent at the same time as the append.
         asked_at = trio.current_time()
         await connection.greet_ahead(self._hello, timeout_s=self._connect_timeout_s)
         self._greeted_at = asked_at
@@ -169,7 +172,8 @@ class Link:
             self._check(probes)
             connection = self._connection
             if connection is None or connection.closed:
-                # After a failure, only the answer to HELLO shows that the pauses between tries may end.
+                # After a failure, wait for the answer to HELLO. Only that shows that the server works again, and that
+                # the pauses between tries may end.
                 connection = await self._open(ahead=ahead and not self._failures)
             elif self._greeting_due():
                 asked_at = trio.current_time()
@@ -182,7 +186,7 @@ class Link:
             self._contact.check()
 
     def _contact_changed(self, is_away: bool) -> None:
-        """The servers are away: end all waits for an answer."""
+        """Close the connection when the servers go away, so that all calls in progress fail at once."""
         if is_away:
             self.close()
 
@@ -197,7 +201,8 @@ class Link:
         try:
             connection = await self._connect(address, self._connect_timeout_s, ahead=ahead)
         except CloudVergeError as error:
-            # A token can be too old after the machine was asleep. The caller may try a new one at once.
+            # Do not pause after a first refusal of the token. It may only have expired while the machine was asleep,
+            # and the caller can try a new one at once.
             pauses = not _is_refusal(error) or _is_refusal(self._last_error)
             self._last_error = error
             self._failures += 1

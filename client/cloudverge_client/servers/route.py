@@ -1,4 +1,7 @@
-"""The one address of a cluster, and which ways lead to each of its servers.
+"""Which ways lead to each server of a cluster that has *one address*.
+
+The one address is a public HTTPS URL for the whole cluster. The *relay* there forwards WebSocket tunnels to the
+servers, for devices that cannot connect to them directly.
 
 A route travels with the TLS settings (``RoutedTls``). So everything that can connect can also use the relay, and the
 relay is never used without the cluster's own TLS inside.
@@ -44,10 +47,11 @@ def means_this_machine(host: str) -> bool:
 
 @dataclass(frozen=True)
 class Route:
-    """``url``: the one address. ``auth``: the address at which the user has signed in, which can be the same.
+    """The addresses of one cluster.
 
-    ``is_guess``: nobody has told us yet whether ``url`` is a one address or an auth server.
-    ``given``: an address that the user has named, such as the end of an SSH tunnel.
+    ``url`` is the one address. ``auth`` is the address at which the user has signed in, which can be the same.
+    ``is_guess`` says that we do not know yet whether ``url`` has a relay, or is a plain auth server. ``given`` is an
+    address that the user has named, such as the end of an SSH tunnel.
     """
 
     url: str
@@ -58,7 +62,7 @@ class Route:
 
     @property
     def front(self) -> Address:
-        """Where the outer connection goes."""
+        """The host and port of the one address, where the connection to the relay goes."""
         return address_in(self.url)
 
     def may_dial(self, server: Address) -> bool:
@@ -84,7 +88,7 @@ class RoutedTls(ssl.SSLContext):
 
     @cached_property
     def outer(self) -> ssl.SSLContext:
-        """The settings for the one address: the authorities of the system, or those in SSL_CERT_FILE."""
+        """The TLS settings for the one address itself. They trust the system's CAs, or those in SSL_CERT_FILE."""
         return ssl.create_default_context()
 
     @cached_property

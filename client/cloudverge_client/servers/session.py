@@ -1,24 +1,29 @@
 """The session: opens it, renews its lease, and opens it again after the lease was lost.
 
-The lease is renewed at least every third of its length, and often enough to notice soon that a right has ended. It is
-renewed at once when a server refuses our ticket (``doubt``). Possible problems and their consequences:
+The lease here is that of the whole session, not of a unit. It is renewed at least every third of its length, and often
+enough to notice soon that a right has ended. It is renewed at once when a server refuses our ticket (``doubt``).
+Possible problems and their consequences:
 
-* The metaserver does not answer: the lease expires, and ``offline`` becomes true. The mount still serves names and
+- The metaserver does not answer: the lease expires, and ``offline`` becomes true. The mount still serves names and
   cached bytes, and tries to renew every second. ``contact`` notices this earlier, from the connection.
-* The lease is lost (FENCED) after a restart of the server, a restored database or a takeover: the session is opened
+- The lease is lost (FENCED) after a restart of the server, a restored database or a takeover: the session is opened
   again, with a new incarnation. The ``on_reopened`` callbacks drop open chunks and use new numbers.
-* The right to the space was revoked: auth confirms this, and the ``on_revoked`` callback ends the mount's work.
-* The metaserver refuses the ticket, but auth is away or still grants the right, as just after a change of its key:
-  the servers count as away, so programs go on saving.
-* Another device uses the space (SPACE_IN_USE), or the user may no longer change it: ``read_only`` becomes true, and
+- The right to the space was revoked: auth confirms this, and the ``on_revoked`` callback ends the mount's work.
+- The metaserver refuses the ticket, but auth is away or still grants the right, as just after a change of its key: the
+  servers count as away, so programs go on saving.
+- Another device uses the space (SPACE_IN_USE), or the user may no longer change it: ``read_only`` becomes true, and
   ``trouble`` contains the reason. The session tries to open again every few seconds. No operation waits for that.
+
+Example: Ann closes her laptop for an hour, and the metaserver fences its session. When it wakes, the renewal is
+refused, so the session is opened again. Had her device been revoked meanwhile, that would fail, too, auth would confirm
+the refusal, and the mount would stop.
 
 A session for reading only has no lease. It opens while another mount is active.
 
 A session that cannot be opened can ``resume``: it writes under the spare incarnation of its last opening, and opens as
 soon as the servers answer.
 
-Only ``open``, ``take_lease``, ``ensure_ids``, ``ask_promise``, ``run`` and ``close`` suspend.
+Only ``open``, ``take_lease``, ``ensure_ids``, ``ask_promise``, ``refresh``, ``run`` and ``close`` suspend.
 """
 
 from collections.abc import Awaitable, Callable, Mapping
@@ -39,7 +44,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailabl
 from cloudverge_protocol.ids import ID_MAX, EntryNumber, Epoch, Incarnation, Seq, SessionId, SpaceId
 from cloudverge_protocol.messages import Ids, SessionOpen, SessionRef, SessionRenewed, SessionReply
 
-START_WAIT_S: Final = 30.0  # for servers that are starting
+START_WAIT_S: Final = 30.0  # how long ``open`` waits for servers that are starting
 STARTING: Final = RetryPolicy(
     0.25,
     within_s=START_WAIT_S,
@@ -52,7 +57,7 @@ REFRESH_S: Final = 2.0
 READER_EVERY_S: Final = 1.0
 WRITER_EVERY_S: Final = 2.0
 REVOKING: Final = (Code.UNAUTHORIZED, Code.FORBIDDEN, Code.NOT_FOUND)
-GRACE_S: Final = 2.0  # after the expected end of another device's lease
+GRACE_S: Final = 2.0  # how long ``open`` keeps trying after the expected end of another device's lease
 TICKET_REFUSED: Final = "the metaserver does not accept this device's ticket; check that it reaches auth"
 
 _log = structlog.get_logger()
@@ -74,35 +79,39 @@ class Session:
         self._meta = meta
         self._request = request
         self._clock = clock
-        self._entitled = entitled  # asks auth for a ticket; raises its refusal
+        self._entitled = entitled  # asks auth for a ticket, and raises if auth refuses
         self._on_revoked: Callable[[CloudVergeError], None] | None = None
         self._lease = Lease(0.0, 0.0)
-        self.valid_until = 0.0  # the end of the session, by the clock of ``lease``, unless it is renewed
+        self.valid_until = 0.0  # when the session ends unless it is renewed, on CLOCK_BOOTTIME
         self._callbacks: list[Callable[[], None]] = []
         self._on_seq: list[Callable[[int], None]] = []
         self._seq_now = self._paced_seq = 0
         self._pace = IdlePace()
         self._on_mark: Callable[[str], None] | None = None
-        self._marked_seq = -1  # the seq that the last mark covers
+        self._marked_seq = -1  # the seq that the last database mark covers
         self._ids = IdSupply(self._ask_ids)
         self.take_id = self._ids.take
         self._doubted = trio.Event()
         self._claims: Callable[[bool], tuple[int, int]] = _nothing
-        # Replies to renewals must not overtake each other, because each replaces the promised quota.
+        # Only one renewal runs at a time. Each reply replaces the reservation of quota, so an older reply must not
+        # overtake a newer one.
         self._asking = trio.Lock()
         self._asked = 0
         self._running = trio.CancelScope()
         self._tried = trio.Event()  # set after each attempt to renew or open
         self.trouble = ""  # the reason why the space is read-only, for the user
-        self.is_stopped = False  # this mount accepts no more changes
-        self._vet = vet  # before a new incarnation is used
+        self.is_stopped = False  # true if this mount accepts no more changes
+        self._vet = vet  # checks the reply to each opening before its incarnation is used, and may raise
         self._reply: SessionReply | None = None
-        self._resumed: tuple[str, str] | None = None  # cluster and history, until the session has been opened
+        # The ids of the cluster and its database history, after a start without servers and until the session is
+        # opened.
+        self._resumed: tuple[str, str] | None = None
         self.quota_bytes = self.quota_inodes = 0
         self._bytes_promise, self._inodes_promise = Promise(), Promise()
         self.used_bytes = self.used_inodes = self.attribute_bytes = 0
         self._used_seq = 0  # the seq that the used bytes and inodes belong to
-        self._free_then = self._used_then = 0  # free and used bytes, when the servers reported the free ones
+        # The free and the used bytes at the time of the servers' last report of free space.
+        self._free_then = self._used_then = 0
         self._peak_bytes = 0  # the most used bytes since then
 
     # --- state --------------------------------------------------------------------------------------
@@ -116,7 +125,7 @@ class Session:
 
     @property
     def history(self) -> str:
-        """The history id of the metaserver's database."""
+        """The id of the metaserver's database history."""
         if self._resumed is not None:
             return self._resumed[1]
         return self._meta.link.server.history if self._meta.link.server else ""
@@ -154,32 +163,32 @@ class Session:
         return "NONE" if self._granted.read_only else "EXCLUSIVE"
 
     def on_reopened(self, callback: Callable[[], None]) -> None:
-        """Call this after the session has been opened again."""
+        """Register a callback that runs whenever the session has been opened again."""
         self._callbacks.append(callback)
 
     def on_revoked(self, callback: Callable[[CloudVergeError], None]) -> None:
-        """Call this when the right to the space has ended for ever. The session then stops renewing."""
+        """Register the callback for when the right to the space has ended for ever. The session then stops renewing."""
         self._on_revoked = callback
 
     def on_claim(self, claims: Callable[[bool], tuple[int, int]]) -> None:
-        """Call this before each renewal for the claimed part of a shared quota, in bytes and inodes; True: more."""
+        """See ``Rights``."""
         self._claims = claims
 
     def on_mark(self, callback: Callable[[str], None]) -> None:
-        """Call this with a mark of the servers' database, whenever the space has changed since the last one."""
+        """Register a callback that gets a new database mark whenever the space has changed since the last one."""
         self._on_mark = callback
 
     def on_seq(self, callback: Callable[[int], None]) -> None:
-        """Call this with each new seq of the space."""
+        """Register a callback that gets the seq of the space after each renewal."""
         self._on_seq.append(callback)
 
     # --- opening -----------------------------------------------------------------------------------------
 
     async def open(self, wait_s: float = START_WAIT_S) -> None:
-        """Become the active mount of the space.
+        """Open the session on the metaserver.
 
-        Waits for servers that are starting, and for the end of another device's lease if that device does not renew it.
-        Raises Denied(SPACE_IN_USE) with the name of the device as soon as it has renewed.
+        Waits for servers that are starting. If another device has the space to itself, it waits for the end of that
+        device's lease. As soon as that device renews its lease, it raises Denied(SPACE_IN_USE) with the device's name.
         """
         give_up_at = self._clock() + wait_s
         foreign_end: float | None = None
@@ -202,7 +211,11 @@ class Session:
     def resume(
         self, last: SessionReply, cluster: str, history: str, free_bytes: int, why: Unavailable
     ) -> None:
-        """Begin without the servers, from the last reply to an opening. No entry of its spare may have been sent."""
+        """Start without the servers, from the reply to the last opening.
+
+        The mount writes under the spare incarnation of that reply. The caller ensures that no journal entry of that
+        incarnation was ever sent.
+        """
         self._request = replace(self._request, read_only=last.read_only)
         self._resumed, spare = (cluster, history), last.spare
         self._reply = replace(
@@ -219,7 +232,7 @@ class Session:
         self.contact.lapsed(why)
 
     async def take_lease(self) -> None:
-        """Become the active mount of a space that was opened for reading, because old changes must be sent."""
+        """Open a read-only session again for writing, because changes of an earlier mount must be sent."""
         self._request = replace(self._request, read_only=False)
         try:
             await self.open()
@@ -233,7 +246,8 @@ class Session:
         async with self._asking:
             asked_at = self._clock()
             reply = await self._meta.open_session(self._request)
-            resumed, self._resumed = self._resumed, None  # the vet needs the history of this server
+            # Cleared first, so that ``_vet`` sees the database history of this server, not the stored one.
+            resumed, self._resumed = self._resumed, None
             try:
                 if self._vet is not None:
                     await self._vet(reply)
@@ -261,7 +275,7 @@ class Session:
         async with self._asking:
             self._running.cancel()  # a later renewal would be refused, and would open the session again
             if self._on_mark is not None and max(self._seq_now, self._used_seq) > self._marked_seq:
-                await self._ask_servers(wants=False)  # for a mark that covers the last changes
+                await self._ask_servers(wants=False)  # get a database mark that covers the last changes
         await self._meta.close_session(self.ref())
 
     # --- keeping it alive --------------------------------------------------------------------------------
@@ -287,12 +301,15 @@ class Session:
                 await self._lease.retry.pause()
             except CloudVergeError as error:
                 await self._lost(error)
-            self._doubted = trio.Event()  # doubts since then are answered, too
+            # The renewal that has just ended also settles the doubts that arose during it.
+            self._doubted = trio.Event()
             self._tried.set()
             self._tried = trio.Event()
 
     async def refresh(self) -> None:
-        """The session has expired, perhaps because this machine was asleep. Return when it is valid or offline."""
+        """Renew an expired session at once, as after the machine's sleep. Returns when it is valid, or the servers are
+        away.
+        """
         self._doubted.set()
         with trio.move_on_after(REFRESH_S):
             while self.offline and not self.contact.is_away:
@@ -301,7 +318,7 @@ class Session:
             self.contact.lapsed(Unavailable(Code.TIMEOUT, "the metaserver does not answer"))
 
     def doubt(self) -> None:
-        """A server refuses our ticket: check soon whether the right has ended."""
+        """Renew at once, to check whether the right has ended. Call this when a server refuses our ticket."""
         if not self.trouble:
             self._doubted.set()
 
@@ -393,7 +410,8 @@ class Session:
         was_reader = self._granted.read_only
         await self._open_once()
         if self._granted.read_only and not was_reader and self._on_revoked is not None:
-            # A mount for reading works differently: without leases, and with other tickets.
+            # The user's role was lowered to reader. The mount cannot just go on, because a read-only mount works
+            # without leases, and with other tickets.
             self._on_revoked(
                 Denied(Code.FORBIDDEN, "you may only read this space now: unmount it, and mount it again")
             )
@@ -443,7 +461,7 @@ class Session:
 
     @property
     def confined(self) -> bool:
-        """Whether the session reaches only a granted folder."""
+        """Whether this mount is treated as a guest, which may read only the byte ranges of its tickets."""
         return self._granted.confined
 
     @property
@@ -452,12 +470,12 @@ class Session:
 
     @property
     def can_pin(self) -> bool:
-        """Whether the metaserver pins chunks again."""
+        """Whether the metaserver supports pinning earlier chunks again, which the reuse of stored bytes needs."""
         return self._granted.can_pin
 
     @property
     def uploads(self) -> tuple[int, ...]:
-        """The files that had a mark of this session when it was opened."""
+        """The files that had an upload mark of this session when it was opened."""
         return self._granted.uploads
 
     @property
@@ -478,7 +496,10 @@ class Session:
 
     @property
     def free_bytes(self) -> int:
-        """Free bytes on the servers, minus the bytes used since they reported them. Deleted bytes count later."""
+        """The free bytes that the servers last reported, minus the growth of the space since then.
+
+        Deleted bytes count as free only after the next report.
+        """
         return max(0, self._free_then - (self._peak_bytes - self._used_then))
 
     @property
@@ -497,7 +518,7 @@ class Session:
         self._inodes_promise.committed(grown_inodes)
 
     def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
-        """The space uses this much at ``seq``."""
+        """Note the use of the space at ``seq``, unless a newer value is known already."""
         if seq >= self._used_seq:
             self._used_seq = seq
             self.used_bytes, self.used_inodes = used_bytes, used_inodes
@@ -508,7 +529,7 @@ class Session:
         self.used_bytes, self.used_inodes, self._used_seq = used_bytes, used_inodes, seq
 
     def _note_free(self, free_bytes: int, used_bytes: int) -> None:
-        """The servers report their free bytes, and the used bytes at the same time."""
+        """Store the servers' report of free bytes, together with the space's used bytes at that time."""
         self._free_then, self._used_then = free_bytes, used_bytes
         self._peak_bytes = self.used_bytes
 
@@ -519,5 +540,5 @@ class Session:
 
 
 def _nothing(wants: bool) -> tuple[int, int]:
-    """The default until a quota registers: claim nothing."""
+    """The default for ``on_claim``: reserve nothing."""
     return 0, 0

@@ -1,4 +1,4 @@
-"""The session's interface for other rooms: the identity of this mount, its rights, and the free space.
+"""The session's interface for other packages: the identity of this mount, its rights, and the free space.
 
 ``Session`` implements it. Simulations have their own implementations.
 """
@@ -12,7 +12,7 @@ from cloudverge_protocol.messages import SessionRef
 
 
 class Rights(Protocol):
-    """The session as other rooms see it. Its attributes change when the session is opened again."""
+    """The session as other packages see it. Its attributes change when the session is opened again."""
 
     @property
     def cluster(self) -> str: ...
@@ -30,11 +30,11 @@ class Rights(Protocol):
     def read_only(self) -> bool: ...
     @property
     def confined(self) -> bool:
-        """Whether the session reaches only a granted folder."""
+        """Whether this mount is treated as a guest, which may read only the byte ranges of its tickets."""
 
     @property
     def contact(self) -> Contact:
-        """Whether the servers are away."""
+        """The object that tells whether the servers are away."""
 
     @property
     def seq(self) -> Seq:
@@ -42,11 +42,11 @@ class Rights(Protocol):
 
     @property
     def seq_now(self) -> int:
-        """The seq of the space as it was told last."""
+        """The seq of the space at the last opening or renewal of the session."""
 
     @property
     def high_water(self) -> Mapping[Incarnation, EntryNumber]:
-        """Of each incarnation of this session not closed yet, as of the last opening."""
+        """The last committed entry of each unclosed incarnation of this session, as of the last opening."""
 
     @property
     def quota_bytes(self) -> int: ...
@@ -54,7 +54,7 @@ class Rights(Protocol):
     def quota_inodes(self) -> int: ...
     @property
     def promised_bytes(self) -> int:
-        """How far we may go before we ask for more; 0: as far as the quota."""
+        """The used bytes up to which this mount has a reservation. 0 means that only the quota limits it."""
 
     @property
     def promised_inodes(self) -> int: ...
@@ -66,31 +66,34 @@ class Rights(Protocol):
     def free_bytes(self) -> int: ...
     @property
     def attribute_bytes(self) -> int:
-        """What the extended attributes of the space weighed at the last renewal."""
+        """The size of the space's extended attributes at the last renewal."""
 
     def take_id(self) -> int:
-        """One id of the local range; raises Unavailable when it is empty."""
+        """Take an unused inode or dentry id. Raises Unavailable if none is left."""
 
     async def ensure_ids(self, count: int) -> None:
-        """Wait until that many ids can be taken; raises Unavailable."""
+        """Wait until ``count`` ids can be taken. Raises Unavailable."""
 
     async def ask_promise(self) -> None:
-        """Ask how far we may go now; raises CloudVergeError."""
+        """Ask the metaserver now for a larger reservation. Raises CloudVergeError."""
 
     def on_claim(self, claims: Callable[[bool], tuple[int, int]]) -> None:
-        """Ask this before each renewal how far we want to go, in bytes and inodes; True: farther than we may now."""
+        """Register the function that says before each renewal up to which use, in bytes and inodes, to reserve.
+
+        Its argument is True if a larger reservation than the present one is needed.
+        """
 
     def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
-        """A batch reply has told what the space uses as of ``seq``."""
+        """Note the use of the space as of ``seq``, from the reply to a batch."""
 
     def note_growth(self, grown_bytes: int, grown_inodes: int) -> None:
-        """A committed batch has used this much of the promise."""
+        """Note that a committed batch has used this much of the reservation."""
 
     def on_reopened(self, callback: Callable[[], None]) -> None:
-        """Call this whenever the session has been opened again: there is a new incarnation."""
+        """Register a callback that runs whenever the session has been opened again, with a new incarnation."""
 
     def on_seq(self, callback: Callable[[int], None]) -> None:
-        """Call this with the space's seq whenever it is told."""
+        """Register a callback that gets the seq of the space after each renewal."""
 
 
 class Standing(Protocol):

@@ -1,4 +1,7 @@
-"""The questions that operations ask about their rights, and the answers for a mount that nobody disturbs."""
+"""The interface by which operations ask about their leases, implemented for a mount that needs none.
+
+``Leases`` overrides it for a space that several mounts use.
+"""
 
 from collections.abc import Collection
 
@@ -8,11 +11,11 @@ Units = Collection[int]
 
 
 class NameComing(Exception):
-    """Not an error: another device has changed a name, but that waits for an upload."""
+    """Signals that another device has changed a name, but cannot commit that before an upload ends. Not an error."""
 
 
 class Leaving:
-    """The units that are being committed for other mounts: these, or with ``is_all`` everything but these."""
+    """The set of units that are being committed for a recall: ``units``, or with ``is_all`` all but ``units``."""
 
     def __init__(self, units: set[int], *, is_all: bool = False) -> None:
         self.units, self.is_all = units, is_all
@@ -24,7 +27,8 @@ class Leaving:
 class SoleUse:
     """The rights of a mount that has the space to itself, or only reads it.
 
-    ``committed``: units that the current attempt of an operation may read as they are committed (``acquire``).
+    ``committed`` has the units that the running operation may read in their committed state, although another mount
+    holds them (see ``acquire``).
     """
 
     def __init__(self) -> None:
@@ -36,11 +40,11 @@ class SoleUse:
         return True
 
     def is_valid(self) -> bool:
-        """Whether no other mount can have changed what this one holds."""
+        """Whether the session is still valid, so that no other mount can have changed the units that it holds."""
         return True
 
     def has_new_lock(self) -> bool:
-        """Whether a program has just got a lock, and may be about to read what that protects."""
+        """Whether a program has just got a file lock, and may be about to read the data that the lock protects."""
         return False
 
     def may_change(self, unit: int) -> bool:
@@ -52,13 +56,13 @@ class SoleUse:
         return True
 
     async def acquire(self, change: Units, read: Units = ()) -> Units:
-        """Wait for these rights. Then the operation must ask again.
+        """Wait for the rights to change and read these units. Afterwards, the operation must check its rights again.
 
-        Returns the units that their holder cannot release now. Only the operation that has waited may read them, as
-        they are committed. A later one must ask again, because the holder may have finished.
+        Returns the units that their holder cannot release now. Only the operation that has waited may read them, in
+        their committed state. A later operation must ask again, because the holder may have finished.
 
-        A guest claims a name that it only looks up, and gives it in both arguments. That raises NameComing if another
-        mount keeps the name.
+        To look a name up, a guest passes the name's unit in both arguments. That raises NameComing if another mount
+        keeps the name.
         """
         return ()
 
@@ -66,7 +70,7 @@ class SoleUse:
         """Return units that this mount does not use, and tell the metaserver which files are open here."""
 
     async def room(self) -> None:
-        """The mount is about to hold a further unit. Suspends only if it holds very many, and for a limited time."""
+        """Call this before taking a further unit. It waits, for a limited time, only if the mount holds very many."""
 
     def made(self, folder: int) -> None:
-        """This mount has created a folder."""
+        """Note that this mount has created a folder, and so holds it."""

@@ -1,9 +1,9 @@
 """Readable messages for TLS failures. Pure.
 
-Such a failure does not mean that the server is away. Possible causes are another certificate authority, an expired
-certificate, a certificate for another name, or plain text on one side only. A command or a starting mount gives up at
-once. A running mount treats the server as unreachable: it asks other replicas, keeps its journal, and tries again.
-Otherwise, an attacker on the network could end the mount. No caller may fall back to plain text.
+Such a failure does not mean that the server is away. Possible causes are another CA, an expired certificate, a
+certificate for another name, or plain text on one side only. A command or a starting mount gives up at once. A running
+mount treats the server as unreachable: it asks other replicas, keeps its journal, and tries again. Otherwise, an
+attacker on the network could end the mount. No caller may fall back to plain text.
 """
 
 import ssl

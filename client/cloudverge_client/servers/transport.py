@@ -38,7 +38,7 @@ class Transport(Protocol):
 
     @property
     def sent_at(self) -> float:
-        """When the network last took bytes of a long ``send``."""
+        """When the socket last became writable during a long ``send``. Timeouts count that as progress."""
 
     async def receive_into(self, view: memoryview) -> int:
         """Bytes received into the front of ``view``; 0 at the end of the stream. Raises OSError."""
@@ -157,7 +157,7 @@ async def speaks_tls(host: str, port: int, timeout_s: float = PROBE_S) -> bool:
 
 
 def reason_of(error: BaseException) -> str:
-    """The reason of the system for a failed connection, such as "Connection refused", without wrapping exceptions."""
+    """The system's reason for a failed connection, such as "Connection refused", from the innermost exception."""
     while (below := _below(error)) is not None:
         error = below
     if isinstance(error, socket.gaierror) or not isinstance(error, OSError) or not error.errno:

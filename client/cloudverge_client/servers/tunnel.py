@@ -1,8 +1,8 @@
-"""A byte stream inside a WebSocket to the relay (docs/protocol.md).
+"""A byte stream inside a WebSocket to the relay, which forwards it to a server (see ``route`` and docs/protocol.md).
 
-Proxies acknowledge bytes themselves, so the kernel cannot notice that the line behind them is dead. Instead the relay
-sends something within a second after each message, and every 20 s on an idle tunnel. A tunnel on which that does not
-arrive has failed. A ping of our own would wait behind our uploads, and so end tunnels on slow lines.
+Proxies acknowledge bytes themselves, so the kernel cannot notice that the network behind them is dead. Instead the
+relay sends something within a second after each message, and every 20 s on an idle tunnel. If that does not arrive, the
+tunnel has failed. We send no pings of our own: they would wait behind our uploads, and so end tunnels on slow networks.
 """
 
 from collections.abc import Sequence
@@ -32,14 +32,14 @@ BULK: Final = Pace(64 * 1024, 30.0)
 
 
 class Tunnel:
-    """A ``Transport`` over a connection to the one address. Call ``upgrade`` first."""
+    """A ``Transport`` over a connection to the relay. Call ``upgrade`` first."""
 
     def __init__(self, wire: Wire, pace: Pace) -> None:
         self._wire, self._pace = wire, pace
         self._socket = WSConnection(ConnectionType.CLIENT)
         self._buffer = memoryview(bytearray(RECEIVE_BYTES))
         self._received = bytearray()
-        self._pong: events.Pong | None = None  # leaves with the next message, because only one task may send
+        self._pong: events.Pong | None = None  # sent with the next message, because only one task may send
         self._is_open = self._has_ended = self._awaits_answer = False
         self._waiting = trio.CancelScope()
 
@@ -70,7 +70,8 @@ class Tunnel:
         limit_s = self._pace.patience_s if self._awaits_answer else IDLE_S
         with trio.move_on_at(trio.current_time() + limit_s) as self._waiting:
             return await self._wire.receive_into(self._buffer)
-        with trio.move_on_after(LAST_LOOK_S):  # this process may have been the slow one
+        # Look once more: the answer may be there, if this process was too busy to read it in time.
+        with trio.move_on_after(LAST_LOOK_S):
             return await self._wire.receive_into(self._buffer)
         raise ConnectionResetError("the relay has stopped answering")
 
@@ -125,7 +126,8 @@ class Tunnel:
 
 @cache
 def _user_agent() -> bytes:
-    """Cloudflare answers a request without one with a challenge for browsers."""
-    from importlib.metadata import version  # slow, and most mounts have no tunnel
+    """The User-Agent header. Without one, Cloudflare answers with a challenge for browsers."""
+    # Imported here, because it is slow to load and most mounts have no tunnel.
+    from importlib.metadata import version
 
     return f"CloudVerge/{version('cloudverge')}".encode()

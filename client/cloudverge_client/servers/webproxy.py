@@ -19,7 +19,7 @@ _STATUS: Final = re.compile(rb"HTTP/1\.[01] (\d{3})")
 
 @dataclass(frozen=True)
 class WebProxy:
-    """``authorization``: the value of Proxy-Authorization; empty without a user."""
+    """An HTTP proxy. ``authorization`` is the value of the header Proxy-Authorization, or empty without a user."""
 
     address: Address
     speaks_tls: bool = False
@@ -48,7 +48,7 @@ def proxy_for(server: Address, environment: Mapping[str, str]) -> WebProxy | Non
 
 
 def _matches(pattern: str, server: Address) -> bool:
-    """As in curl: ``*``, a domain with all names below it, an address, or a network."""
+    """Whether an entry of NO_PROXY matches. As in curl, it is ``*``, a domain, an address, or a network."""
     try:
         return ip_address(server[0]) in ip_network(pattern.strip("[]"), strict=False)
     except ValueError:
@@ -58,11 +58,11 @@ def _matches(pattern: str, server: Address) -> bool:
 
 
 async def ask_to_connect(wire: Wire, proxy: WebProxy, server: Address) -> None:
-    """Afterwards ``wire`` leads to ``server``. Raises Unavailable or OSError."""
+    """Send CONNECT to the proxy, so that ``wire`` leads to ``server`` afterwards. Raises Unavailable or OSError."""
     lines = [f"CONNECT {written(server)} HTTP/1.1", f"Host: {written(server)}"]
     lines += [f"Proxy-Authorization: {proxy.authorization}"] if proxy.authorization else []
     await wire.send(["\r\n".join([*lines, "", ""]).encode()])
-    # In TLS the client speaks first, so nothing follows the head.
+    # This cannot read beyond the proxy's headers, because in TLS the client speaks first.
     head, filled = bytearray(HEAD_BYTES_MAX), 0
     while filled < len(head) and b"\r\n\r\n" not in head:
         count = await wire.receive_into(memoryview(head)[filled:])
