@@ -17,7 +17,7 @@ from cloudverge_client.api.streams import Reader, Stream, Writer
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 
-READ_TRIES: Final = 5  # of a whole file that others keep replacing
+READ_TRIES: Final = 5  # how often ``read_bytes`` tries a file that others keep replacing
 MISSING: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
 
 T = TypeVar("T")
@@ -54,7 +54,7 @@ def _stat_of(inode: Inode) -> Stat:
 
 
 class Space:
-    """Paths begin at the top of the space or of the shared folder, with or without a slash."""
+    """An open space or shared folder. Paths begin at its top, with or without a leading slash."""
 
     def __init__(self, calls: Calls, opened: set[Stream]) -> None:
         self._calls, self._files, self._opened = calls, calls.files, opened
@@ -66,7 +66,7 @@ class Space:
 
     @property
     def has_open_files(self) -> bool:
-        """Whether the program has a file of it open."""
+        """Whether the program has any file of this space open."""
         return bool(self._opened)
 
     async def _at(self, path: AnyPath, action: Callable[[Found], Awaitable[T]], *, follows: bool = True) -> T:
@@ -144,7 +144,7 @@ class Space:
         await self._at(source, move, follows=False)
 
     async def copy(self, source: AnyPath, target: AnyPath) -> None:
-        """Copy a file, which may replace another one, or a whole folder to a new name. No bytes are moved."""
+        """Copy a file, which may replace another one, or a whole folder to a new name. No bytes are transferred."""
 
         async def copy(old: Found) -> None:
             new = await for_creating(self._files, await resolve(self._files, target))
@@ -160,7 +160,7 @@ class Space:
         await self._at(source, copy)
 
     async def remove(self, path: AnyPath, *, if_unchanged: Stat | None = None) -> None:
-        """Move a file or symlink to the trash. With ``if_unchanged``, only if ``stat`` would still give that."""
+        """Move a file or symlink to the trash. With ``if_unchanged``, only if the file still has these attributes."""
 
         async def remove(found: Found) -> None:
             def check() -> None:
@@ -216,7 +216,7 @@ class Space:
         return await self._at(path, begin)
 
     async def _begin(self, path: AnyPath, found: Found, mode: str, first: Found | None) -> Writer:
-        """A new file, which begins with the contents of ``first``."""
+        """Open a ``Writer`` for a new file, which begins with the contents of ``first``."""
         common = self._calls, self._opened, os.fsdecode(path)
         if first is None:
             return await Writer.begin(*common, found, mode)
@@ -224,7 +224,7 @@ class Space:
             return await Writer.begin(*common, found, mode, reader)
 
     async def read_bytes(self, path: AnyPath) -> bytes:
-        """One version of a file. If others replace it meanwhile, it is read again."""
+        """Read a whole file in one version. If others replace it meanwhile, it is read again."""
         tries = READ_TRIES
         while True:
             try:

@@ -15,7 +15,7 @@ T = TypeVar("T")
 
 
 def connect(name: str | int = DEFAULT, **options: Unpack[Options]) -> "BlockingSpace":
-    """The files of a space, or of a folder that was shared with the user or the token. Raises OSError."""
+    """Open a space, or a folder that was shared with the user or the token. Raises OSError."""
     space = BlockingSpace(name, **options)
     space.stat("")
     return space
@@ -27,7 +27,10 @@ def list_spaces(**options: Unpack[Options]) -> list[str]:
 
 
 class BlockingSpace:
-    """It only has the address of the space. So it works in all threads, after a fork, and after pickling."""
+    """A space with blocking methods.
+
+    The object stores only the space's address, so it works in all threads, after a fork, and after pickling.
+    """
 
     def __init__(self, name: str | int = DEFAULT, **options: Unpack[Options]) -> None:
         self._address = address_of(name, options)
@@ -37,7 +40,7 @@ class BlockingSpace:
         return f"<BlockingSpace {self._address.name}>"
 
     def __reduce__(self) -> tuple[object, ...]:
-        """Without a token from a file or from the environment: the other process reads it there."""
+        """Pickle only the given options. A token from a file or the environment is read again by the other process."""
         return partial(BlockingSpace, **self._options), (self._address.name,)
 
     def __enter__(self) -> Self:

@@ -1,7 +1,8 @@
 """The open files of a blocking program, as ``io`` objects.
 
-A written file is stored by ``close``, and only if it is whole. Wrappers also call ``close`` when their ``with`` block
-has failed, or when they are collected. ``WrittenFile`` recognizes both.
+A written file is stored by ``close``, and only if it is whole. But wrappers such as ``TextIOWrapper`` also call
+``close`` when their ``with`` block has failed, or when they are garbage-collected. ``WrittenFile`` recognizes both
+cases and does not store the file, or half a file would replace a good one.
 """
 
 import errno
@@ -26,7 +27,8 @@ if TYPE_CHECKING:
     from _typeshed import ReadableBuffer, WriteableBuffer
 
 READ_BUFFER_BYTES: Final = 256 * 1024
-READ_BYTES_MAX: Final = 16 * 1024 * 1024  # at once, because they are copied
+# The most bytes of one ``readinto``, because they pass through a temporary copy.
+READ_BYTES_MAX: Final = 16 * 1024 * 1024
 
 T = TypeVar("T")
 
@@ -83,7 +85,7 @@ class _RawReader(io.RawIOBase):
 
 
 class ReadFile(io.BufferedReader):
-    """See ``Reader``. ``size``: of the file, in bytes."""
+    """A blocking ``Reader``. ``size`` is the size of the file in bytes."""
 
     def __init__(self, loop: LoopThread, reader: Reader) -> None:
         super().__init__(_RawReader(loop, reader), READ_BUFFER_BYTES)
@@ -91,7 +93,7 @@ class ReadFile(io.BufferedReader):
 
 
 class WrittenFile(io.BufferedIOBase):
-    """See ``Writer``. It cannot seek, and ``flush`` stores nothing."""
+    """A blocking ``Writer``. It cannot seek, and ``flush`` stores nothing."""
 
     def __init__(self, loop: LoopThread, writer: Writer, mode: str) -> None:
         self._loop, self._writer = loop, writer
@@ -101,7 +103,8 @@ class WrittenFile(io.BufferedIOBase):
         self._lock = threading.RLock()
         self._is_whole = True
         self.is_unwrapping = False  # see ``_dealloc_warn``
-        self._older_error = sys.exception()  # a file that is opened in a handler is not affected by its error
+        # A file that is opened inside an ``except`` block must not take that exception for its own failure.
+        self._older_error = sys.exception()
 
     def writable(self) -> bool:
         return True
@@ -158,7 +161,9 @@ class WrittenFile(io.BufferedIOBase):
         _leave(self, kind)
 
     def _dealloc_warn(self, wrapper: object) -> None:
-        """A ``TextIOWrapper`` that nobody has closed calls this, and then ``close``, which must not count."""
+        """Ignore the next ``close``. An unclosed ``TextIOWrapper`` calls this and then ``close`` when it is
+        collected.
+        """
         self.is_unwrapping = True
 
     def __del__(self) -> None:
@@ -170,7 +175,7 @@ class WrittenFile(io.BufferedIOBase):
 
 
 class CompressedFile(io.BufferedIOBase):
-    """Writes to ``file`` through ``compressor``, and closes both. ``GzipFile`` and its like leave the file open."""
+    """Writes to ``file`` through ``compressor``, and closes both. ``GzipFile`` alone would leave ``file`` open."""
 
     def __init__(self, file: WrittenFile, compressor: IO[bytes]) -> None:
         self._file, self._compressor = file, compressor
@@ -200,7 +205,8 @@ class CompressedFile(io.BufferedIOBase):
     def discard(self) -> None:
         """See ``WrittenFile``."""
         self._file.discard()
-        with suppress(ValueError):  # it writes its last bytes
+        # The compressor writes its last bytes to the file, which is closed already.
+        with suppress(ValueError):
             self._compressor.close()
 
     def __exit__(self, kind: type[BaseException] | None, *_: object) -> None:
@@ -210,7 +216,7 @@ class CompressedFile(io.BufferedIOBase):
         self._file._dealloc_warn(wrapper)
 
     def __del__(self) -> None:
-        """The file warns."""
+        """Do not close on collection, as ``IOBase`` would. The ``WrittenFile`` warns that it was not stored."""
 
 
 class WrittenText(io.TextIOWrapper):
@@ -232,7 +238,10 @@ def _leave(file: WrittenFile | CompressedFile | WrittenText, failure: type[BaseE
 
 
 def _is_leaving_a_block() -> bool:
-    """Whether a context manager is the caller. Those of fsspec, pandas and pyarrow do not pass their error on."""
+    """Whether an ``__exit__`` method is among the callers.
+
+    The context managers of fsspec, pandas and pyarrow call ``close`` without telling that their block has failed.
+    """
     frame: FrameType | None = sys._getframe()
     while frame is not None and frame.f_code.co_name != "__exit__":
         frame = frame.f_back
@@ -240,7 +249,7 @@ def _is_leaving_a_block() -> bool:
 
 
 def binary_mode(mode: str) -> str:
-    """The mode of the file below the text. Raises ValueError."""
+    """The binary mode for a mode of ``open``, such as "wb" for "w". Raises ValueError."""
     binary = mode.replace("b" if "b" in mode else "t", "", 1) + "b"
     if binary not in ("rb", "wb", "xb", "ab"):
         raise ValueError(f"a file cannot be opened with mode {mode!r}: use r, w, x or a, perhaps with b")
@@ -253,6 +262,6 @@ def wrap(
     errors: str | None = None,
     newline: str | None = None,
 ) -> io.TextIOWrapper:
-    """The file for text. UTF-8 is the default, because other machines read it, too."""
+    """Wrap a binary file for text. The default is UTF-8, not the locale, because other machines read the file, too."""
     kind = WrittenText if file.writable() else io.TextIOWrapper
     return kind(cast("IO[bytes]", file), encoding or "utf-8", errors, newline)

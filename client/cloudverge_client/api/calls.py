@@ -1,7 +1,7 @@
-"""What all calls of a program on one space have in common: OSErrors, waiting for the servers, and their end.
+"""What all calls of a program on one space have in common: OSErrors, waiting for the servers, and returning leases.
 
-A mount works on while the servers are away. A program must not: it would read outdated files, and its changes could
-not be stored. So its calls wait for the servers, and then fail.
+A mount works on while the servers are away. A program must not: it would read outdated files, and its changes could not
+be stored. So its calls wait for the servers, and then fail.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -29,7 +29,11 @@ def os_errors(path: str) -> Iterator[None]:
 
 
 class Calls:
-    """``rests``: give all leases back before a call returns, so that nobody waits if the process is killed then."""
+    """Runs the calls of a program on one space.
+
+    With ``rests``, all leases are given back before a call returns, so that no other device has to wait for them if the
+    process is killed afterwards.
+    """
 
     def __init__(self, files: Files, *, rests: bool) -> None:
         self.files = files
@@ -37,14 +41,17 @@ class Calls:
         self._running = 0
 
     async def run(self, path: str, action: Callable[[], Awaitable[T]]) -> T:
-        """The result of ``action``. Raises OSError, which names ``path``."""
+        """Run ``action`` when the servers can be reached, and return its result. Raises OSError, which names
+        ``path``.
+        """
         results: list[T] = []
 
         async def attempt() -> None:
             await self._wait_for_servers()
             results.append(await action())
 
-        await trio.lowlevel.checkpoint()  # the engine does not suspend if it can answer at once
+        # Let other tasks run, because the client does not suspend if it can answer at once.
+        await trio.lowlevel.checkpoint()
         with os_errors(path), engine_log():
             self.check_open()
             self._running += 1
@@ -67,20 +74,22 @@ class Calls:
     async def _rest(self) -> None:
         recalls = self.files.fs.recalls
         if recalls is not None:
-            # The next call must not overtake the message. If the servers do not answer it, they soon count as away.
+            # Finish the release even if the call is cancelled, so that the next call cannot overtake it. The wait is
+            # bounded, because servers that do not answer soon count as away.
             with trio.CancelScope(shield=True), self.files.session.contact.limited(0):
                 await recalls.rest()
 
     @property
     def is_usable(self) -> bool:
-        """False if only opening the space again can help."""
+        """Whether the space still works. If not, it must be opened again."""
         return not (self.files.is_closed or self.files.has_lost_right or self.files.is_broken)
 
     async def catch_up(self) -> None:
-        """Learn what others have stored until now. Leases do this for a session that may write."""
+        """In a read-only session, learn what others have stored until now. Other sessions learn that through leases."""
         session = self.files.space.session
         if session.read_only:
-            with suppress(CloudVergeError), session.contact.limited(0):  # the session finds out the reason
+            # Renewing the session fetches the current seq; the session itself deals with a failure.
+            with suppress(CloudVergeError), session.contact.limited(0):
                 await session.ask_promise()
             await self.files.catch_up(session.seq_now)
 

@@ -3,7 +3,8 @@
 Stored bytes never change (I4), so other contents have other extents, whatever a program does to the times. A rename or
 a new mode leaves the tag as it is: a sync client with unsent work would take a new tag for a conflict.
 
-For the same reason, a file keeps the *short tag* of older versions, without the hash, until it changes.
+Earlier releases gave *short tags*, without the hash. To avoid such conflicts after an upgrade, a file keeps its short
+tag until it changes.
 """
 
 import struct
@@ -21,7 +22,7 @@ MANY_EXTENTS: Final = 16  # shorter lists are hashed each time
 
 
 class Cutoff(NamedTuple):
-    """Files whose last change was before this time, and not after this seq, have short tags.
+    """The point from which tags have a hash. A file that last changed before this time and by this seq has a short tag.
 
     The time alone would trust the clocks of devices. The seq alone would miss changes of this process, because local
     rows do not get their new version.
@@ -40,7 +41,10 @@ def etag_of(inode: Inode) -> str:
 
 
 class ContentTags:
-    """The tags of one space. The methods are attempts for ``Runner.retry``, and take the current row of a file."""
+    """The tags of one space. The methods take the current row of a file.
+
+    They raise if extents are not loaded, so call them through ``Runner.retry``, which loads these and calls again.
+    """
 
     def __init__(self, ledger: Ledger, cutoff: Cutoff) -> None:
         self._ledger = ledger
@@ -59,7 +63,7 @@ class ContentTags:
         return self._hash(row, 8)
 
     def fingerprint(self, row: Inode) -> str:
-        """The same, and so long that nobody can make two files with other contents and one fingerprint."""
+        """Like ``contents``, but long enough that nobody can make two different files with the same fingerprint."""
         return self._hash(row, 32)
 
     def _hash(self, row: Inode, size_bytes: int) -> str:

@@ -1,7 +1,10 @@
-"""Files and folders by path: what the page, WebDAV and the apps have in common.
+"""Files and folders by path: what the web page, WebDAV and the apps have in common.
 
-The kernel checks file modes for programs on a mount. Here only the role of the user in the space decides. New files
-get the owner of their folder. After a change, call ``store`` before the user gets an answer.
+The kernel checks file modes for programs on a mount. Here only the role of the user in the space decides. New files get
+the owner of their folder. After a change, call ``store`` before the user gets an answer.
+
+Some methods are *attempts*: synchronous functions that raise if they lack a row or a lease. ``Runner.retry`` and
+``Runner.change`` fetch what is missing, and call them again. So a check and its change happen in one step.
 """
 
 import os
@@ -35,16 +38,18 @@ from cloudverge_protocol.operations import RENAME_NOREPLACE
 
 T = TypeVar("T")
 Path = tuple[bytes, ...]  # the names from the root of the space
-Check = Callable[[], None]  # raises to prevent a change; a part of its attempt, see ``Runner.change``
+# A precondition, which raises to prevent a change; it runs in the same attempt as the change.
+Check = Callable[[], None]
 
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
 COPY_BYTES: Final = 64 * 1024 * 1024
-OWN_NAME: Final = b".cv-upload-%d"  # of older versions, until a finished file replaced another one
+# Earlier releases gave a finished upload this name, until it replaced another file.
+OWN_NAME: Final = b".cv-upload-%d"
 
 
 def names_in(path: str) -> Path:
-    """The names in a path as text. Python's surrogates stand for bytes that are not UTF-8.
+    """Split a path into its names. Python's surrogates stand for bytes that are not UTF-8.
 
     Raises Refused for '.' and '..'.
     """
@@ -60,7 +65,7 @@ def text_of(path: Path) -> str:
 
 
 def checked_name(name: bytes) -> bytes:
-    """The name of a file or folder. Raises Refused if it cannot be one."""
+    """Return ``name`` if it is a valid name for a file or folder. Raises Refused if not."""
     if name in (b"", b".", b"..") or b"/" in name or b"\0" in name:
         raise Refused(Code.INVALID, f"a file cannot be called {os.fsdecode(name)!r}")
     if len(name) > NAME_MAX:
@@ -75,7 +80,7 @@ def is_earlier_states(inode: Inode) -> bool:
 
 @contextmanager
 def unless_gone() -> Iterator[None]:
-    """Go on without a file that another device has deleted meanwhile."""
+    """Ignore NOT_FOUND in the block, for a file that another device has deleted meanwhile."""
     try:
         yield
     except Refused as error:
@@ -96,15 +101,16 @@ def check_ordinary(name: bytes, there: Inode | None) -> None:
 
 
 class Files:
-    """The files of one open space. ``number``: differs for each space of a user, see ``devices.Place``."""
+    """The files of one open space. The web server gives each space or share of a user a different ``number``."""
 
     def __init__(self, space: OpenSpace, number: int, cutoff: Cutoff = NO_SHORT_TAGS) -> None:
         self.space, self.number = space, number
         self.fs: Vfs = space.vfs
         self.versions = TreeVersions(space.vfs)
         self.tags = ContentTags(space.vfs.ledger, cutoff)
-        self.payer = ""  # in a server: the user whose turns its expensive work takes
-        self.is_closed = False  # nothing can be stored any more: open the space again
+        # In the web server: the user to whom expensive work is charged, so that users take turns.
+        self.payer = ""
+        self.is_closed = False  # if true, nothing can be stored any more, and the space must be opened again
 
     # --- the space ---------------------------------------------------------------------------------------
 
@@ -134,7 +140,10 @@ class Files:
 
     @contextmanager
     def noticing_refusals(self) -> Iterator[None]:
-        """Raise if changes are refused during the block. The wait at its end would miss those of its first steps."""
+        """Raise at the end if the metaserver has refused any change during the block.
+
+        A final ``sync`` or ``store`` alone would miss refusals that happened before it began.
+        """
         told = self.fs.aside.reasons
         yield
         if self.fs.aside.reasons is not told:
@@ -142,7 +151,7 @@ class Files:
 
     @property
     def seq(self) -> int:
-        """All changes up to this one are known."""
+        """The seq up to which all changes of the space are known here."""
         return self.fs.ledger.seq
 
     async def catch_up(self, seq: int) -> None:
@@ -177,7 +186,10 @@ class Files:
         return inode
 
     async def folder_for_changes(self, path: Sequence[bytes]) -> Inode:
-        """The folder for a new name at this path. If that has the earlier states, a real ``.snapshots`` is made."""
+        """The folder in which to create the last name of ``path``.
+
+        If that is the virtual folder ``.snapshots``, a real folder of this name is made instead.
+        """
         folder = await self.find_folder(path[:-1])
         if is_snapshots(folder.ino) and path[-2] == SNAPSHOTS and not is_of_file_manager(path[-1]):
             return await self.make_folder(await self.find(path[:-2]), SNAPSHOTS, may_exist=True)
@@ -190,9 +202,10 @@ class Files:
         return [each async for each in self.fs.listing.children(folder.ino)]
 
     async def check_root(self) -> Inode:
-        """The top folder. Raises Refused(NOT_FOUND) if it was shared by another user, and does not exist any more."""
+        """Return the top folder. Raises Refused(NOT_FOUND) if it is a shared folder that has been deleted."""
         root = await self.find(())
-        if self.space.session.confined:  # the folder itself is always known here, but not what is in it
+        # A guest's top folder is always known locally, so only a listing shows that it is gone.
+        if self.space.session.confined:
             await self.fs.listing.listdir(root.ino, 0, 1)
         return root
 
@@ -207,7 +220,7 @@ class Files:
                 await self.fs.release(fh)
 
     async def find_shown(self, ino: int, shown: Path, above: Path = ()) -> Path:
-        """The path of a file that the metaserver has named as text, with escapes for bytes that are not UTF-8."""
+        """Find the real path of inode ``ino`` from ``shown``, in which the metaserver has escaped non-UTF-8 bytes."""
         if not any(b"\\x" in name for name in shown):
             if above and (await self.find((*above, *shown))).ino != ino:
                 raise Refused(Code.NOT_FOUND, "there is no such file")
@@ -225,7 +238,8 @@ class Files:
     def tag(self, row: Inode) -> str:
         """The ETag for the current row of a file or folder. An attempt for ``Runner.retry``."""
         if row.is_dir:
-            right = "r" if self.session.read_only else "w"  # apps store the permissions of each file
+            # The tag includes the right, so that apps refresh the permissions that they store for each file.
+            right = "r" if self.session.read_only else "w"
             return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.session.history[:8]}{right}"
         return self.tags.tag(row)
 
@@ -235,7 +249,7 @@ class Files:
         return row, self.tags.tag(row), self.tags.contents(row)
 
     async def current(self, ino: int) -> tuple[Inode, str, str]:
-        """``state``, after loading what it needs."""
+        """Load what ``state`` needs, and return its result."""
         return await self.fs.runner.retry(self.state, ino)
 
     async def tagged(self, ino: int) -> tuple[Inode, str]:
@@ -248,7 +262,7 @@ class Files:
         return await self.fs.runner.retry(attempt)
 
     async def read_unchanged(self, fh: int, contents: str, offset: int, size: int) -> Sequence[Buffer]:
-        """A range of an open file. Raises Refused(STALE) unless its contents still have this hash."""
+        """Read a range of an open file. Raises Refused(STALE) unless its contents still have the hash ``contents``."""
         ino = self.fs.handles.file(fh).ino
         before = await self.fs.runner.retry(self.state, ino)
         pieces = await self.fs.views(fh, offset, size)
@@ -259,7 +273,10 @@ class Files:
     # --- changing ----------------------------------------------------------------------------------------
 
     def held(self, folder: int, name: bytes) -> Inode | None:
-        """What has this name, which no other device can change now. An attempt for ``Runner.change``."""
+        """The inode with this name, or None. Requires the leases, so no other device can change the answer meanwhile.
+
+        An attempt for ``Runner.change``.
+        """
         self.fs.guard.check_writable(folder)
         entry = self.fs.ledger.rows.name(folder, name)
         if entry is UNKNOWN:
@@ -271,11 +288,11 @@ class Files:
         return self.fs.view.row(entry.ino)
 
     async def hold(self, folder: int, name: bytes) -> Inode | None:
-        """``held``, after waiting for the lease."""
+        """Get the leases that ``held`` needs, and return its result."""
         return await self.fs.runner.change(self.held, folder, name)
 
     async def make_folder(self, parent: Inode, name: bytes, *, may_exist: bool = False) -> Inode:
-        """A new folder; with ``may_exist``, the existing one."""
+        """Make a folder and return it. With ``may_exist``, an existing folder is returned instead of an error."""
         try:
             return await self.fs.mkdir(parent.ino, checked_name(name), FOLDER_MODE, caller_in(parent))
         except Refused as error:
@@ -296,7 +313,7 @@ class Files:
     async def move(
         self, path: Path, folder: Inode, name: bytes, *, replaces: bool = False, check: Check = unconditional
     ) -> None:
-        """Move or rename. Raises Refused(EXISTS) if the new name exists, unless it ``replaces`` that."""
+        """Move or rename. Raises Refused(EXISTS) if the new name exists, unless ``replaces`` is set."""
         parent = await self.find(path[:-1])
         flags = 0 if replaces else RENAME_NOREPLACE
 
@@ -315,7 +332,10 @@ class Files:
     async def delete(
         self, path: Path, check: Check = unconditional, deletion: Deletion | None = None
     ) -> None:
-        """Move a file, or a folder with all that is in it, to the trash. ``deletion`` gets the names of a folder."""
+        """Move a file, or a folder with all that is in it, to the trash.
+
+        For a folder, ``deletion`` records what was deleted, so that an undo can bring back exactly that.
+        """
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted here")
         parent = await self.find(path[:-1])
@@ -330,14 +350,15 @@ class Files:
 
         if (folder := await self.fs.runner.change(delete_file)) is None:
             return
-        if self.space.session.confined:  # guests have no folder for the trash
+        # A guest has no trash folder to move it to, so delete its contents one by one.
+        if self.space.session.confined:
             removal = Removal(self.fs.names, self.fs.listing, trashed=True, deletion=deletion)
             return await removal.run(parent.ino, path[-1])
         with self.fs.trash_returns.recording(folder.ino, deletion or Deletion()):
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:
-        """Delete a file, or a folder with all that is in it. ``trashed``: the trash keeps even new ones."""
+        """Delete a file, or a folder with all that is in it. With ``trashed``, even very new files go to the trash."""
         await Removal(self.fs.names, self.fs.listing, trashed=trashed).run(parent.ino, name)
 
     async def copy(self, source: Inode, folder: Inode, name: bytes) -> Inode:
@@ -356,7 +377,8 @@ class Files:
             return await fs.symlink(folder.ino, name, await fs.readlink(source.ino), ctx)
         if not source.is_file:
             raise Refused(Code.NOT_SUPPORTED, f"{os.fsdecode(name)} is not an ordinary file")
-        if source.ino in fs.ledger.pendings:  # its row does not count the unsent bytes
+        # Store it first, because the size in its row does not include unsent bytes.
+        if source.ino in fs.ledger.pendings:
             await self.store(source)
         fh, made = await fs.tmpfile(folder.ino, stat.S_IMODE(source.mode), os.O_RDWR, ctx)
         try:
@@ -382,7 +404,7 @@ class Files:
             done += count
 
     async def touch(self, inode: Inode, mtime_ns: int) -> Inode:
-        """Set the time of the last change."""
+        """Set the mtime."""
         return await self.fs.setattr(inode.ino, SetattrRequest(mtime_ns=mtime_ns), caller_in(inode))
 
     async def store(self, inode: Inode) -> None:
@@ -390,30 +412,33 @@ class Files:
 
         Raises Denied as soon as the right ends, because nothing is sent any more.
         """
-        barriers = self.fs.barriers  # only one caller gets the error of an inode, but many change a folder
+        # For a folder, plain ``fsync`` is not enough: it reports the folder's error to only one caller, although many
+        # callers may have changed the folder.
+        barriers = self.fs.barriers
         await self._stored(lambda: (barriers.fsync_folder if inode.is_dir else barriers.fsync)(inode.ino))
 
     async def store_open(self, fh: int) -> None:
-        """The same for an open file."""
+        """Like ``store``, for an open file."""
         await self._stored(lambda: self.fs.fsync(fh, False))
 
     async def _stored(self, fsync: Callable[[], Awaitable[None]]) -> None:
         try:
             await self.space.eviction.unless_lost(fsync)
         except WasSetAside as error:
-            if isinstance(error.refusal, NoRoom):  # a quota was lowered: the user can act on that
+            # Raise a full quota as it is, because the user can act on that.
+            if isinstance(error.refusal, NoRoom):
                 raise error.refusal from error
             raise
         self.check_nothing_dropped()
 
     def check_nothing_dropped(self) -> None:
-        """Raise once all unsent changes were dropped: a caller that asks only now may have made some of them."""
+        """Raise if all unsent changes were dropped at any earlier time, because the caller's may be among them."""
         if (failure := self.fs.aside.lost_all) is not None:
             raise failure.with_traceback(None)
 
 
 def caller_in(inode: Inode) -> Caller:
-    """The user in the place of a program: the owner of this file or folder."""
+    """The identity under which operations run: that of the owner of this file or folder."""
     return Caller(inode.uid, inode.gid, 0, 0o022)
 
 

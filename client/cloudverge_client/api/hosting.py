@@ -45,13 +45,15 @@ async def serve_files(
     cutoff_of: Callable[[int, int], Awaitable[Cutoff]] | None = None,
     on_lost: Callable[[], None] = lambda: None,
 ) -> AsyncIterator[Files]:
-    """The files of the space that ``ticket`` names. Raises CloudVergeError if it cannot be opened.
+    """Open the space that ``ticket`` names, and yield its files. Raises CloudVergeError if it cannot be opened.
 
     The caller has locked ``folder``. However the block ends, pending changes get a few seconds to be sent, the space is
     closed, and the folder is unlocked. When the right to the space ends, the folder is emptied and ``on_lost`` is
-    called. ``cutoff_of`` gets the space and its seq; for it and ``number``, see ``Files``.
+    called. ``cutoff_of`` gets the space and its seq, and returns the ``Cutoff`` for ETags. For ``number``, see
+    ``Files``.
     """
-    use = replace(use, saves_refused=False)  # each caller waits for its commit, and gets the error
+    # Refused changes need no copy in the recovery folder, because each caller waits for its commit and gets the error.
+    use = replace(use, saves_refused=False)
     space, end = OpenSpace(identity, ticket, locate, folder, use), trio.Event()
 
     async def heed_loss() -> None:
@@ -83,4 +85,4 @@ async def serve_files(
         error = sole_error(group)
     else:
         return
-    raise error  # outside the handler, so that it keeps its own cause
+    raise error  # raised outside the handler, so that the group does not become its context

@@ -1,6 +1,7 @@
-"""Lists a large folder in turns (``pacing``), while others go on changing it.
+"""Lists a large folder page by page, and lets other tasks run in between, although they may change the folder.
 
-A name that exists all the time is in the result, also if its file is replaced: a sync client would delete its copy.
+A name that exists during the whole listing must be in the result, even if its file is replaced meanwhile. Otherwise a
+sync client would delete its copy. So names that change during the listing are looked up again at its end.
 """
 
 from collections.abc import Callable, Container, Iterable
@@ -15,12 +16,16 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, names_met
 
-LARGE: Final = cap(1000, tiny=5)  # names
+LARGE: Final = cap(1000, tiny=5)  # a folder with more names than this is listed page by page
 PAGE: Final = cap(256, tiny=5)
 
 
 class ChangedNames(Subscriber):
-    """Those of some folders. ``is_complete``: False if rows have arrived that were announced before it listened."""
+    """Collects the names that change in some folders.
+
+    ``is_complete`` becomes false if changes of other devices arrive that were announced before this object subscribed,
+    because their names are then unknown.
+    """
 
     def __init__(self, folders: Container[int]) -> None:
         self._folders, self._has_heard = folders, False

@@ -1,7 +1,8 @@
-"""Keeps the log of the engine out of a program's output.
+"""Keeps the log of the client (the *engine*) out of a program's output.
 
-The engine logs with structlog, which prints all to stdout until it is configured. A library must not configure it. So
-while the program has not, the engine's lines go to the logger ``cloudverge`` of ``logging``, which is silent.
+The engine logs with structlog, which prints everything to stdout until it is configured. A library must not configure
+it. So unless the program has done that, the engine's lines go to the logger ``cloudverge`` of ``logging``, which is
+silent by default.
 """
 
 import logging
@@ -29,7 +30,7 @@ def _divert(_: object, method: str, event: EventDict) -> EventDict:
 
 @contextmanager
 def engine_log() -> Iterator[None]:
-    """Divert what this block logs, and the tasks that it starts."""
+    """Divert to ``logging`` what is logged in this block, and in the tasks that it starts."""
     processors = structlog.get_config()["processors"]
     if not structlog.is_configured() and _divert not in processors:
         processors.insert(0, _divert)

@@ -19,7 +19,7 @@ T = TypeVar("T")
 
 
 class LoopThread:
-    """It runs until the process ends. A forked process does not have the thread, and needs another one."""
+    """A trio event loop in a thread that runs until the process ends. A forked process must make a new one."""
 
     nursery: trio.Nursery
     _token: trio.lowlevel.TrioToken
@@ -52,12 +52,13 @@ class LoopThread:
         return self._pid != os.getpid()
 
     def run(self, action: Callable[[], Awaitable[T]]) -> T:
-        """The result of ``action``. It is cancelled if the caller is interrupted, such as by Ctrl-C."""
+        """Run ``action`` on the loop, and return its result. An interrupt of the caller, such as Ctrl-C, cancels it."""
         if self.is_inherited:
             raise Refused(
                 Code.BAD_HANDLE, "this file was opened before a fork: open it again in this process"
             )
-        if threading.current_thread() is self._thread:  # by a finalizer; it would wait for itself
+        # A finalizer runs on the loop's own thread, which would wait for itself.
+        if threading.current_thread() is self._thread:
             raise Refused(Code.DEADLOCK, "a file cannot be used by the garbage collector: close it earlier")
         scope = trio.CancelScope()
         future = self._submit(action, scope)
@@ -66,9 +67,8 @@ class LoopThread:
         finally:
             if not future.done():
                 self._token.run_sync_soon(scope.cancel)
-            del (
-                future
-            )  # with an error, it would be in a cycle with this frame, and keep the caller's files open
+            # A future with an error would form a cycle with this frame, which keeps the caller's files open.
+            del future
 
     def start(self, action: Callable[[], Awaitable[object]]) -> None:
         """Begin ``action``, and ignore its result. Finalizers may call this, in any thread."""
@@ -82,7 +82,10 @@ class LoopThread:
         return future
 
     def pause(self) -> None:
-        """Before a fork: stand still until ``resume``. A lock of SQLite or OpenSSL would stay locked in the child."""
+        """Stop the loop until ``resume``, before a fork.
+
+        Otherwise a lock that SQLite or OpenSSL holds at that moment would stay locked in the child.
+        """
         paused = threading.Event()
         resumed = self._resumed = threading.Event()
 
@@ -97,7 +100,7 @@ class LoopThread:
         paused.wait(2 * PAUSE_WITHIN_S)
 
     def resume(self) -> None:
-        """After a fork, in the parent."""
+        """Let the loop run again in the parent, after a fork."""
         self._resumed.set()
 
 

@@ -1,7 +1,10 @@
 """Moves many files and folders, each to its own target, within a space or to another one. For fsspec's ``mv``.
 
 Within a space, a file is renamed. Between spaces, all files are copied first. Then each source is removed, but only if
-it has not changed since its copy began. A folder is removed only when it is empty.
+it has not changed since its copy began. A folder is removed only when it is empty (I26).
+
+Example: Ann's script moves docs/ to another space, while Bob adds docs/new.odt. His file was not copied, so it stays
+with its folder, and the move ends with an error that says so.
 """
 
 import errno
@@ -16,14 +19,14 @@ Identity = tuple[int, int, int]
 
 
 class Location(NamedTuple):
-    """``path`` begins with the name of the space, and ``inside`` is the rest of it."""
+    """A source or target. ``path`` begins with the name of the space, and ``inside`` is the rest of that path."""
 
     space: BlockingSpace
     inside: str
     path: str
 
     def stat(self, *, follows: bool = False) -> Stat | None:
-        """None: nothing is there."""
+        """The attributes of what is at this path, or None if nothing is there."""
         try:
             return self.space.stat(self.inside, follow_symlinks=follows)
         except OSError as error:
@@ -33,7 +36,7 @@ class Location(NamedTuple):
 
 
 class Move(NamedTuple):
-    """One name. ``found`` is what the source was when the move was planned."""
+    """The move of one file or folder. ``found`` has the attributes that the source had when the move was planned."""
 
     source: Location
     target: Location
@@ -46,7 +49,10 @@ class Move(NamedTuple):
 
 
 def move_all(moves: Sequence[Move], copy: Callable[[str, str], None], *, is_partial: bool) -> None:
-    """Raises OSError. ``is_partial``: the folders may have contents that are not meant to move."""
+    """Carry out the moves. Raises OSError.
+
+    With ``is_partial``, the folders may have contents that are not meant to move, so a folder that stays is no error.
+    """
     _check(moves)
     copied: list[Move] = []
     arrived: set[Identity] = set()
@@ -56,7 +62,8 @@ def move_all(moves: Sequence[Move], copy: Callable[[str, str], None], *, is_part
         if found.is_dir:
             target.space.mkdir(target.inside, parents=True, exist_ok=True)
             continue
-        if arrived & _replaced_by(move):  # two paths lead to one place, by a symlink or two names of a space
+        # An earlier file of this move is at the target: a symlink, or two names of one space, can make two paths equal.
+        if arrived & _replaced_by(move):
             raise _same_target(move)
         if move.is_copied:
             copied.append(move._replace(found=source.space.stat(source.inside, follow_symlinks=False)))
@@ -90,12 +97,14 @@ def _check(moves: Sequence[Move]) -> None:
 
 
 def _identity(found: Stat) -> Identity:
-    """The same for all names of a file. The number alone could be that of a file in another space."""
+    """A key that is equal for all hard links of a file. The inode number alone could recur in another space."""
     return found.ino, found.size, found.mtime_ns
 
 
 def _replaced_by(move: Move) -> set[Identity]:
-    """What is at the target. A copy follows a symlink there, and a rename does not."""
+    """The identity of the file that this move would replace, if any. A copy follows a symlink there; a rename
+    does not.
+    """
     there = move.target.stat(follows=move.is_copied)
     return set() if there is None or there.is_dir else {_identity(there)}
 
@@ -119,7 +128,7 @@ def _remove_files(copied: Sequence[Move]) -> None:
         now = source.stat()
         if now is not None:
             is_link = _identity(now) == _identity(found) and _identity(found) in removed
-            # Removing one hard link changes the ctime of the others.
+            # Removing one hard link changes the ctime of the others. That must not count as a change of the file.
             source.space.remove(source.inside, if_unchanged=now if is_link else found)
             removed.add(_identity(found))
 

@@ -26,13 +26,16 @@ def has_other_forms(name: bytes) -> bool:
 
 
 async def stored_name(files: Files, folder: Inode, name: bytes, further: Iterable[bytes] = ()) -> bytes:
-    """The name in ``folder`` that ``name`` stands for; else ``name``. ``further``: other names that count as in it."""
+    """Return the name in ``folder`` that ``name`` stands for, or else ``name`` itself.
+
+    The names in ``further`` are treated as if they were in the folder, too.
+    """
     if not has_other_forms(name) or name in (names := set(further)) or await _exists(files, folder, name):
         return name
     forms = _forms(name)
     if folder.entries <= LARGE:
         names.update(each for each, _ in await files.children(folder))
-    else:  # a list for each new file would make the upload of a large folder quadratic
+    else:  # only try both normal forms: a listing for each new file would make a large upload quadratic
         names.update([each for each in forms if await _exists(files, folder, each)])
     fitting = [each for each in names if _forms(each) == forms]
     return fitting[0] if len(fitting) == 1 else name

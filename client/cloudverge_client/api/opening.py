@@ -37,7 +37,8 @@ from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 DEFAULT: Final = "~"  # the name for the user's first space, and for the folder of a token
 SERVERS_WAIT_S: Final = 10.0
 BUDGETS: Final = Budgets(disk_cache_bytes=256 * MIB, spill_bytes=1024 * MIB)
-_GRANT_LABEL: Final = re.compile(r"(.*) of [^ ]+'s ([^/]+)")  # as auth writes it: the path, and the space
+# The label that auth gives a grant, with the path and the name of the space.
+_GRANT_LABEL: Final = re.compile(r"(.*) of [^ ]+'s ([^/]+)")
 
 LocalPath = str | os.PathLike[str]
 
@@ -58,7 +59,7 @@ class Options(TypedDict, total=False):
 
 @dataclass(frozen=True)
 class Address:
-    """A space with all choices made, so that opening it again gives the same one."""
+    """The name of a space with all options resolved, so that opening it again gives the same space."""
 
     name: str
     target: Target
@@ -67,7 +68,7 @@ class Address:
 
 
 def check_options(options: Options) -> None:
-    """Raise TypeError for a wrong name: ignoring it could select another account."""
+    """Raise TypeError for an unknown option. Ignoring a misspelt one could select another account."""
     if unknown := options.keys() - Options.__annotations__.keys():
         raise TypeError(f"{', '.join(sorted(unknown))}: the options are {', '.join(Options.__annotations__)}")
 
@@ -76,7 +77,8 @@ def address_of(name: str | int, options: Options) -> Address:
     """Complete the options from the environment and the user's profiles. Raises OSError."""
     check_options(options)
     names_account = any(options.get(each) for each in ("server", "cluster", "user"))
-    environment = {} if names_account else os.environ  # its token must not go to another server
+    # Ignore the environment if the options name an account, or its token could be sent to another server.
+    environment = {} if names_account else os.environ
     token, token_file = options.get("token"), options.get("token_file")
     if not token and not token_file:
         token, token_file = environment.get("CLOUDVERGE_TOKEN"), environment.get("CLOUDVERGE_TOKEN_FILE")
@@ -104,7 +106,7 @@ def address_of(name: str | int, options: Options) -> Address:
 
 @asynccontextmanager
 async def open_space(name: str | int = DEFAULT, **options: Unpack[Options]) -> AsyncIterator[Space]:
-    """The files of a space, or of a folder that was shared with the user or the token. Raises OSError."""
+    """Open a space, or a folder that was shared with the user or the token. Raises OSError."""
     try:
         trio.lowlevel.current_task()
     except RuntimeError:
@@ -115,7 +117,7 @@ async def open_space(name: str | int = DEFAULT, **options: Unpack[Options]) -> A
 
 @asynccontextmanager
 async def open_address(address: Address, *, rests: bool = False) -> AsyncIterator[Space]:
-    """``open_space`` after the choices. For ``rests``, see ``Calls``."""
+    """Like ``open_space``, for options that are resolved already. For ``rests``, see ``Calls``."""
     opened: set[Stream] = set()
     async with AsyncExitStack() as stack:
         with os_errors(address.name), engine_log():
@@ -128,7 +130,7 @@ async def open_address(address: Address, *, rests: bool = False) -> AsyncIterato
 
 
 async def names_of_spaces(address: Address) -> list[str]:
-    """All that this account can open. Raises OSError."""
+    """The names of all spaces and shared folders that this account can open. Raises OSError."""
     async with AsyncExitStack() as stack:
         with os_errors(""):
             _, identity = await _sign_in(await _with_authority(address.target), stack)
@@ -156,7 +158,10 @@ async def _open_files(address: Address, stack: AsyncExitStack) -> Files:
 
 
 async def _with_authority(target: Target) -> Target:
-    """A program with a token has no profile with a CA. A one address names it, as it does for ``cv login``."""
+    """Add the cluster's CA for a program with a token, which has no profile that could contain it.
+
+    The CA is fetched from the cluster's public HTTPS address, as ``cv login`` does.
+    """
     url = target.server_url or ""
     if target.ca or target.ca_pem or not target.machine_token or not url.startswith("https:"):
         return target
@@ -167,7 +172,7 @@ async def _with_authority(target: Target) -> Target:
     except Unavailable:
         if not os.environ.get("https_proxy", os.environ.get("HTTPS_PROXY")):
             raise
-        found = None  # an auth server is reached without the proxy
+        found = None  # the URL may be a plain auth server, which is reached without the proxy
     return replace(target, ca_pem=found.ca) if found else target
 
 
@@ -181,7 +186,7 @@ async def _sign_in(target: Target, stack: AsyncExitStack) -> tuple[AuthClient, T
 async def _first_ticket(
     address: Address, auth: AuthClient, identity: TicketKeeper
 ) -> tuple[TicketKeeper, Ticket]:
-    """Raises Refused(NOT_FOUND) if the account has nothing of this name."""
+    """Get a ticket for the named space or shared folder. Raises Refused(NOT_FOUND) if the account has none."""
     try:
         ticket = await STARTING.within(SERVERS_WAIT_S).call(identity.ticket)
     except Denied as error:
@@ -200,7 +205,7 @@ async def _first_ticket(
 
 
 def _folder_name(ticket: Ticket) -> str:
-    """The name of the folder of a token. The top folder has the name of its space."""
+    """The name of the folder that a token opens. If that is the top folder of a space, it is the space's name."""
     label = _GRANT_LABEL.fullmatch(ticket.label)
     return DEFAULT if label is None else label[1].rstrip("/").rpartition("/")[2] or label[2]
 

@@ -1,4 +1,4 @@
-"""Gives an existing file the contents of a finished upload. No bytes are moved.
+"""Gives an existing file the contents of a finished upload, by moving extents. No bytes are transferred.
 
 The inode stays, and with it the id for apps, owner, mode, attributes, hard links and public links.
 """
@@ -20,8 +20,11 @@ SLICES: Final = 256
 def overwrite(
     ledger: Ledger, guard: LeaseGuard, preserver: Preserver, old: Inode, new: Inode, mtime_ns: int
 ) -> None:
-    """An attempt for ``Runner.change``. ``new`` is stored, has no name, and is empty afterwards."""
-    # All that can make the attempt run again comes before the first operation.
+    """Move the contents of ``new``, a committed file without a name, to ``old``. ``new`` has no extents afterwards.
+
+    This is synchronous, and must run through ``Runner.change``, which repeats it if it lacks a row or a lease.
+    """
+    # Do everything that can cause a repetition before the first operation, so that no operation is made twice.
     guard.check_writable(old.ino, new.ino)
     for row in (old, new):
         ledger.local.regions(row.ino)
@@ -38,7 +41,10 @@ def overwrite(
 
 
 def _slice_bytes(ledger: Ledger, old: Inode, new: Inode) -> int:
-    """How much to hand over at once. Meanwhile both files have these bytes, and both count for the quota."""
+    """How many bytes to move in one step: all, or a small slice if the quota is short.
+
+    During a step both files have these bytes, so they count twice for the quota.
+    """
 
     def checked(step: int) -> int:
         growth = step - max(0, min(step, old.size) - old.hole_bytes)

@@ -23,7 +23,7 @@ __all__ = ["Deletion", "Past", "TrashItem", "VersionItem"]
 
 
 class Past:
-    """All methods raise CloudVergeError."""
+    """The versions and the trash of one space. All methods raise CloudVergeError."""
 
     def __init__(self, space: OpenSpace) -> None:
         self._past = PastRequests(space.vfs, space.meta)
@@ -37,7 +37,10 @@ class Past:
         return await self._past.trash(TrashRequest(before=before, count=count))
 
     async def trash(self, path: str = "", until: int = 0) -> ScratchList[TrashItem]:
-        """All entries at or below a path: the newest deleted item of each name. ``until``: a ``TrashAnswer.seq``."""
+        """All entries of the trash at or below a path: the newest deleted item of each name.
+
+        ``until`` limits them to what the trash had at that ``TrashAnswer.seq``.
+        """
         found, request = ScratchList[TrashItem](), TrashRequest(path, until=until)
         while True:
             page = await self._past.trash(request)
@@ -49,11 +52,13 @@ class Past:
             request = replace(request, before=page["next"])
 
     async def empty_trash(self, until: int = 0) -> None:
-        """Delete for good what the trash had at a ``TrashAnswer.seq``, or has now. Named snapshots keep it."""
+        """Empty the trash for good; with ``until``, only what it had at that seq. Named snapshots keep their files."""
         await self._past.empty_trash(until)
 
     async def restore(self, path: str, item: int) -> None:
-        """Bring a listed version or deleted item back to its path; with 0, what was lost there last."""
+        """Restore the listed version or deleted file with the number ``item``. With 0, restore what the path
+        lost last.
+        """
         await self._past.restore(RestoreRequest(path, item=item))
 
     async def undelete(
@@ -62,14 +67,16 @@ class Past:
         only: Deletion | None = None,
         copies: dict[int, int] | None = None,
     ) -> list[str]:
-        """Bring items of the trash back to their paths. Returns the first paths that newer files have: those stay.
+        """Bring items of the trash back to their paths.
 
-        ``only``: for an undo. What was deleted in these folders earlier stays in the trash.
-        ``copies``: each key, a deleted inode, gets the inode of its copy as its value, also if this fails halfway.
+        A path that a newer file has taken is left as it is, and the first such paths are returned. For an undo,
+        ``only`` names the deletion to reverse, so that files deleted earlier in these folders stay in the trash.
+        ``copies`` has deleted inodes as keys, and receives the inodes of their restored copies, even if this fails
+        halfway.
         """
         return await self._past.undelete(items, only, copies)
 
     async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
-        """Delete these items of the trash for good. Named snapshots keep them. ``paths``: to tell hard links apart."""
+        """Delete these items of the trash for good. Named snapshots keep them. ``paths`` tell hard links apart."""
         if items:
             await self._past.purge(PurgeRequest(items=tuple(items), paths=tuple(paths)))

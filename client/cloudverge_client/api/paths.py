@@ -1,4 +1,4 @@
-"""Follows the path of a program, with its dots and symlinks. No path leads out of the space."""
+"""Resolves a program's path, with its ``.``, ``..`` and symlinks. No path leads out of the space."""
 
 import os
 import stat
@@ -17,7 +17,7 @@ AnyPath = str | bytes | os.PathLike[str] | os.PathLike[bytes]
 
 
 class Found(NamedTuple):
-    """Where a path leads. ``path`` has no dots and symlinks. ``there``: None if ``folder`` lacks the last name."""
+    """A resolved path, without dots and symlinks. ``there`` is its inode, or None if ``folder`` lacks the last name."""
 
     path: Path
     folder: Inode
@@ -57,7 +57,10 @@ def split(path: AnyPath) -> list[bytes]:
 
 
 async def resolve(files: Files, path: AnyPath, *, follows: bool = True) -> Found:
-    """Only the last name may be missing. ``follows``: also a symlink at the end. Raises Refused."""
+    """Resolve a path, of which only the last name may be missing. Raises Refused.
+
+    With ``follows``, a symlink at the end is followed, too.
+    """
     todo, symlinks = deque(split(path)), 0
     names: list[bytes] = []
     chain = [await files.fs.lookup(ROOT_INODE, b".")]
@@ -89,7 +92,10 @@ async def resolve(files: Files, path: AnyPath, *, follows: bool = True) -> Found
 
 
 async def for_creating(files: Files, found: Found) -> Found:
-    """The same place for something new: a folder of earlier states gives way to a real ``.snapshots``."""
+    """Adjust a resolved path for creating something there.
+
+    The virtual folder ``.snapshots`` does not count as existing. To create something in it, a real one is made.
+    """
     if found.there is not None:
         return found._replace(there=None) if is_snapshots(found.there.ino) else found
     if is_snapshots(found.folder.ino):

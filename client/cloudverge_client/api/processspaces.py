@@ -24,9 +24,9 @@ from cloudverge_client.api.opening import Address, open_address
 
 IDLE_S: Final = 60.0
 LOOK_EVERY_S: Final = 1.0
-IDLE_MAX: Final = 8  # spaces that stay open without a call or an open file
+IDLE_MAX: Final = 8  # the most spaces that stay open without a call or an open file
 EXIT_WITHIN_S: Final = 20.0
-REMEMBERED_MAX: Final = 1000  # spaces that were open once
+REMEMBERED_MAX: Final = 1000  # the most spaces of which we remember that they were open once
 
 T = TypeVar("T")
 
@@ -49,7 +49,11 @@ class _Slot:
 
 
 class ProcessSpaces:
-    """``is_worker``: this process may be killed when it has done its work, as ``multiprocessing.Pool`` does."""
+    """Opens and closes the spaces of one process.
+
+    ``is_worker`` says that the process may be killed after its work, as in ``multiprocessing.Pool``. It then gives its
+    leases back after each call.
+    """
 
     def __init__(self, loop: LoopThread, *, is_worker: bool) -> None:
         self.loop = loop
@@ -58,7 +62,7 @@ class ProcessSpaces:
         self._was_open: LRUCache[Address, None] = LRUCache(REMEMBERED_MAX)
 
     def run(self, address: Address, action: Callable[[Space], Awaitable[T]]) -> T:
-        """The result of ``action`` with this space. Raises OSError."""
+        """Run ``action`` with this space, which is opened if necessary, and return its result. Raises OSError."""
         return self.loop.run(partial(self._use, address, action))
 
     def close(self, address: Address) -> None:
@@ -73,8 +77,9 @@ class ProcessSpaces:
         self.loop.run(close)
 
     def at_exit(self) -> None:
-        """The process ends."""
-        self._rests = True  # nobody closes a space that a later exit handler opens
+        """Close all spaces, because the process ends."""
+        # A later exit handler may open a space that nobody closes, so return leases after each call.
+        self._rests = True
         self.close_all()
 
     def close_all(self) -> None:
@@ -132,7 +137,8 @@ class ProcessSpaces:
                         slot.end.set()
         except Exception as error:
             slot.error = error
-            if isinstance(error, FileNotFoundError) and address in self._was_open:  # not a missing file
+            # The space was open before, so the right to it has ended. The caller must not take that for a missing file.
+            if isinstance(error, FileNotFoundError) and address in self._was_open:
                 slot.error = PermissionError(errno.EACCES, "your right to this space has ended", address.name)
         finally:
             del self._slots[address]
@@ -141,24 +147,25 @@ class ProcessSpaces:
 
 
 class _ThisProcess:
-    """Has the ``ProcessSpaces`` of the current process, whatever forks."""
+    """Gives each process its own ``ProcessSpaces``, also after a fork."""
 
     def __init__(self) -> None:
         self._lock = threading.RLock()
         self._spaces: ProcessSpaces | None = None
         self._is_forked = False
-        # Those of parents. Their finalizers must not run here: they would change the files of the parent.
+        # The objects inherited from parent processes are kept alive here, because their finalizers would change the
+        # parent's files.
         self._inherited: list[ProcessSpaces | None] = []
         os.register_at_fork(before=self._pause, after_in_parent=self._resume, after_in_child=self._begin_anew)
 
     def spaces(self) -> ProcessSpaces:
-        """The first call starts the thread."""
+        """The spaces of this process. The first call starts the thread of the event loop."""
         with self._lock:
             if self._spaces is None:
                 is_child = multiprocessing.parent_process() is not None
                 self._spaces = ProcessSpaces(LoopThread(), is_worker=is_child or self._is_forked)
                 atexit.register(self._spaces.at_exit)
-                if is_child:  # it may end without the handlers of atexit
+                if is_child:  # a child of ``multiprocessing`` may end without running the atexit handlers
                     multiprocessing.util.Finalize(None, self._spaces.at_exit, exitpriority=0)
             return self._spaces
 

@@ -1,12 +1,12 @@
-"""The cache folder of one space in one program. It has nothing that outlasts the program: closed files are stored.
+"""The cache folder of one space in one program. Nothing in it must outlast the program, as closing a file stores it.
 
-    $XDG_CACHE_HOME/cloudverge/programs/NAME.N
-    $TMPDIR/cloudverge-programs-UID/NAME.N          if that cannot be written
+The folder is ``$XDG_CACHE_HOME/cloudverge/programs/NAME.N``. If that cannot be written, it is
+``$TMPDIR/cloudverge-programs-UID/NAME.N``.
 
-A program takes the first folder that is not locked. If a killed one has left it, its session is continued, so that the
-metaserver frees the leases and half-written files. Its journal is dropped: no call has reported those changes as done,
-and they must not be applied days later. So there are never more folders and open sessions than programs that ran at
-the same time.
+A program takes the first folder that is not locked. If a killed program has left that folder, its session is continued,
+so that the metaserver frees its leases and half-written files. Its journal is dropped: no call has reported those
+changes as done, and they must not be applied days later. So there are never more folders and open sessions than
+programs that ran at the same time.
 """
 
 import os
@@ -31,7 +31,7 @@ _taken: Final[set[CacheFolder]] = set()
 
 
 def _leave_to_parent() -> None:
-    """A forked process has copies of the locks, which would outlast those of its parent."""
+    """Close a forked child's copies of the locks, which would keep the folders locked after the parent has ended."""
     while _taken:
         _taken.pop().unlock()
 
@@ -41,14 +41,14 @@ os.register_at_fork(after_in_child=_leave_to_parent)
 
 @contextmanager
 def program_folder(home: Home, cache_dir: Path | None) -> Iterator[CacheFolder]:
-    """A locked folder without changes or contents. ``cache_dir``: the program's choice of the folder above it."""
+    """Lock and empty a cache folder. ``cache_dir`` replaces the user's cache directory, if the program names one."""
     name = folder_names(home, owned=False)[0]
     if cache_dir is not None:
         folder = _take(cache_dir / "programs", name)
     else:
         try:
             folder = _take(platformdirs.user_cache_path("cloudverge") / "programs", name)
-        except (CloudVergeError, RuntimeError):  # the second: the user has no home
+        except (CloudVergeError, RuntimeError):  # RuntimeError means that the user has no home
             folder = _take(_temporary_root(), name)
     _taken.add(folder)
     try:
@@ -84,12 +84,16 @@ def _temporary_root() -> Path:
 
 
 def _leave(folder: CacheFolder) -> None:
-    """Closing the space has unlocked the folder. If another program has taken it since, that one has emptied it."""
+    """Empty the folder after the space was closed, which has unlocked it.
+
+    If another program has locked the folder since, that program has emptied it.
+    """
     with suppress(CloudVergeError, OSError):
         if folder.lock():
             try:
                 note = folder.path / "incarnation"
-                # The id of a closed session must not get into an image, from which many containers start.
+                # Keep the session's files only if it is still open. Otherwise its id could get into a container image,
+                # and many containers would start with the same session.
                 is_open = note.exists() and not note.read_bytes().startswith(CLOSED)
                 _empty(folder.path, SESSION if is_open else ())
             finally:

@@ -1,6 +1,7 @@
-"""Gives a share or a link back to an item whose deletion was undone, on the page or in a file manager.
+"""Gives a share or a link back to an item whose deletion was undone, on the web page or in a file manager.
 
-A restored item has a new inode, and begins a new generation (I39), which its rights do not reach by themselves.
+A restored item has a new inode, and begins a new *generation*. Rights that were given before the deletion do not reach
+that generation by themselves (I39), so they are moved here.
 """
 
 from cloudverge_client.account.answers import Grant
@@ -9,24 +10,31 @@ from cloudverge_client.words.units import seconds_of
 
 
 def replacement(grant: Grant, ino: int, path: str) -> Body:
-    """The request for an equal grant with another root, but no receiver. Auth refuses it after a revocation."""
+    """The request for a grant like ``grant``, but on the inode ``ino``. The caller adds the receiver.
+
+    Auth refuses the request if the old grant has been revoked.
+    """
     body: Body = {"space": grant.space, "path": path, "root": ino, "replaces": grant.id, "rw": grant.rw}
     return body | ({"until": int(seconds_of(grant.until) or 0)} if grant.until else {})
 
 
 async def resume(people: People, grant: Grant, ino: int, path: str) -> bool:
-    """Move a grant that the user has given. Returns False if that is impossible, as for a token with its secret.
+    """Move a grant that the user has given to the restored item. Returns False if that is impossible.
 
-    A link keeps its address. A share is made again, because the mounts of its guest cannot change their root.
+    A link keeps its address. A shared folder is shared anew, because the mounts of its guest cannot change their root.
+    For a token that is impossible, because it would get a new secret.
+
     ``ino`` is the inode that the restore has made. Raises Refused if it is no copy of the file that was shared.
     """
-    if grant.is_for_file:  # the servers find its item, because ``ino`` may be a backup by now
+    # Let the servers find the item: after another save, ``ino`` may be the editor's backup file.
+    if grant.is_for_file:
         await people.change_grant(grant.id, {"restored": ino})
         return True
     if grant.kind in ("link", "file"):
         await people.change_grant(grant.id, {"ino": ino})
         return True
-    if grant.to_deleted:  # it cannot be made again, and a restore of its receiver would not revive it
+    # The receiver is deleted: the share cannot be made anew, and restoring the receiver would not revive it.
+    if grant.to_deleted:
         await people.revoke(grant.id)
         return False
     if not grant.to:

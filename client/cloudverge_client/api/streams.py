@@ -37,10 +37,11 @@ class Stream(ABC):
         return self not in self._opened
 
     async def let_go(self) -> None:
-        """Close the file without storing anything. The space does this with files that are open at its end."""
+        """Close the file without storing anything. A space that is closed does this with its open files."""
         if not self.closed:
             self._opened.remove(self)
-            if not self._calls.files.has_lost_right:  # else the journal is closed
+            # After the right has ended, the journal is closed, and no handle can be released.
+            if not self._calls.files.has_lost_right:
                 with trio.CancelScope(shield=True), engine_log():
                     await self._release()
 
@@ -70,7 +71,7 @@ class Stream(ABC):
 
 
 class Reader(Stream):
-    """The contents that a file had when it was opened. After a change of them, reads fail with ESTALE."""
+    """Reads the contents that a file had when it was opened. If they change, reads fail with ESTALE."""
 
     def __init__(
         self, calls: Calls, opened: set[Stream], name: str, fh: int, size: int, contents: str
@@ -110,7 +111,7 @@ class Reader(Stream):
         return data
 
     async def read_at(self, offset: int, size: int = -1) -> bytes:
-        """The same at an offset. Several tasks may call this at the same time."""
+        """Like ``read``, but at ``offset``. Several tasks may call this at the same time."""
         self._check_open()
         if offset < 0:
             raise ValueError(f"{offset} is not a position in a file")
@@ -163,7 +164,7 @@ class Writer(Stream):
         mode: str,
         first: Reader | None = None,
     ) -> Self:
-        """``mode``: wb, xb or ab. ``first``: the file begins with these contents. Raises CloudVergeError."""
+        """Open a file in the mode wb, xb or ab. It begins with the contents of ``first``. Raises CloudVergeError."""
         if mode == "xb":
             found.check_free()
         found.check_no_folder()
@@ -182,7 +183,8 @@ class Writer(Stream):
         async def finish() -> None:
             if mode == "xb":
                 await new.finish(found.name, check=check_free)
-            elif mode == "ab":  # what others have appended meanwhile must not be lost
+            # Fail if the file has changed, or what others have appended meanwhile would be lost.
+            elif mode == "ab":
                 await new.finish(found.name, replaced=found.there, must_be_new=found.there is None)
             else:
                 await new.finish(found.name)

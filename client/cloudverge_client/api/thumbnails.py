@@ -21,9 +21,9 @@ from cloudverge_host.files import write_atomically
 
 SIZES: Final = {128: "normal", 256: "large"}  # the folder for each length of the longer side, in pixels
 TYPES: Final = ("image/jpeg", "image/png", "image/webp", "image/gif", "image/bmp", "image/tiff")
-AT_ONCE: Final = 4  # requests
+AT_ONCE: Final = 4  # the most requests in progress
 VERSION_HEADER: Final = "x-file-version"
-_HEADER_BYTES: Final = 33  # of a PNG file; texts may follow
+_HEADER_BYTES: Final = 33  # the signature and first chunk of a PNG file, after which text chunks may follow
 _TEXTS_WITHIN: Final = 4096
 _AS_THEY_ARE: Final = "!$&'()*+,-./:=@_~"  # characters that GLib does not escape
 
@@ -34,7 +34,7 @@ def is_picture(name: bytes) -> bool:
 
 
 def version_of(size: int, mtime_ns: int, ctime_ns: int) -> str:
-    """It changes with each change of a file, and is the same on all devices."""
+    """A version string that changes with each change of a file, and is the same on all devices."""
     return f"{size:x}-{mtime_ns:x}-{ctime_ns:x}"
 
 
@@ -57,7 +57,7 @@ class Picture(NamedTuple):
         return "file://" + quote_from_bytes(self.path, safe=_AS_THEY_ARE)
 
     def file_in(self, folder: str) -> Path:
-        """Its file in one folder of the cache."""
+        """The path of this picture's thumbnail in one folder of the cache."""
         name = hashlib.md5(self.address.encode(), usedforsecurity=False).hexdigest()
         return self.cache / folder / f"{name}.png"
 
@@ -93,9 +93,10 @@ class Original(NamedTuple):
 
 
 async def fetch(page: httpx.AsyncClient, original: Original, size: int, *, needs_proof: bool) -> bytes:
-    """A thumbnail in PNG; empty if the server has none of this version. Raises httpx.HTTPError.
+    """Fetch a thumbnail as PNG. It is empty if the server has none for this version. Raises httpx.HTTPError.
 
-    ``needs_proof``: a released server, which names no version, counts as having none.
+    Servers of earlier releases do not say which version of the picture they have used. With ``needs_proof``, their
+    thumbnails are refused.
     """
     place = f"g{original.grant}" if original.grant else original.space
     answer = await page.get(f"/thumb/{place}{quote_from_bytes(original.path)}", params={"png": size})

@@ -1,7 +1,10 @@
 """Moves and copies files and folders, also to another space. Nothing is replaced.
 
 Between spaces, a move is a copy. The source goes to the trash only when the copy is stored, and only if it has not
-changed meanwhile. A copy that fails is removed.
+changed meanwhile (I26). A copy that fails is removed.
+
+Example: Ann moves the folder docs to her team's space, while Bob saves docs/report.odt. The copy may lack his change.
+So the source stays, too, and Ann gets an error that says so.
 """
 
 import os
@@ -21,12 +24,16 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 
-ENTRIES_MAX: Final = 200_000  # of one folder that goes to another space
+ENTRIES_MAX: Final = 200_000  # the most entries in a folder tree that goes to another space
 CLEAN_UP_S: Final = 60.0
 
 
 class Destination(NamedTuple):
-    """A folder. ``root``: the number that the top folder of ``files`` has for the members of its space."""
+    """The folder at ``path`` of ``files``.
+
+    ``root`` is the inode number that members of the space see for the top of ``files``. It differs from ``ROOT_INODE``
+    if ``files`` is a shared folder.
+    """
 
     files: Files
     path: Path
@@ -36,7 +43,7 @@ class Destination(NamedTuple):
 async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool) -> bytes:
     """Move or copy the file or folder at ``path``. Call ``store`` in both spaces afterwards.
 
-    Returns its new name, which has a number if its own is in use.
+    Returns its new name. If its own name is in use there, the new one has a number, as in "photo (2).jpg".
     """
     target, inode = to.files, await source.find(path)
     folder, is_same = await target.find_folder(to.path), source is target
@@ -56,11 +63,12 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
 
 
 async def move_between(source: Files, path: Path, to: Destination, name: bytes, check: Check) -> Inode:
-    """Move to exactly this name in another space; returns the copy. ``check``: the conditions on the source."""
+    """Move to exactly this name in another space, and return the copy. ``check`` tests conditions on the source."""
     target, entries = to.files, await _entries_for(source, path, to, is_move=True)
-    await source.fs.runner.change(check)  # the removal notices each later change
+    await source.fs.runner.change(check)  # one check is enough, because the removal notices any later change
     above, folder = await source.find(path[:-1]), await target.find_folder(to.path)
-    # A sync app that has stopped waiting must not take half of a folder for the moved one.
+    # Copy a folder under a temporary name first. Otherwise a sync app whose request has timed out could take the
+    # half-copied folder for the moved one.
     own = b".cv-copy-%s" % secrets.token_hex(8).encode() if entries[()].is_dir else name
     made = await _copy(source, entries, target, folder, own)
     if own != name:
@@ -78,11 +86,13 @@ async def move_between(source: Files, path: Path, to: Destination, name: bytes, 
 
 
 async def _entries_for(source: Files, path: Path, to: Destination, *, is_move: bool) -> dict[Path, Inode]:
-    """What must be copied. Raises Refused if it cannot go there."""
+    """List all that must be copied. Raises Refused if it cannot go to the destination."""
     if is_move:
-        await source.hold((await source.find(path[:-1])).ino, path[-1])  # fails for a reader, before the copy
+        # Fails before anything is copied if the user may not remove the source.
+        await source.hold((await source.find(path[:-1])).ino, path[-1])
     entries = await _entries(source, path, await source.find(path))
-    if source.session.space == to.files.session.space:  # a shared folder, and another way to it
+    # A share and its space can show the same folders, so the target may lie inside the source.
+    if source.session.space == to.files.session.space:
         way = {to.root, *(each.ino for each in await to.files.chain(to.path))}
         if way & {each.ino for each in entries.values()}:
             raise _into_itself(path)
@@ -108,7 +118,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
         if there is None:
             return
         now = files.fs.view.shown(there)
-        # Removing one hard link changes the ctime of the others.
+        # Removing one hard link changes the ctime of the others. That must not count as a change of the file.
         is_touched = now.ctime_ns != copied.ctime_ns and now.ino not in unlinked
         if is_touched or (now.ino, now.size, now.mtime_ns) != (copied.ino, copied.size, copied.mtime_ns):
             raise _changed(at)
@@ -124,7 +134,8 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
                     await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
                 else:
                     await files.fs.runner.change(remove_file, folder.ino, at, inode)
-                await files.fs.names.forget([(inode.ino, 1)])  # or it would still count for the quota
+                # Release the inode, or it would still count for the quota.
+                await files.fs.names.forget([(inode.ino, 1)])
             except Refused as error:
                 if error.code != Code.NOT_FOUND:
                     raise _changed(at) if error.code == Code.NOT_EMPTY else error from None
@@ -137,7 +148,7 @@ def _into_itself(path: Path) -> Refused:
 async def _entries(files: Files, path: Path, top: Inode) -> dict[Path, Inode]:
     """``top`` and all below it by their paths from there, each folder before its contents."""
     found: list[tuple[Path, Inode]] = [((), top)]
-    async for below, inode in paced(found):  # the list grows
+    async for below, inode in paced(found):  # the loop appends to the list that it iterates over
         if inode.is_dir:
             found += [((*below, name), child) async for name, child in paced(await files.children(inode))]
         elif not (inode.is_file or stat.S_ISLNK(inode.mode)):
@@ -165,9 +176,8 @@ async def _copy(
             async for below, inode in paced(entries.items()):
                 parent, own = (made[below[:-1]], below[-1]) if below else (folder, name)
                 made[below] = await _copy_one(source, inode, target, parent, own)
-            async for below, inode in paced(
-                entries.items()
-            ):  # last, because new names change the time of their folder
+            # Set the attributes last, because each new name changes the mtime of its folder.
+            async for below, inode in paced(entries.items()):
                 await _copy_attributes(source, inode, target, made[below])
             await target.store(made[()])
     except BaseException:
@@ -179,7 +189,8 @@ async def _copy(
 
 async def _discard(target: Files, folder: Inode, name: bytes) -> None:
     with trio.move_on_after(CLEAN_UP_S, shield=True), suppress(CloudVergeError):
-        await target.remove(folder, name, trashed=True)  # others may have put files there
+        # Use the trash, because others may have put files into the partial copy.
+        await target.remove(folder, name, trashed=True)
 
 
 async def _copy_one(source: Files, inode: Inode, target: Files, parent: Inode, name: bytes) -> Inode:
@@ -206,7 +217,7 @@ async def _copy_one(source: Files, inode: Inode, target: Files, parent: Inode, n
 
 
 async def _copy_attributes(source: Files, inode: Inode, target: Files, made: Inode) -> None:
-    """The mode, the time, and the attributes of users. Owners and access control lists belong to their space."""
+    """Copy the mode, the mtime and the ``user.`` attributes. Owners and ACLs mean nothing in another space."""
     if inode.is_dir or inode.is_file:
         for key in await source.fs.listxattr(inode.ino):
             if key.startswith(b"user."):

@@ -1,6 +1,7 @@
-"""Copies the contents of a folder in turns (``pacing``), while others go on changing it.
+"""Copies the contents of a folder step by step, while other tasks and devices may go on changing it.
 
-A file can move from a part that is not copied yet to one that is. So names that change meanwhile are looked at again.
+A file can move from a part that is not copied yet to one that is, and would be missed. So names that change during the
+copy are looked at again.
 """
 
 import os
@@ -15,22 +16,24 @@ from cloudverge_protocol.inodes import Inode
 
 ROUNDS_MAX: Final = 5  # a program that keeps making files must not keep the copy from ending
 T = TypeVar("T")
-CopyOne = Callable[[Inode, Inode, bytes], Awaitable[Inode]]  # of the source, into a folder, with a name
+# Copies one inode into the given folder, under the given name.
+CopyOne = Callable[[Inode, Inode, bytes], Awaitable[Inode]]
 
 
 class TreeCopy:
-    """One copy, into the empty folder ``target``."""
+    """The copy of one folder's contents into the empty folder ``target``."""
 
     def __init__(self, vfs: Vfs, copy_one: CopyOne, source: Inode, target: Inode) -> None:
         self._vfs, self._copy_one, self._top = vfs, copy_one, target.ino
         self._source = source.ino
-        self._copies: dict[int, Inode] = {source.ino: target}  # of folders
-        self._copied: dict[tuple[int, bytes], int] = {}  # the inode that each name had then
+        self._copies: dict[int, Inode] = {source.ino: target}  # source folder -> its copy
+        # (source folder, name) -> the inode that was copied for it.
+        self._copied: dict[tuple[int, bytes], int] = {}
         self._due: list[int] = [source.ino]
         self._pace = Pace()
 
     async def run(self) -> None:
-        """Raises CloudVergeError, and leaves what it has made."""
+        """Make the copy. After a CloudVergeError, the part that was copied stays."""
         changed = ChangedNames(self._copies)
         self._vfs.ledger.subscribers.add(changed)
         try:
@@ -62,7 +65,8 @@ class TreeCopy:
         await self._pace.give_way()
         target, lookup = self._copies[folder], self._vfs.lookup
         source = await _unless_gone(lookup(folder, name))
-        if source is None or source.ino == self._top or source.ino in self._copies:  # it may go into itself
+        # Skip our own target, which may lie inside the source, and folders that are copied already.
+        if source is None or source.ino == self._top or source.ino in self._copies:
             return
         if self._copied.get((folder, name)) == source.ino:
             return
@@ -87,7 +91,10 @@ class TreeCopy:
             self._due.append(source.ino)
 
     async def _free_name(self, folder: int, name: bytes) -> None:
-        """Another inode has taken a name that is copied already. The former one is found under its new name."""
+        """Remove the copy of a name that another inode has taken in the source.
+
+        If the former file was renamed, it is copied again under its new name.
+        """
         if self._copied.pop((folder, name)) in self._copies:
             raise Refused(
                 Code.STALE, f"the folder {os.fsdecode(name)} was replaced during the copy: copy again"

@@ -1,10 +1,17 @@
-"""A version for each folder that changes when anything below it changes. Apps use it to skip what they know already.
+"""A version for each folder that changes when anything below it changes. Sync apps skip folders with a known version.
 
-A version is a random number, and a folder gets a new one with each change below it. Clocks and seqs would repeat after
-a rollback. All folders without a change of their own share one version. In doubt, all folders get a new one.
+A needless new version costs an app only a scan, but a missing one hides a change from it. So in doubt, all folders get
+a new version.
+
+A version is a random number, because clocks and seqs would repeat after a rollback. All folders without a change of
+their own share one version.
+
+Example: Bob saves /docs/2026/report.odt. Its inode is noted as changed. The next call of ``of`` climbs from there, and
+gives /docs/2026, /docs and / a new version. Ann's app then scans these three folders, and skips /photos.
 
 ``checkpoint`` and ``continue_from`` carry the versions over a time in which the space is closed: the oplog tells what
-has changed since. So any earlier checkpoint of the same history is right, unless the journal has lost changes.
+has changed since. So any earlier checkpoint of the same database history can be used, unless the journal has lost
+changes.
 
 To miss nothing, read the version of a folder before the folder itself.
 """
@@ -32,14 +39,17 @@ from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.operations import Operation
 from cloudverge_protocol.touched import Touched, inodes_met
 
-KNOWN_MAX: Final = 150_000  # changed inodes, and folders with a version of their own
-ENTRIES_MAX: Final = 1_000_000  # of the oplog, which the first request after a pause waits for
+# The most changed inodes, and the most folders with a version of their own, that are tracked.
+KNOWN_MAX: Final = 150_000
+# The most oplog entries that are read after a checkpoint, because the first request waits for them.
+ENTRIES_MAX: Final = 1_000_000
 
-Labels = frozenset[tuple[int, str]]  # what apps are told about inodes, but the space does not store
+# Pairs of an inode and a property that apps see but the space does not store, such as "favourite".
+Labels = frozenset[tuple[int, str]]
 
 
 class Checkpoint(msgspec.Struct, frozen=True):
-    """The versions cover all changes up to ``seq``, except those of the inodes in ``changed``."""
+    """The saved versions. They cover all changes up to ``seq``, except those of the inodes in ``changed``."""
 
     seq: int
     common: int
@@ -53,19 +63,21 @@ def _new_version() -> int:
 
 
 class TreeVersions(Subscriber):
-    """The versions of one space. ``stored_seq``: the seq of the space after the last commit of this process."""
+    """The folder versions of one space. ``stored_seq`` is the space's seq after the last commit of this process."""
 
     def __init__(self, vfs: Vfs) -> None:
         self._vfs = vfs
         self._common = _new_version()
-        self._of_past = _new_version()  # no operation tells when the lists of earlier states change
+        # The version of all folders in ``.snapshots``; new at each opening, because no operation tells when they
+        # change.
+        self._of_past = _new_version()
         self._versions: dict[int, int] = {}
         self._labels: Labels | None = None
         self._changed: set[int] = set()
         self._climbing: set[int] = set()
         self._arriving: set[int] = set()
-        self._is_any_arriving = False  # the arriving rows are not known one by one
-        self._read_seq: int | None = None  # the oplog after it is still to be read
+        self._is_any_arriving = False  # true while changes of other devices arrive whose inodes are unknown
+        self._read_seq: int | None = None  # the oplog after this seq is still to be read
         self._has_begun = False
         self._lock = trio.Lock()
         self.stored_seq = 0
@@ -86,26 +98,26 @@ class TreeVersions(Subscriber):
         self._add((ino,))
 
     def note(self, touched: Touched) -> None:
-        """Others have changed these inodes and names. The new rows are put in place later."""
+        """Note inodes and names that other devices have changed. Their new rows arrive later, at ``taken_in``."""
         self._arriving.update(touched.inodes, (parent for parent, _ in touched.names))
         if len(self._arriving) > KNOWN_MAX:
             self.missed(touched)
         self._add(self._arriving)
 
     def missed(self, known: Touched) -> None:
-        """Files whose rows are not loaded may have changed, too."""
+        """Give all folders a new version, because changes were missed, also of files whose rows are not loaded."""
         self._arriving, self._is_any_arriving = set(), True
         self._change_all()
 
     def taken_in(self) -> None:
-        """The new rows are in place."""
+        """Count the announced changes again, now that their rows have arrived."""
         self._add(self._arriving)
         if self._is_any_arriving:
             self._change_all()
         self._arriving, self._is_any_arriving = set(), False
 
     def outdated(self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None]) -> None:
-        """These rows are in place again, because the servers have refused a change, or fitted it to others.
+        """Count rows as changed that were rebuilt, because a change was refused, or reconciled with those of others.
 
         An app may have seen the refused state, and deleted its copies.
         """
@@ -113,7 +125,7 @@ class TreeVersions(Subscriber):
         done()
 
     def label(self, labels: Labels) -> None:
-        """These are all labels now. An inode that has got or lost one counts as changed."""
+        """Replace the set of all labels. An inode that has gained or lost a label counts as changed."""
         if self._labels is not None:
             self._add(ino for ino, _ in labels ^ self._labels)
         self._labels = labels
@@ -129,7 +141,7 @@ class TreeVersions(Subscriber):
     # --- changes while it is closed ----------------------------------------------------------------------
 
     def checkpoint(self) -> Checkpoint | None:
-        """What the next opening can continue from. None if there is nothing better than the last checkpoint.
+        """The state from which the next opening can continue. None if the caller should keep its last checkpoint.
 
         Unsent changes count as changes again, because apps may have seen them, and they may never be committed.
         """
@@ -139,10 +151,11 @@ class TreeVersions(Subscriber):
         return Checkpoint(self._vfs.ledger.seq, self._common, dict(self._versions), changed, self._labels)
 
     def continue_from(self, last: Checkpoint) -> None:
-        """Call it before ``of``, with a checkpoint of the same space or granted folder, in the same history."""
+        """Continue from a checkpoint of the same space or share, and database history. Call this before ``of``."""
         self._common, self._versions, self._labels = last.common, dict(last.versions), last.labels
         self._read_seq = last.seq
-        self._add(last.changed | self._unsent())  # nobody reports what the journal had at the start
+        # Subscribers are not told of the operations that the journal had at the start.
+        self._add(last.changed | self._unsent())
 
     def _unsent(self) -> set[int]:
         ledger = self._vfs.ledger
@@ -150,9 +163,10 @@ class TreeVersions(Subscriber):
         return set[int](ledger.pendings).union(*queued, *(held.met for held in ledger.holding.held.values()))
 
     async def _begin(self) -> None:
-        """Find the changes since the checkpoint. Subscribers hear of all later ones."""
+        """Read the changes since the checkpoint from the oplog. Later changes arrive through the subscription."""
         latest = (await self._vfs.loader.look((ROOT_INODE,), ())).seq
-        await self._vfs.changes.until(latest)  # the rows must be as new as the versions
+        # Wait for the rows, or an app could see a new version with old contents.
+        await self._vfs.changes.until(latest)
         while (since := self._read_seq) is not None and since != latest:
             page = await self._vfs.catch_up.page_after(since) if 0 < latest - since <= ENTRIES_MAX else None
             if page is None or not page.entries:
@@ -187,7 +201,7 @@ class TreeVersions(Subscriber):
     async def _climb(self, inodes: set[int]) -> bool:
         """Give a new version to the folders at and above these inodes. Returns False if it cannot find them all.
 
-        The present places are enough: a move or a deletion has also changed the folder that it has left.
+        Their present folders are enough, because a move or deletion also counts as a change of the former folder.
         """
         version, seen = _new_version(), {0}
         level = await self._folders_of(inodes)
@@ -201,7 +215,10 @@ class TreeVersions(Subscriber):
         return level is not None and len(self._versions) <= KNOWN_MAX
 
     async def _folders_of(self, inodes: set[int]) -> set[int] | None:
-        """The folders among these inodes, and those that have the files. None if that is unclear for a file."""
+        """The folders among these inodes, and the folders that contain the files among them.
+
+        Returns None if the folder of some file is uncertain, as for a file with several hard links.
+        """
         folders, homes = set[int](), dict[int, set[int]]()
         async for row in paced(await self._rows(inodes)):
             if row.is_dir:
@@ -219,7 +236,7 @@ class TreeVersions(Subscriber):
                     if (entry := cached.entry(ino)) is None:
                         return None
                     homes.setdefault(entry.parent, set()).add(ino)
-            # After ``ln`` and ``rm``, a file still names its old folder.
+            # Check that each file is really in its ``parent``: after ``ln`` and ``rm``, that is still the old folder.
             async for folder, files in paced(homes.items()):
                 if files - await self._members(folder):
                     return None
@@ -230,7 +247,9 @@ class TreeVersions(Subscriber):
         return {inode.ino for _, inode in await list_in_turns(self._vfs, folder)}
 
     async def _rows(self, inodes: Iterable[int]) -> list[Inode]:
-        """Those that exist now. Rows that are not loaded are fetched together, and are not cached."""
+        """The rows of those inodes that exist now. Rows that are not loaded are fetched together, and are not
+        cached.
+        """
         ledger, found, unknown = self._vfs.ledger, list[Inode](), list[InodeId]()
         async for ino in paced(each for each in inodes if each < PRESENT_END):
             if (node := ledger.rows.node(ino)) is None:

@@ -30,12 +30,12 @@ NAMES_TRIED: Final = 1000
 
 
 def name_taken(name: bytes) -> Refused:
-    """The answer to an upload that must not replace anything."""
+    """The error for an upload that must not replace anything, but whose name exists."""
     return Refused(Code.STALE, f"{os.fsdecode(name)} already exists")
 
 
 def free_name(files: Files, folder: int, name: bytes) -> bytes:
-    """This name, or the first one like "photo (2).jpg" that no file has. An attempt for ``Runner.change``."""
+    """This name, or the first one like "photo (2).jpg" that no file has. Call it through ``Runner.change``."""
     stem, dot, ending = name.rpartition(b".")
     stem, end = (stem, dot + ending) if stem else (name, b"")
     for number in range(2, NAMES_TRIED):
@@ -46,7 +46,7 @@ def free_name(files: Files, folder: int, name: bytes) -> bytes:
 
 
 class NewFile:
-    """``size``: the number of bytes that the file has."""
+    """A file without a name that receives an upload. ``size`` counts the bytes that ``settle`` has written to it."""
 
     def __init__(self, files: Files, folder: Inode, fh: int, inode: Inode) -> None:
         self._files, self._folder, self.fh, self.inode = files, folder, fh, inode
@@ -70,7 +70,7 @@ class NewFile:
 
     @property
     def received(self) -> int:
-        """The number of bytes so far, including those that were not handed over yet."""
+        """The number of bytes received so far, including those that are still buffered."""
         return self.size + self._held_bytes
 
     @property
@@ -84,7 +84,7 @@ class NewFile:
         return self._files.is_closed
 
     async def settle(self) -> None:
-        """Hand over the bytes that were collected. Only then ``size`` counts them."""
+        """Write the buffered bytes to the file. Only then does ``size`` count them."""
         data = b"".join(self._pieces)
         self._pieces, self._held_bytes = [], 0
         if data:
@@ -109,11 +109,11 @@ class NewFile:
         await self._files.store_open(self.fh)
 
     async def read(self, offset: int) -> bytes:
-        """Some of the settled bytes; none at the end."""
+        """Read up to ``WRITE_BYTES`` at ``offset``, without the buffered bytes. Returns nothing at the end."""
         return await self._files.fs.read(self.fh, offset, WRITE_BYTES)
 
     def belong_to(self, files: Files, folder: Inode) -> None:
-        """The file will get its name in this folder: another one can have taken the path during the upload."""
+        """Choose the folder for the file's name again, because another folder may have taken the path meanwhile."""
         if files is not self._files:
             raise Refused(Code.STALE, "the folder was replaced during the upload: send the file again")
         self._folder = folder
@@ -130,8 +130,8 @@ class NewFile:
     ) -> Inode:
         """Store the file, and give it its name. It replaces a file with this name, but not a folder.
 
-        ``replaced``: the file that the client knows. Raises Refused(STALE) if that has changed meanwhile. If it may not
-        replace a file, it gets a name with a number. If it must be new, an existing file raises Refused(STALE).
+        ``replaced`` is the file as the caller last saw it; if it has changed since, this raises Refused(STALE). Without
+        ``may_replace``, a taken name gets a number. With ``must_be_new``, a taken name raises Refused(STALE).
         """
         files, folder = self._files, self._folder.ino
         checked_name(name)
@@ -156,7 +156,8 @@ class NewFile:
     def _put(self, name: bytes, old: Inode | None, mtime_ns: int | None) -> Inode:
         files = self._files
         check_ordinary(name, old)
-        new, _, _ = files.state(self.inode.ino)  # loads all that the tag needs
+        # Load all that the ETag needs now, before anything is changed.
+        new, _, _ = files.state(self.inode.ino)
         if old is None:
             if mtime_ns is not None:
                 files.fs.attributes.set_attributes(new.ino, SetattrRequest(mtime_ns=mtime_ns))
@@ -172,7 +173,8 @@ class NewFile:
                 new,
                 new.mtime_ns if mtime_ns is None else mtime_ns,
             )
-        stored, self.tag, _ = files.state((old or new).ino)  # now: the next upload may replace it soon
+        # Take the ETag in this step, before another upload can replace the contents.
+        stored, self.tag, _ = files.state((old or new).ino)
         return stored
 
     async def close(self) -> None:
