@@ -183,8 +183,8 @@ class Writer(Stream):
         async def finish() -> None:
             if mode == "xb":
                 await new.finish(found.name, check=check_free)
-            # Fail if the file has changed, or what others have appended meanwhile would be lost.
             elif mode == "ab":
+                # Fail if the file has changed, or what others have appended meanwhile would be lost.
                 await new.finish(found.name, replaced=found.there, must_be_new=found.there is None)
             else:
                 await new.finish(found.name)

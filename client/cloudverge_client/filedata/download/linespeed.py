@@ -67,8 +67,8 @@ class LineSpeed:
         if taken_s >= WINDOW_S:
             self.bytes_per_s = max(SLOWEST_BYTES_PER_S, self._arrived / taken_s)
             self._since, self._arrived, self._began_idle = now, 0, False
-        # The network is idle before the window is over. Such a short measurement may only raise the estimate.
         elif not self._pending and length and self._began_idle:
+            # The network is idle before the window is over. Such a short measurement may only raise the estimate.
             self.bytes_per_s = max(self.bytes_per_s, self._arrived / max(1e-4, taken_s))
 
     @property
