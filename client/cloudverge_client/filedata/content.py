@@ -113,7 +113,14 @@ class Content:
         # Has a reason while bytes of closed files are only in memory, because the spill file could not be written.
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
         self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
-        self._offer_parts()
+        # These methods of the parts are offered as methods of ``Content``.
+        keeper = self._keeper
+        self.free, self.spill_files = self._spill.free, self._spill.files
+        self.discard = self._spill.discard
+        self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
+        self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
+        self.disk_cache, self.cached_pieces = self._disk, self._disk.pieces
+        self.committed = self._disk.uncommitted.committed
         self._reuser, self._uploader = self._make_uploader(meta, reuses)
         self._room = Room(
             self._files, self._budgets.dirty_files, self._budget, self._keeper, self._uploader, rights.contact
@@ -135,18 +142,17 @@ class Content:
         pins, index = ChunkPins(meta, self._rights, yard, self._sink), self._folders[1] / REUSE_INDEX
         reuser = Reuser(index, self._rights, pins, self._keeper, is_on=reuses, cache=self._disk.reused)
         return reuser, Uploader(
-            self._files, yard, reuser, self._tickets, self._clients, self._keeper, self._budget, self._sink,
-            keep=self._disk.appended, pace=self._upload_pace,
-        )  # fmt: skip
-
-    def _offer_parts(self) -> None:
-        keeper = self._keeper
-        self.free, self.spill_files = self._spill.free, self._spill.files
-        self.discard = self._spill.discard
-        self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
-        self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
-        self.disk_cache, self.cached_pieces = self._disk, self._disk.pieces
-        self.committed = self._disk.uncommitted.committed
+            self._files,
+            yard,
+            reuser,
+            self._tickets,
+            self._clients,
+            self._keeper,
+            self._budget,
+            self._sink,
+            keep=self._disk.appended,
+            pace=self._upload_pace,
+        )
 
     def _make_reader(self, meta: MetaClient, rights: Rights) -> Reader:
         locations = Locations(meta, rights, self._uploader.places_of)
