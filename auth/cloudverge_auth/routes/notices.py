@@ -22,7 +22,7 @@ def make_notice_routes(services: Services) -> APIRouter:
 
     @router.get("/v1/notices/unread")
     async def count_unread(request: Request) -> int:
-        """How many of them are unread; at most 100."""
+        """How many of them are unread; at most 500."""
         return await notices.count_unread(services.pool, caller_of_request(request).user)
 
     @router.post("/v1/notices/read")

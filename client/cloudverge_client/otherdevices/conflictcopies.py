@@ -49,7 +49,6 @@ from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr, Write
 
 STEP_BYTES: Final = 1024 * 1024
-NAMES_MAX: Final = 1000  # the most names to try for one copy
 PACKED_BYTES_MAX: Final = 32 * 1024 * 1024
 DEVICE_MAX: Final = 40  # the most bytes of a device's name in the name of a copy
 WRITTEN_MEANWHILE: Final = "a program has written to a file that another device has changed"

@@ -74,7 +74,7 @@ async def continue_rows(
     ledger: Ledger, content: FileData, writer: ReplicaWriter, aside: Aside, replay: Replay, position: int
 ) -> Touched | None:
     """Apply the operations after ``position``, but set aside those whose bytes are lost. Returns the hidden rows."""
-    ledger, replica = ledger, ledger.rows.replica
+    replica = ledger.rows.replica
     damaged = {ino: ChunkFault(Code.DAMAGED, why) for ino, why in content.finish_restore().items()}
     lost = {ino: (torn_save(ino), since) for ino, since in replay.torn.items()}
     lost |= {ino: (error, 0) for ino, error in damaged.items()}
