@@ -1,8 +1,17 @@
-"""Makes one backup: a metadata backup, the bytes that it needs and the target lacks, an index, and last the head.
+"""Makes one off-site backup. ``formats`` explains the terms head, object, piece and index.
 
-Stored bytes never change (I4), so an object that is known to have bytes of a chunk (``confirming``) stays right for
-ever. The row of the metadata backup in ``meta.backups`` keeps cleaning away from these bytes, and is renewed while they
-are sent.
+A run has these steps:
+
+1. Check that the target belongs to this cluster, and read some of its objects back to find damage.
+2. Make a metadata backup. Its dump tells which bytes of chunks the backup needs.
+3. Verify that the target's objects for these chunks have the right bytes (``confirming``). Stored bytes never change
+(I4), so an object that was verified stays right.
+4. Send the bytes that the target lacks, then the index and the metadata backup.
+5. Write the head. Only this makes the backup exist, so an interrupted run leaves no partial backup (I18).
+6. If the backup is complete, prune the target.
+
+Suppose that Ann deletes and purges report.odt after step 2. The backup still needs its bytes. So the metadata backup
+has a backup hold (a row in ``meta.backups``), which keeps them from being cleaned, and which the run renews.
 """
 
 import asyncio
@@ -49,11 +58,12 @@ from cloudverge_protocol.messages import Hello, Place
 from cloudverge_protocol.ranges import Range, common, portions, size_of, whole_pages
 from cloudverge_wire.listen import client_tls
 
-AT_ONCE: Final = 3  # objects on their way
+AT_ONCE: Final = 3  # objects that are transferred at the same time
 INTERRUPTED: Final = "it was interrupted"
 ALIVE_EVERY_S: Final = 10.0
 SMALLEST_OBJECT_BYTES: Final = 1024 * 1024
-BURST_S: Final = 4  # with a rate limit, an object has the bytes of about this time
+# With a rate limit, objects are made so small that each takes about this long to send.
+BURST_S: Final = 4
 
 
 @dataclass
@@ -69,7 +79,7 @@ class Outcome:
 
 
 class Writing:
-    """The cluster's right to change its target. It has the lock while it exists."""
+    """The cluster's right to change its target. The lock of ``Record`` is held as long as this object is in use."""
 
     def __init__(self, record: Record, encrypted: EncryptedTarget, catalog: Catalog) -> None:
         self.record, self.encrypted, self.catalog = record, encrypted, catalog
@@ -93,7 +103,7 @@ class Writing:
             )
 
     async def leave_mark(self) -> None:
-        """``check``, and make the target a witness of the cluster's present state."""
+        """Call ``check``, then store a new database mark in the target, by which a later rollback is noticed."""
         await self.check()
         await asyncio.to_thread(self.encrypted.renew_writer, await self.record.marked_writer())
 
@@ -110,7 +120,7 @@ class Writing:
 
 @asynccontextmanager
 async def writing(folder: Folder, config: Config) -> AsyncIterator[Writing]:
-    """Take the lock. This does not look at the target yet."""
+    """Take the lock that allows one process at a time to change the target. This does not contact the target yet."""
     files, key = OffsiteFiles(folder), stored_key(folder)
     if key is None:
         raise Refused(
@@ -128,7 +138,10 @@ async def writing(folder: Folder, config: Config) -> AsyncIterator[Writing]:
 
 
 class Backup:
-    """One run. ``yields``: reading the database leaves time to mounts."""
+    """One run of a backup.
+
+    With ``yields``, the dump of the database is slowed down so that it does not delay mounts.
+    """
 
     def __init__(
         self,
@@ -151,16 +164,17 @@ class Backup:
             SMALLEST_OBJECT_BYTES, config.limit * BURST_S if config.limit else formats.OBJECT_BYTES
         )
         self._object_bytes = min(formats.OBJECT_BYTES, wanted_bytes)
-        self._hold = ""  # the name of the metadata backup
+        self._hold = ""  # the name of the metadata backup, and so of its backup hold
         self._sent_bytes = self._wanted_bytes = self._content_bytes = 0
         self._lacking: dict[int, list[Range]] = {}
         self._undecided: dict[int, list[Range]] = {}  # the used bytes of chunks whose copies differ
-        self._disputed: list[str] = []  # the objects with these bytes
+        self._disputed: list[str] = []  # the objects with the bytes in ``_undecided``
         self._doubted: set[str] = set()  # the disputed objects of older backups
-        self._confirmed: set[str] = set()  # those of them on which the cluster's copies agree now
+        # The objects in ``_doubted`` that have turned out right, because the cluster's copies agree with them.
+        self._confirmed: set[str] = set()
 
     async def run(self) -> Outcome:
-        """Raises CloudVergeError if no backup was made. The database gets the result in any case."""
+        """Make the backup, or raise CloudVergeError. In both cases, the result is recorded in the database."""
         state, trouble = await self._record.state(), INTERRUPTED
         await self._record.running("", 0, 0)
         alive = asyncio.create_task(self._stay_alive())
@@ -181,21 +195,25 @@ class Backup:
                 await self._record.ended(self._hold, trouble)
 
     async def _stay_alive(self) -> None:
-        with suppress(CloudVergeError):  # the run notices it before it writes a head
+        # If the database is lost, the run itself fails before it writes a head.
+        with suppress(CloudVergeError):
             while True:
                 await asyncio.sleep(ALIVE_EVERY_S)
                 await self._record.running(self._hold, self._sent_bytes, self._wanted_bytes)
 
     async def _run(self, *, was_cut: bool, continues: bool) -> Outcome:
         await self._writing.check()
-        if was_cut:  # a target must not fill up with the metadata of failed runs
-            with suppress(ChunkFault):  # pruning after the backup reports it
+        # Delete the metadata that failed runs have left, or the target would fill up with it.
+        if was_cut:
+            with suppress(ChunkFault):  # the pruning after the backup reports this damage
                 await self._writing.prune(None, spare_contents=True)
         await self._writing.leave_mark()
-        # Reading back can take longer than a machine runs. If each run began with it, none would make a backup.
+        # A run that continues an interrupted one reads nothing back. That can take longer than the machine stays on,
+        # and then no run would ever get as far as making a backup.
         faults = await asyncio.to_thread(self._look_at_target, 0.0 if continues else self._config.read_back)
         self._progress.begin("reading the database")
-        undecided = await self._record.undecided_chunks()  # a digest can come too late for the dump
+        # Ask before the dump as well as after it: a chunk can get its digest in between, and the dump then lacks it.
+        undecided = await self._record.undecided_chunks()
         made, dump = await asyncio.to_thread(self._back_up_metadata)
         with closing(await asyncio.to_thread(Needs, dump)) as needs:
             async with self._reader() as reader:
@@ -249,7 +267,7 @@ class Backup:
         )
 
     def _look_at_target(self, percent: float) -> list[str]:
-        """Bring the catalog up to date, and read some objects back. Returns new faults."""
+        """Bring the catalog up to date, and read some objects back. Returns messages about newly found damage."""
         encrypted, catalog, faults = self._encrypted, self._catalog, list[str]()
         catalog.compare(encrypted.objects())
         heads = encrypted.heads()[0]
@@ -266,12 +284,15 @@ class Backup:
                     faults += [encrypted.damage(name, is_missing=size is None).message for name, size in lost]
                 break
             except Damaged:
-                continue  # pruning reports it
+                continue  # try the next older backup; pruning reports this damage
         _, damaged = read_back(encrypted, catalog, self._progress, everything=False, percent=percent)
         return faults + [encrypted.damage(name).message for name in damaged]
 
     def _older_backups(self) -> tuple[list[Head], list[str]]:
-        """Their heads with all that is known to be wrong, and a message about each that was not known before."""
+        """Returns the heads of the older backups, with their wrong and disputed objects (see ``wrongbackups``).
+
+        The second result has a message about each backup in which this run has found something new.
+        """
         known, refuted = self._encrypted.heads()[0], self._catalog.newly_refuted()
         known = [wrongbackups.without_disputes(head, self._confirmed) for head in known]
         undecided = set(self._disputed).difference(*(each.disputed_objects for each in known))
@@ -312,14 +333,14 @@ class Backup:
         )
 
         async def locate(space: SpaceId, chunk: ChunkId) -> Collection[Place]:
-            desk.use(await self._record.signing_key())  # a backup can take longer than a rotation
+            desk.use(await self._record.signing_key())  # the signing key can change during a backup
             return await self._record.places(space, chunk)
 
         with closing(links):
             yield ClusterReader(links, desk, locate)
 
     async def _confirm_contents(self, needs: Needs, reader: ClusterReader) -> list[str]:
-        """Returns the damage that this has found in the target."""
+        """Compare the doubtful pieces with the cluster. Returns messages about the damaged objects among them."""
         catalog, faults = self._catalog, list[str]()
         size = await asyncio.to_thread(
             lambda: sum(piece.size for _, piece in doubtful_pieces(catalog, needs))
@@ -401,7 +422,8 @@ class Backup:
         last, clock_s = older[-1] if older else None, await self._record.clock_s()
         disputed = {each.name: each.disputed_objects for each in older}
         disputed[formats.head_name(at_s)] = tuple(self._disputed)
-        named = {name for each in older for name in each.disputed_backups}  # an empty entry ends a dispute
+        # A backup that an older head names as disputed stays in the list. Its empty entry then ends the dispute.
+        named = {name for each in older for name in each.disputed_backups}
         head = Head(
             formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,
             self._content_bytes, self._sent_bytes, sum(map(size_of, self._lacking.values())),
@@ -412,7 +434,9 @@ class Backup:
             disputed_backups={name: objects for name, objects in disputed.items() if objects or name in named},
             partial_files=tuple(partial),
         )  # fmt: skip
-        await self._writing.leave_mark()  # a snapshot that was taken during this run has the first mark
+        # Store a second database mark. A snapshot of the machine from during this run has the first one, so a rollback
+        # to that snapshot would not be noticed.
+        await self._writing.leave_mark()
         await asyncio.to_thread(self._encrypted.put_head, head)
         self._catalog.note_reported()
         self._files.last_backup.touch()
@@ -420,7 +444,10 @@ class Backup:
 
 
 def _upload_warnings(dump: Dump, partial: list[tuple[int, int]]) -> list[str]:
-    """An upload does not make the run fail, because a sleeping device would then stop all backups."""
+    """Warnings about the files that devices are still uploading.
+
+    These do not make the run fail, because one sleeping device would then stop all backups.
+    """
     named = partial[:NAMED_MAX]
     warnings = [
         f"{path} is in this backup only in part, or mixed with old bytes, because a device is still uploading it: "
@@ -473,7 +500,7 @@ def back_up(folder: Folder, settings: Settings, config: Config, *, yields: bool)
 
 
 def _if_used(ranges: list[Range], need: Need) -> list[Range]:
-    """Those of the ranges in which a file has bytes."""
+    """The ranges among ``ranges`` that contain at least one byte of a file."""
     used = common(ranges, need.used)
     return [
         each for each in ranges if (at := bisect_left(used, (each[0],))) < len(used) and used[at][0] < each[1]

@@ -24,7 +24,7 @@ READ_BYTES = 4 * 1024 * 1024
 
 
 class Held(NamedTuple):
-    """An object that has all needed bytes of its chunk."""
+    """An object in a bucket that has all needed bytes of its chunk."""
 
     bucket: str
     size_bytes: int
@@ -33,7 +33,7 @@ class Held(NamedTuple):
 class _Found(NamedTuple):
     stored: StoredChunk
     parts: list[tuple[int, memoryview]]
-    is_proven: bool  # by the chunk's digest
+    is_proven: bool  # the chunk's digest proves that the bytes are right
 
 
 class _OtherContents(Exception):
@@ -41,12 +41,15 @@ class _OtherContents(Exception):
 
 
 def bucket_files(*folders: Path) -> list[Path]:
-    """The files of buckets in these folders of backups or clusters."""
+    """The files with the addresses and keys of buckets, in these folders of backups or clusters."""
     return [path for folder in folders for path in sorted(folder.glob("secrets/bucket-*.json"))]
 
 
 class BucketContents:
-    """A ``Source``. Of several files for one bucket the last counts. A bucket that fails is not asked again."""
+    """A ``Source`` that reads from buckets. A bucket that fails is not asked again.
+
+    ``files`` are those of ``bucket_files``. If several describe the same bucket, the last one is used.
+    """
 
     def __init__(self, files: Iterable[Path], cluster: str, identify: Identify) -> None:
         self.faults: list[str] = []
@@ -70,7 +73,10 @@ class BucketContents:
             ranges = without(ranges, _ranges_of(parts))
 
     def find(self, chunk: int, length: int, ranges: Ranges, backup: Source) -> Held | None:
-        """The object of a chunk of this length, if these ranges can be read from it now, as the backup has them."""
+        """Find a bucket whose object of this chunk can replace a restored replica.
+
+        The object must have at least ``length`` bytes, and all ``ranges`` must be readable and agree with the backup.
+        """
         for bucket in self._buckets:
             found = self._read(bucket, chunk, ranges)
             if (

@@ -1,7 +1,8 @@
 """The objects that are known to be in a target, in SQLite, so that their number needs no memory.
 
-A cluster keeps one between its runs: an interrupted run continues with it. It is only a cache. Each run compares it
-with the target, and without it the newest backup tells what is there.
+A cluster keeps its catalog between runs, so that a run need not send again what an interrupted one has sent. The
+catalog is only a cache: each run compares it with the target's listing, and a lost catalog is rebuilt from the index of
+the newest backup.
 """
 
 import math
@@ -49,7 +50,7 @@ _RANGES: Final = msgspec.msgpack.Decoder(tuple[Range, ...])
 
 
 class Catalog:
-    """Any thread may use it. ``path``: None for one that is not kept."""
+    """A catalog in the file ``path``, or a temporary one if that is None. Any thread may use it."""
 
     def __init__(self, path: Path | None = None) -> None:
         self._lock = threading.Lock()
@@ -82,14 +83,17 @@ class Catalog:
             self._database.executemany(statement, rows)
 
     def _names(self, query: str) -> Iterator[str]:
-        """``query`` selects names above its argument."""
+        """Yield all names that ``query`` selects, page by page.
+
+        Its one parameter is the last name of the page before.
+        """
         last = ""
         while rows := self._run(f"{query} order by name limit {_AT_ONCE}", last):
             yield from (name for (name,) in rows)
             (last,) = rows[-1]
 
     def add(self, objects: Iterable[Stored]) -> None:
-        """Note objects. Those that are known keep their state."""
+        """Add objects to the catalog. An object that is already known keeps its state."""
         now_s, left = time.time(), iter(objects)
         while some := list(islice(left, _AT_ONCE)):
             pieces = [each for each in some if isinstance(each, Piece)]
@@ -104,7 +108,10 @@ class Catalog:
             self._many("insert or ignore into objects values (?, ?, ?, ?, ?)", rows)
 
     def pieces(self, chunk: int, born_us: int = 0) -> list[Piece]:
-        """The objects with bytes under this id, without damaged ones, and those refuted for the chunk born then."""
+        """The objects that have bytes of a chunk with this id.
+
+        Damaged objects are left out, and so are those known to differ from the chunk that was allocated at ``born_us``.
+        """
         rows = self._run(_PIECES, chunk, born_us)
         return [
             Piece(name, size, chunk, _RANGES.decode(ranges), *origin) for name, size, ranges, *origin in rows
@@ -113,19 +120,19 @@ class Catalog:
     # --- whose bytes an object has ---
 
     def confirm(self, name: str, born_us: int, fingerprint: str) -> None:
-        """An object was compared with this chunk, and has its bytes."""
+        """Record that a comparison has shown the object to have the bytes of the chunk with this identity."""
         self._run("insert or replace into origins values (?, ?, ?)", name, born_us, fingerprint)
 
     def refute(self, name: str, born_us: int) -> None:
-        """An object was compared with the chunk that was born then, and has other bytes."""
+        """Record that a comparison has shown the object to differ from the chunk that was allocated at ``born_us``."""
         self._run("insert or ignore into refuted (name, born) values (?, ?)", name, born_us)
 
     def newly_refuted(self) -> dict[str, int]:
-        """Those that no head has reported on yet."""
+        """The objects given to ``refute`` since the last ``note_reported``, each with its ``born_us``."""
         return dict(self._run("select name, born from refuted where not is_reported"))
 
     def note_reported(self) -> None:
-        """A head names the backups that these objects make wrong."""
+        """Record that a new head names all backups which contain the refuted objects."""
         self._run("update refuted set is_reported = 1 where not is_reported")
 
     # --- the state of objects ---
@@ -149,7 +156,8 @@ class Catalog:
         """The number and size of the objects to verify, and their names: those that were not read for longest."""
         ((count,),) = self._run("select count(*) from objects")
         wanted = "from objects" if everything else "from objects where name not in damaged"
-        self._run("update objects set good_at = 0 where good_at > ?", time.time())  # the date was wrong
+        # A time in the future comes from a wrong date, and would keep the object from being read back.
+        self._run("update objects set good_at = 0 where good_at > ?", time.time())
         self._run("drop table if exists sample")
         self._run(
             f"create temp table sample as select name, size {wanted} order by good_at, random() limit ?",
@@ -160,7 +168,7 @@ class Catalog:
         return count, int(size), self._names("select name from sample where name > ?")
 
     def note_read(self, name: str, *, is_good: bool) -> None:
-        """An object was verified."""
+        """Record the result of reading an object back."""
         if is_good:
             self._run("update objects set good_at = ? where name = ?", time.time(), name)
             self._run("delete from damaged where name = ?", name)
@@ -168,21 +176,24 @@ class Catalog:
             self._run("insert or ignore into damaged values (?)", name)
 
     def is_damaged(self, name: str) -> bool:
-        """Whether reading it has failed."""
+        """Whether the last attempt to read this object has failed."""
         return bool(self._run("select 1 from damaged where name = ?", name))
 
     # --- pruning ---
 
     def name_only(self, objects: Iterable[Stored]) -> None:
-        """These are all objects that backups need."""
+        """Set the complete list of the objects that backups need. ``unneeded`` returns all others."""
         self._run("delete from named")
         self._many("insert or ignore into named values (?)", ((each.name,) for each in objects))
 
     def unneeded(self, *, spare_contents: bool) -> Iterator[str]:
-        """The listed objects that no backup needs. ``spare_contents``: but for those of an interrupted run."""
+        """The objects in the target that no backup needs.
+
+        ``spare_contents`` leaves out the known objects with file contents, which an interrupted run may have sent.
+        """
         spared = "and name not in (select name from objects where chunk <> 0)" if spare_contents else ""
         return self._names(f"select name from listed where name > ? and name not in named {spared}")  # noqa: S608
 
     def forget(self, name: str) -> None:
-        """An object is about to be deleted."""
+        """Remove an object from the catalog. Call this before the object is deleted from the target."""
         self._run("delete from objects where name = ?", name)

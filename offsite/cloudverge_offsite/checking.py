@@ -15,13 +15,17 @@ from cloudverge_protocol.messages import Digest
 
 @dataclass
 class Findings:
-    """``faults``: the backups that each fault harms, by its message. It harms none if another object has the bytes."""
+    """The result of a check.
+
+    ``faults`` maps the message about each fault to the backups that it harms. That list is empty if another object has
+    the same bytes.
+    """
 
     backups: int = 0
-    read: int = 0  # objects
+    read: int = 0  # the number of objects that were read
     faults: dict[str, list[str]] = field(default_factory=dict)
     damaged: set[str] = field(default_factory=set)  # objects that are there, but wrong
-    heads: list[Head] = field(default_factory=list)  # with what is known to be wrong in them
+    heads: list[Head] = field(default_factory=list)  # with their wrong and disputed objects
 
 
 def read_back(
@@ -32,7 +36,7 @@ def read_back(
     everything: bool,
     percent: float = SAMPLE_PERCENT,
 ) -> tuple[int, list[str]]:
-    """Read objects, and note the damaged ones in the catalog. Returns how many were read, and these."""
+    """Read objects, and note the damaged ones in the catalog. Returns the number read, and the damaged names."""
     count, size, names = catalog.to_read(everything=everything, percent=percent)
     progress.begin("reading objects back", size)
     damaged = [name for name in names if not _is_good(encrypted, catalog, name, progress)]
@@ -50,7 +54,10 @@ def _is_good(encrypted: EncryptedTarget, catalog: Catalog, name: str, progress: 
 
 
 def check(encrypted: EncryptedTarget, catalog: Catalog, progress: Progress, *, everything: bool) -> Findings:
-    """Read all heads and indexes, the newest metadata, and other objects: all, or a sample. The catalog is empty."""
+    """Read all heads and indexes, the newest metadata, and either all other objects or a sample of them.
+
+    ``catalog`` must be empty.
+    """
     heads, unreadable = encrypted.heads()
     found = Findings(len(heads) + len(unreadable))
     found.heads = heads if wrongbackups.are_examined(heads) else wrongbackups.find_wrong(encrypted, heads, {})

@@ -1,4 +1,7 @@
-"""``cv offsite set``: gives a target to the cluster. A target has one writer, and one recovery key for ever."""
+"""``cv offsite set``: gives a target to the cluster.
+
+Only one cluster at a time may write to a target, and the recovery key of a target never changes.
+"""
 
 import shlex
 from collections.abc import Callable
@@ -22,9 +25,11 @@ from cloudverge_protocol.errors import Code, Refused, file_error
 class Asking(NamedTuple):
     """Questions to the user. Each may raise."""
 
-    new_key: Callable[[], RecoveryKey]  # of an empty target; it returns when the user has a copy
-    key_of: Callable[[str], RecoveryKey]  # of a target in use
-    confirm: Callable[[list[Head]], None]  # the rules, for these backups
+    # Gives the key for an empty target, and returns only when the user has a copy of it.
+    new_key: Callable[[], RecoveryKey]
+    key_of: Callable[[str], RecoveryKey]  # gives the key for a target that is already in use
+    # Asks for consent if the rules would delete some of these backups.
+    confirm: Callable[[list[Head]], None]
 
 
 async def set_target(
@@ -90,7 +95,8 @@ async def _check_writer(
         known = encrypted.writer()
     except Damaged:
         known = Writer(heads[-1].cluster if heads else "", "")
-    if known.cluster != own.cluster:  # pruning would delete what may be the only copy of its files
+    # Our pruning would delete the other cluster's backups, which may be the only copy of its files.
+    if known.cluster != own.cluster:
         raise Refused(
             Code.EXISTS,
             f"{encrypted.location} has the backups of another cluster: choose another target. To get that cluster "

@@ -47,13 +47,15 @@ from cloudverge_protocol.sidecar import (
 )
 
 READ_BYTES: Final = 1024 * 1024
-REPLACED: Final = "replaced"  # in a data folder: replicas with other contents, in data folders of their own
+# The folder, inside a data folder, to which a restore moves replicas whose contents differ from the backup's. Each
+# restore makes a subfolder there, with the layout of a data folder.
+REPLACED: Final = "replaced"
 
 
 class Replica:
     """The files of a chunk in one data folder. Only ``move_to`` changes anything there.
 
-    ``held``: what its checksums describe; None if they are missing or damaged.
+    ``held``: the chunk as its checksum file describes it; None if that file is missing or damaged.
     """
 
     def __init__(self, folder: Path, chunk: int) -> None:
@@ -86,7 +88,7 @@ class Replica:
                 return redo.overlay(
                     self._redone, Part.DATA, offset, size, os.pread(file.fileno(), size, offset)
                 )
-        except OSError:  # the blocks count as damaged
+        except OSError:  # an empty result makes the blocks count as damaged
             return memoryview(b"")
 
     def read(self, ranges: Ranges) -> Parts:
@@ -118,7 +120,8 @@ class Replica:
     def move_to(self, folder: Path) -> None:
         """Move its files to another data folder on the same disk. At any moment, one of the two has all of them."""
         place = folder / "chunks" / self._stem.parent.name
-        for needed in (place.with_name("00"), place):  # a data folder is recognized by the first
+        # ``_data_folders`` recognizes a data folder by ``chunks/00``.
+        for needed in (place.with_name("00"), place):
             needed.mkdir(mode=0o700, parents=True, exist_ok=True)
         sidecars = [path for part in (Part.TABLE, Part.LOG, Part.REDO) if (path := self._path(part)).exists()]
         for path in sidecars:
@@ -142,7 +145,7 @@ class Replica:
 
 
 class DiskContents:
-    """A ``Source``: storage disks. Raises Refused if a path has none of this cluster."""
+    """A ``Source`` that reads from storage disks. Raises Refused if a path has no data folder of this cluster."""
 
     def __init__(self, paths: Iterable[Path], cluster: str, identify: Identify) -> None:
         self.faults: list[str] = []
@@ -158,7 +161,10 @@ class DiskContents:
             ranges = without(ranges, merged(found))
 
     def _replicas_of(self, chunk: int) -> list[Replica]:
-        """Those that may have its contents. None if they disagree, and no digest decides."""
+        """The replicas of a chunk that do not contradict its digest.
+
+        The list is empty if they contradict each other.
+        """
         identity, agreeing = self._identify(chunk), dict[Replica, Digest]()
         for folder in self._folders if identity else ():
             assert identity is not None
@@ -180,7 +186,10 @@ class DiskContents:
 
 
 def _data_folders(path: Path, cluster: str) -> list[Path]:
-    """A data folder, or those in the folder of a cluster, a storage node or a disk."""
+    """The data folders of this cluster at ``path``, or up to two levels below it.
+
+    So ``path`` can also be the folder of a cluster, of a storage node or of a disk.
+    """
     places = (path, *(each for depth in ("*", "*/*") for each in sorted(path.glob(depth))))
     found = [
         place
@@ -192,7 +201,8 @@ def _data_folders(path: Path, cluster: str) -> list[Path]:
             Code.NOT_FOUND, f"there is no data of a storage server in {path}, or you may not read it"
         )
     own = [folder for folder in found if _cluster_of(folder) in (cluster, "")]
-    if not own:  # its chunks have the same numbers, but other bytes
+    # Another cluster's chunks have the same ids, but other bytes.
+    if not own:
         raise Refused(
             Code.INVALID, f"{path} belongs to another cluster than this backup: name the right disks"
         )
@@ -209,7 +219,7 @@ def _cluster_of(folder: Path) -> str:
 def write_replicas(disks: Sequence[PosixDisk], header: Header, length: int, parts: Parts) -> list[Range]:
     """Make these bytes a sealed replica on each disk; returns their ranges. All other bytes count as cleaned.
 
-    The steps are those of a chunkserver that fetches a chunk, so it recovers from a crash between them.
+    The steps are those of a chunkserver that fetches a chunk, so a chunkserver can recover from a crash between them.
     """
     chunk, written = ChunkId(header.chunk), list[Range]()
     for disk in disks:
@@ -234,7 +244,7 @@ def write_replicas(disks: Sequence[PosixDisk], header: Header, length: int, part
 
 
 def _readable_part(path: Path) -> bytes:
-    """A file up to its first bad sector. Nothing if it is missing."""
+    """The contents of a file up to its first bad sector. The result is empty if the file is missing."""
     pages = []
     with suppress(OSError), path.open("rb", buffering=0) as file:
         while page := file.read(PAGE_BYTES):

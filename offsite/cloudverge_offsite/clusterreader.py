@@ -1,4 +1,16 @@
-"""Reads bytes of chunks from the running chunkservers, from any replica, and verifies them (I5, I20)."""
+"""Reads bytes of chunks from the running chunkservers, from any replica, and verifies them (I5, I20).
+
+A backup should neither become incomplete because a chunkserver restarts, nor wait at every read for one that is
+switched off. So each server is in one of three states:
+
+- normal: it is asked in the order that the database gives.
+- failing: its last request has failed. It is asked last, and retried for ``PATIENCE_S`` if no other has the bytes.
+- left out: it has failed for all of that time, and is not asked for ``LEFT_OUT_S``.
+
+For example, report.odt is on the servers A and B. If A is down, B answers, and later reads begin with B. If A has a
+damaged first block and B a damaged second one, the range is read again block by block, and the backup gets the whole
+file. Bytes that no replica has are missing from the result; they raise no error.
+"""
 
 import asyncio
 import time
@@ -20,9 +32,11 @@ from cloudverge_protocol.ranges import Range, Ranges, merged, windows, without
 
 READ_BYTES: Final = 1024 * 1024
 READ_WITHIN_S: Final = 30.0
-PATIENCE_S: Final = 20.0  # a chunkserver that was only restarted is back by then
+# How long a failing chunkserver is retried. This is long enough for a restart.
+PATIENCE_S: Final = 20.0
 AGAIN_S: Final = 1.0
-LEFT_OUT_S: Final = 60.0  # then a server that is away can delay a read again
+# How long a chunkserver is skipped after ``PATIENCE_S`` has run out, so that it does not delay every read.
+LEFT_OUT_S: Final = 60.0
 _OF_A_BLOCK: Final = (Code.DAMAGED, Code.BAD_CHECKSUM)
 
 Locate = Callable[[SpaceId, ChunkId], Awaitable[Collection[Place]]]
@@ -30,7 +44,7 @@ Locate = Callable[[SpaceId, ChunkId], Awaitable[Collection[Place]]]
 
 @dataclass
 class _Search:
-    """One read: where the chunk is, and what was found so far."""
+    """The state of one read: the servers that have the chunk, and the bytes that were found so far."""
 
     need: Need
     places: Collection[Place]
@@ -38,15 +52,15 @@ class _Search:
 
 
 class ClusterReader:
-    """``locate`` is asked again after each failure, because repair moves replicas."""
+    """Reads for one backup. It calls ``locate`` again after each failure, because repair moves replicas."""
 
     def __init__(self, links: Links, desk: TicketDesk, locate: Locate) -> None:
         self._links, self._desk, self._locate = links, desk, locate
-        self._failing: set[ServerId] = set()  # asked last
-        self._left_out: dict[ServerId, float] = {}  # until when
+        self._failing: set[ServerId] = set()  # these servers are asked last
+        self._left_out: dict[ServerId, float] = {}  # until when each server is skipped
 
     async def read(self, need: Need, ranges: Ranges) -> tuple[list[Range], bytes]:
-        """The part of these ranges that some replica has, and its bytes."""
+        """Returns the parts of these ranges that some replica has, and their bytes one after the other."""
         search = _Search(need, await self._locate(need.space, need.chunk))
         todo = [*windows(ranges, READ_BYTES)]
         while todo:
@@ -57,7 +71,7 @@ class ClusterReader:
         return merged(each for each, _ in parts), b"".join(data for _, data in parts)
 
     async def _patiently(self, search: _Search, window: Ranges) -> tuple[Ranges, set[Code]]:
-        """Returns the bytes that no replica gave, and the reasons of those that answered."""
+        """Read a window, with retries. Returns the ranges that no replica gave, and the codes of the refusals."""
         failed_s: dict[ServerId, float] = {}  # the first failure of each server that is worth another try
         while True:
             window, faults = await self._from_each(search, window, failed_s)
@@ -79,9 +93,12 @@ class ClusterReader:
                 continue
             try:
                 parts = await self._from(place, search.need, window)
-            except (Unavailable, Denied):  # Denied: the signing key has just changed
+            except (Unavailable, Denied):
+                # Denied is worth a retry, too: the server may not know a new signing key yet.
                 self._failing.add(server)
-                now_s = time.monotonic()  # one read can take longer than all patience
+                # ``PATIENCE_S`` counts from the end of the first failed request. One request can take longer than that,
+                # and the server would then get no retry.
+                now_s = time.monotonic()
                 if first_s is None or now_s < first_s + PATIENCE_S:
                     failed_s[server] = now_s if first_s is None else first_s
                 else:
@@ -96,7 +113,10 @@ class ClusterReader:
         return window, faults
 
     async def _from(self, place: Place, need: Need, window: Ranges) -> dict[Range, memoryview]:
-        """The bytes of the window, without those that were cleaned on this server or that a restore has lacked."""
+        """Read a window from one server, and verify it.
+
+        The result omits the ranges that the server reports as unused: they were cleaned, or a restore lacked them.
+        """
         first, length = window[0][0], window[-1][1] - window[0][0]
         ticket = self._desk.read_one(need.space, need.chunk, (place.server,), time.time())
         reply, body = await self._links.read(place, Read(ticket, need.chunk, first, length), READ_WITHIN_S)

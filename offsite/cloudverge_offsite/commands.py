@@ -276,7 +276,7 @@ def _say_state(cluster: Folder) -> None:
             return await record.state()
 
     needed_config(cluster)
-    with suppress(CloudVergeError):  # the cluster need not run
+    with suppress(CloudVergeError):  # the cluster may be stopped
         state = asyncio.run(read())
         if state is not None and state.is_paused:
             say(
@@ -307,7 +307,8 @@ def check(
     with Progress() as progress, closing(Catalog()) as catalog:
         found = checking.check(encrypted, catalog, progress, everything=everything)
     if found.damaged and os.access(OffsiteFiles(cluster).state, os.W_OK):
-        with closing(Catalog(OffsiteFiles(cluster).catalog)) as own:  # the next run sends them again
+        # Note the damage in the cluster's own catalog, so that the next run sends these contents again.
+        with closing(Catalog(OffsiteFiles(cluster).catalog)) as own:
             for name in found.damaged:
                 own.note_read(name, is_good=False)
     say_some(
@@ -355,7 +356,7 @@ def _check_whole(location: str, heads: list[Head]) -> None:
 
 
 def _show_mark(cluster: Folder, encrypted: EncryptedTarget) -> None:
-    """Let the cluster notice a rollback by the mark in this target, and say so."""
+    """Show the target's database mark to the cluster, and print a warning if it reveals a rollback."""
 
     async def show_it() -> None:
         async with opened(cluster, locked=False) as record:
@@ -364,7 +365,7 @@ def _show_mark(cluster: Folder, encrypted: EncryptedTarget) -> None:
             except Refused as rollback:
                 say(rollback.message)
 
-    with suppress(CloudVergeError, OSError):  # it need not exist, run, or belong to this user
+    with suppress(CloudVergeError, OSError):  # the cluster may be missing, stopped, or of another user
         if needed_config(cluster).address.location == encrypted.location:
             asyncio.run(show_it())
 
@@ -376,7 +377,7 @@ def _tell_cluster(cluster: Folder, location: str, trouble: str) -> None:
         async with opened(cluster, locked=False) as record:
             await record.found_damage(trouble)
 
-    with suppress(CloudVergeError, OSError):  # it need not exist, run, or belong to this user
+    with suppress(CloudVergeError, OSError):  # the cluster may be missing, stopped, or of another user
         if needed_config(cluster).address.location == location:
             asyncio.run(tell())
 

@@ -14,7 +14,7 @@ from cloudverge_protocol.ranges import Ranges, common, merged, without
 
 
 def digest_like(expected: Digest, space: SpaceId, view: View, read: Callable[[Span], Buffer]) -> Digest:
-    """The digest of a copy, in the form that can be compared with ``expected``."""
+    """Compute the digest of a copy over the same ranges as ``expected``, so that the two can be compared."""
     digesting = Digesting(space, view, expected.length, expected.unused)
     for span in digesting.spans:
         digesting.add(span, read(span))
@@ -29,7 +29,7 @@ def proves(expected: Digest, found: Digest, ranges: Ranges) -> bool:
 
 
 def reply_differs(expected: Digest, reply: ReadReply, size: int) -> bool:
-    """Whether the ``size`` bytes in the answer of a server are from other contents."""
+    """Whether the checksums in a server's reply of ``size`` bytes contradict the ``expected`` digest."""
     before = expected.crcs[: reply.start // BLOCK_BYTES]
     return digests.differ(
         expected, Digest(expected.space, reply.start + size, before + reply.crcs, reply.unused)
@@ -37,7 +37,7 @@ def reply_differs(expected: Digest, reply: ReadReply, size: int) -> bool:
 
 
 def parts_differ(expected: Digest, parts: Iterable[tuple[int, memoryview]]) -> bool:
-    """Whether a whole block in these parts has another checksum."""
+    """Whether these parts contain a whole block whose checksum differs from the one in ``expected``."""
     cleaned = digests.by_block(expected.unused, expected.length)
     for start, data in parts:
         for block in range(-(-start // BLOCK_BYTES), len(expected.crcs)):
@@ -61,7 +61,7 @@ class Image:
         self.ranges = merged(found)
 
     def contradicts(self, parts: Iterable[tuple[int, memoryview]]) -> bool:
-        """Whether these parts have another byte at any offset that both have."""
+        """Whether these parts differ from the image at any offset that both contain."""
         for start, data in parts:
             end = start + len(data)
             near = self.ranges[
@@ -74,7 +74,7 @@ class Image:
 
 
 def parts_of(ranges: Ranges, data: Buffer) -> list[tuple[int, memoryview]]:
-    """``data`` has these ranges one after the other."""
+    """Split ``data``, which has these ranges one after the other, into pairs of an offset and its bytes."""
     parts, rest = [], memoryview(data)
     for start, end in ranges:
         parts.append((start, rest[: end - start]))

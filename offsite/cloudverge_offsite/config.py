@@ -20,7 +20,11 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 class Config(msgspec.Struct, frozen=True):
-    """``limit``: bytes per second; 0: none. ``read_back``: the percentage of the objects that each run verifies."""
+    """The settings for off-site backups.
+
+    ``keep``: the rules of ``keeping``. ``limit``: bytes per second, or 0 for no limit. ``read_back``: the percentage of
+    the objects that each run verifies.
+    """
 
     address: Address
     keep: dict[str, int] = msgspec.field(default_factory=DEFAULT.copy)
@@ -29,7 +33,7 @@ class Config(msgspec.Struct, frozen=True):
 
 
 def load_config(folder: Folder) -> Config | None:
-    """None: no target is set."""
+    """The stored settings, or None if no target is set."""
     path = OffsiteFiles(folder).config
     try:
         return jsontext.decode(content, Config) if (content := read_optional(path)) is not None else None
@@ -38,7 +42,7 @@ def load_config(folder: Folder) -> Config | None:
 
 
 def needed_config(folder: Folder) -> Config:
-    """Raises Refused if no target is set."""
+    """The stored settings. Raises Refused if no target is set."""
     config = load_config(folder)
     if config is None and Settings.load(folder) is None:
         raise Refused(
@@ -55,14 +59,14 @@ def needed_config(folder: Folder) -> Config:
 
 
 def save_config(folder: Folder, config: Config, key: RecoveryKey) -> None:
-    """The key comes first, because no target may be set without one."""
+    """Store the settings and the key. The key is written first, so that a crash leaves no target without a key."""
     files = OffsiteFiles(folder)
     write_atomically(files.key, f"{key.text}\n".encode())
     write_atomically(files.config, jsontext.encode(config))
 
 
 def shares_a_disk(folder: Folder, address: Address) -> bool:
-    """Whether a target is lost together with a disk of the cluster. It must exist."""
+    """Whether a target is on a disk that also has contents of the cluster. The target's folder must exist."""
     if address.location.startswith(S3):
         return False
     homes = [path for path in folder.root.glob("chunkserver-*") if path.exists() and not lacks_disk(path)]
@@ -89,7 +93,10 @@ def read_key(path: Path) -> RecoveryKey:
 def address_of(
     target: str, endpoint: str, region: str, credentials: Path | None, known: Address | None
 ) -> Address:
-    """The address in the options of a command. What they leave out is taken from the same ``known`` target."""
+    """The address that the options of a command give.
+
+    If they name the same target as ``known``, the options that are left out are taken from ``known``.
+    """
     if not target.startswith(S3):
         if "://" in target or not target:
             raise Refused(

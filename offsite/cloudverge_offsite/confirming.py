@@ -1,7 +1,8 @@
-"""Makes sure that the objects which a run would not send again have the bytes of the cluster's chunks.
+"""Verifies that the objects which a run wants to reuse have the bytes of the cluster's chunks (I20).
 
-An object that was made from a chunk with the same digest needs no look. Others are read from the target and compared:
-those of earlier releases, once, and those of chunks that were still open.
+A matching chunk id is not enough (see ``identities``). An object is reused unread only if it was made from a chunk with
+the same birth and fingerprint. Other objects are *doubtful*: they are read from the target and compared with the
+cluster. This happens once to the objects of earlier releases, and also to those of chunks that were still open.
 """
 
 import asyncio
@@ -19,8 +20,8 @@ from cloudverge_protocol.ranges import common, size_of, without
 def usable_pieces(catalog: Catalog, need: Need) -> list[Piece]:
     """The objects that a new backup may list for a chunk.
 
-    One of an earlier release that could not be compared shares only the id. It stays in the target, because an
-    incomplete backup deletes no older one.
+    An object of an earlier release that could not be compared is left out, because only its chunk id is known to match.
+    If the new backup then lacks these bytes, it is incomplete and deletes no older one, so the object stays.
     """
     return [piece for piece in _candidates(catalog, need) if piece.born_us or not need.identity.born_us]
 
@@ -31,7 +32,7 @@ def _candidates(catalog: Catalog, need: Need) -> list[Piece]:
 
 
 def doubtful_pieces(catalog: Catalog, needs: Iterable[Need]) -> Iterator[tuple[Need, Piece]]:
-    """Those that must be compared."""
+    """The needed pieces that must be compared with the cluster before they are reused, each with its chunk."""
     for need in needs:
         for piece in _candidates(catalog, need):
             if not need.identity.vouches_for(piece) and common(piece.ranges, need.ranges):
@@ -50,7 +51,8 @@ async def confirm(
     catalog.note_read(piece.name, is_good=True)
     needed, identity = common(piece.ranges, need.ranges), need.identity
     found, data = await reader.read(need, needed)
-    # A journal may still come to use the rest of a sealed chunk.
+    # Also compare the piece's bytes after the last needed one: a mount's journal may still commit extents that use
+    # them, and a later backup would then reuse the piece unread.
     rest = await reader.read(
         need, without(common(piece.ranges, [(0, need.length)]), [(0, need.ranges[-1][1])])
     )
@@ -60,6 +62,7 @@ async def confirm(
         catalog.refute(piece.name, identity.born_us)
     elif size_of(found) == size_of(needed):
         catalog.confirm(piece.name, identity.born_us, identity.fingerprint)
-    elif found and not piece.born_us:  # the next run compares the rest
+    elif found and not piece.born_us:
+        # Only a part could be compared. Record no fingerprint, so that the next run compares the piece again.
         catalog.confirm(piece.name, identity.born_us, "")
     return ""

@@ -15,7 +15,7 @@ from cloudverge_offsite.formats import Head, Piece, cover
 from cloudverge_offsite.identities import Identify, Identity
 from cloudverge_protocol.ranges import Ranges, without
 
-THREADS: Final = 3  # each has an object in memory, in up to three forms
+THREADS: Final = 3  # each thread has one object in memory, in up to three copies
 
 T = TypeVar("T")
 R = TypeVar("R")
@@ -30,14 +30,14 @@ class Source(Protocol):
         """Messages about what could not be read."""
 
     def read(self, chunk: int, ranges: Ranges) -> Parts:
-        """Verified bytes with their offsets, in any order: all of these ranges that exist, and perhaps others.
+        """Yield verified bytes with their offsets, in any order: what exists of these ranges, and perhaps more.
 
         Any thread may call it.
         """
 
 
 class BackupContents:
-    """A ``Source``. If an object is lost, another backup may have the same bytes in another one."""
+    """A ``Source`` that reads from one backup. If an object is lost, it looks for the bytes in the other backups."""
 
     def __init__(self, encrypted: EncryptedTarget, head: Head, identify: Identify) -> None:
         self._encrypted, self._head, self._identify, self._catalog = encrypted, head, identify, Catalog()
@@ -58,7 +58,7 @@ class BackupContents:
             self.faults.append(fault.message)
 
     def close(self) -> None:
-        """Free its disk space."""
+        """Delete the temporary catalogs."""
         self._catalog.close()
         self._others.close()
 
@@ -71,7 +71,7 @@ class BackupContents:
     def _read_from(
         self, catalog: Catalog, chunk: int, ranges: Ranges
     ) -> Generator[tuple[int, memoryview], None, Ranges]:
-        """Returns the ranges that these objects lack."""
+        """Yield the bytes that the objects in ``catalog`` have of these ranges. Returns the ranges that they lack."""
         identity = self._identify(chunk)
         while ranges and (pieces := cover(ranges, self._pieces(catalog, chunk, identity))[0]):
             for piece in pieces:
@@ -82,7 +82,8 @@ class BackupContents:
                         each.note_read(piece.name, is_good=False)
                     self.faults.append(fault.message)
                     continue
-                # A snapshot with a writer's memory gives one chunk two contents.
+                # Another backup can have other bytes even for a chunk with the same birth, if the writing machine was
+                # reset to a snapshot (see ``identities``).
                 if catalog is self._others and identity and parts_differ(identity.digest, parts):
                     catalog.note_read(piece.name, is_good=False)
                     continue
@@ -112,7 +113,7 @@ class BackupContents:
 
 
 def in_threads(work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
-    """The results in the order of the items. Only a few items are taken ahead."""
+    """Run ``work`` on each item in threads, and yield the results in order. Only a few items are taken ahead."""
     running: deque[Future[R]] = deque()
     with ThreadPoolExecutor(THREADS) as pool:
         try:

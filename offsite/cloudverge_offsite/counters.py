@@ -1,7 +1,8 @@
-"""Tells a restored database how far the counters of the replaced one had come.
+"""Stores in a restored database the highest ids, seqs and epochs that the replaced database had given out.
 
-The servers raise their counters above these (``cloudverge_wire.clusterid``). The clock alone is not enough when the
-date is wrong, or when an earlier restore has put a counter ahead of it.
+The servers raise their counters above these values, so that no id is used twice (``cloudverge_wire.clusterid``). They
+also derive a lower bound from the clock, but that is too low if the date is wrong, or if an earlier restore has put a
+counter ahead of the clock.
 """
 
 from collections.abc import Mapping
@@ -33,7 +34,10 @@ _NOTE: Final = """
 
 
 async def counters_in(connection: asyncpg.Connection) -> dict[str, int]:
-    """The highest value of each counter. A database that was restored and never started passes on what it was told."""
+    """The highest value of each counter in a database.
+
+    This includes the values that ``note_counters`` has stored there, in case no server has started on it since.
+    """
     rows = await connection.fetch(_COUNTERS)
     if await connection.fetchval(HAS_REPLACED_COUNTERS):
         rows += await connection.fetch("select name, value from public.replaced_counters")

@@ -35,7 +35,7 @@ def main(arguments: list[str]) -> None:
 
 
 async def _record(folder: Folder, trouble: str) -> None:
-    """A run that could not even begin, for example without its key, has left no trace for ``cv status``."""
+    """Record a failure for ``cv status``. A run that could not begin, for example without its key, has not done so."""
     async with opened(folder) as record:
         await record.found_damage(trouble)
 

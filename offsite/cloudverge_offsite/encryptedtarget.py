@@ -1,7 +1,8 @@
 """A target with its recovery key: everything is encrypted on the way in, and authenticated on the way out.
 
-age proves that a file is unchanged, but not who made it. So a head contains a hash of the secret key, and the head
-and its index name each object by the hash of its age header (docs/decisions/0022-offsite-backups.md).
+Files are encrypted with the tool age, which proves that a file is unchanged, but not who made it. So a head contains a
+hash of the secret key, and the head and its index name each object by the hash of its age header
+(docs/decisions/0022-offsite-backups.md).
 """
 
 import hmac
@@ -34,7 +35,7 @@ class Damaged(ChunkFault):
 
 
 class RecoveryKey:
-    """An age identity. Its public key is stored nowhere."""
+    """The recovery key, which is an age identity. Its public key is stored nowhere."""
 
     def __init__(self, text: str | None = None) -> None:
         """A new key, or the one in a text, whatever its case, blanks and line breaks. Raises Refused."""
@@ -54,14 +55,13 @@ class RecoveryKey:
         self.proof = sha256(self.text.encode()).hexdigest()
 
     def encrypt(self, data: bytes) -> bytes:
-        """An age file."""
+        """Encrypt bytes to an age file."""
         return bytes(pyrage.encrypt(data, [self._identity.to_public()]))
 
     def decrypt(self, encrypted: bytes) -> bytes | None:
-        """None: the file is damaged, or for another key."""
-        if not formats.name_of(
-            encrypted
-        ):  # the time that age takes grows with the square of a header's length
+        """The contents of an age file, or None if it is damaged or was encrypted for another key."""
+        # Refuse an overlong header first: the time that age takes grows with the square of the header's length.
+        if not formats.name_of(encrypted):
             return None
         try:
             return bytes(pyrage.decrypt(encrypted, [self._identity]))
@@ -70,13 +70,13 @@ class RecoveryKey:
 
 
 class EncryptedTarget:
-    """Methods that read raise ``Damaged``. Any thread may call them."""
+    """Reads and writes the encrypted files of a target. Reads can raise ``Damaged``. Any thread may use it."""
 
     def __init__(self, target: Target, key: RecoveryKey) -> None:
         self.target, self.location, self._key = target, target.location, key
 
     def check_key(self) -> None:
-        """Raise unless the target has backups or a writer, and the key opens one of them."""
+        """Raise unless the target has heads or a ``Writer`` record, and the key opens one of them."""
         is_used = False
         for path in self._records():
             if (encrypted := self.target.get(path)) is not None:
@@ -115,7 +115,7 @@ class EncryptedTarget:
         return data
 
     def damage(self, name: str, *, is_missing: bool = False) -> Damaged:
-        """The error about an object."""
+        """The error to raise or report for a damaged or missing object."""
         return Damaged(self.location, formats.path_of(name), is_missing=is_missing)
 
     def objects(self) -> Iterator[tuple[str, int]]:
@@ -125,7 +125,7 @@ class EncryptedTarget:
     # --- backups ---
 
     def names(self) -> list[str]:
-        """The names of all backups, by date. Only ``heads`` knows their true order."""
+        """The names of all backups, by date. A date can be wrong, so use ``heads`` for the true order."""
         return sorted(
             name for name, _ in self.target.list(formats.HEADS) if formats.HEAD_NAME.fullmatch(name)
         )
@@ -138,7 +138,7 @@ class EncryptedTarget:
         return head
 
     def heads(self) -> tuple[list[Head], dict[str, Damaged]]:
-        """All that can be read, the oldest first, and the faults of the others by name."""
+        """Returns the readable heads, the oldest first, and the errors of the unreadable ones by name."""
         heads, faults = [], {}
         for name in self.names():
             try:
@@ -148,7 +148,7 @@ class EncryptedTarget:
         return formats.in_order(heads), faults
 
     def put_head(self, head: Head) -> None:
-        """Make a backup exist, after all its objects are durable."""
+        """Make all objects durable, and then write the head, with which the backup exists."""
         self.target.flush()
         self._put_record(f"{formats.HEADS}/{head.name}", head)
 
@@ -166,7 +166,10 @@ class EncryptedTarget:
             raise self.damage(name) from None
 
     def unpack_metadata(self, head: Head, folder: Path) -> None:
-        """Write the files of its metadata backup into an empty folder. It gets none before all are verified."""
+        """Write the files of its metadata backup into an empty folder.
+
+        All parts are verified before any file is unpacked.
+        """
         archive = folder / "archive.tar"
         with archive.open("wb") as file:
             for part in head.metadata:
@@ -184,7 +187,7 @@ class EncryptedTarget:
     # --- the writer ---
 
     def writer(self) -> Writer:
-        """Who may change the target."""
+        """Read the record that says which cluster may change the target."""
         return msgspec.structs.replace(self._record(formats.WRITER, Writer), proof="")
 
     def put_writer(self, writer: Writer) -> None:
@@ -194,7 +197,7 @@ class EncryptedTarget:
         self.target.flush()
 
     def renew_writer(self, writer: Writer) -> None:
-        """Store a new mark of the same cluster."""
+        """Store the ``Writer`` record of the same cluster again, with a new database mark."""
         self._put_record(formats.WRITER, writer)
 
     def _record(self, path: str, kind: type[T]) -> T:

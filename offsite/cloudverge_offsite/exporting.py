@@ -35,7 +35,11 @@ class Selection(NamedTuple):
 
 
 class Exported(NamedTuple):
-    """``files``: with folders. ``faults``: those that are not as they were. ``left_out``: deleted spaces."""
+    """The result of an export.
+
+    ``files``: the number of files and folders. ``faults``: messages about those that could not be written exactly.
+    ``left_out``: the deleted spaces that were skipped.
+    """
 
     files: int
     size_bytes: int
@@ -65,7 +69,8 @@ def export(dump: Dump, source: Source, selection: Selection, to: Path, progress:
         for way in ways:
             namespace.want(way[-1][1])
         to.mkdir(parents=True, exist_ok=True)
-        with suppress(PermissionError):  # it has the files of all users, and their setuid programs
+        # Keep other users out: the folder gets the files of all users, including their setuid programs.
+        with suppress(PermissionError):
             to.chmod(0o700)
         staging = to / STAGING
         staging.mkdir(mode=0o700)
@@ -101,12 +106,15 @@ def _spaces(spaces: Sequence[Space], selection: Selection) -> list[Space]:
 
 
 def _seq(space: Space, selection: Selection) -> int:
-    """A snapshot is a state of the whole space. If several folders have one with this name, the newest counts."""
+    """The seq of the selected snapshot, or ``ID_MAX`` for the present state.
+
+    A snapshot is a state of the whole space. If several folders have a snapshot with this name, the newest is used.
+    """
     return max((seq for name, _, seq in space.snapshots if name == selection.snapshot), default=ID_MAX)
 
 
 def _way(namespace: Namespace, space: Space, path: bytes) -> list[tuple[bytes, Node]]:
-    """The names from the root to a path; none if it does not exist."""
+    """The names and inodes from the root of a space to a path. The list is empty if the path does not exist."""
     way: list[tuple[bytes, Node]] = []
     for name in (space.label.encode(), *(name for name in path.split(b"/") if name not in (b"", b"."))):
         node = namespace.child(way[-1][1], name) if way else namespace.node(space.id, ROOT_INODE)
@@ -119,7 +127,7 @@ def _way(namespace: Namespace, space: Space, path: bytes) -> list[tuple[bytes, N
 def _write_chunk(
     source: Source, staging: Path, used: tuple[int, int, list[tuple[int, Extent]]]
 ) -> tuple[int, set[tuple[int, int]]]:
-    """Returns the size of the extents, and the files that lack some."""
+    """Copy one chunk's bytes into the staged files. Returns the size of its extents, and the files that lack bytes."""
     chunk, space, extents = used
     spans = [(extent.chunk_offset, extent.chunk_offset + extent.length) for _, extent in extents]
     wanted, longest, found = merged(spans), max(end - start for start, end in spans), []
@@ -148,7 +156,7 @@ def _write(path: Path, offset: int, data: memoryview) -> None:
 
 
 def _finish(staging: Path, kept: set[str]) -> None:
-    """Remove the numbers of whole files, and flush the disk: the user may unplug it next."""
+    """Remove the staged files except the damaged ones in ``kept``, and flush the disk: the user may unplug it next."""
     with os.scandir(staging) as entries:
         for entry in entries:
             if entry.name not in kept:

@@ -1,8 +1,13 @@
 """Writes the contents of a backup to the disks of a stopped cluster, and then tells its restored database of them.
 
-Replicas that are there already are verified and kept, so an interrupted restore continues. One that lacks bytes gets
-them, and loses none that it has: a newer state of the database may need those. One with other contents under the
-same id moves to a folder of its own.
+The disks need not be empty: the restore may have been interrupted before, or only the database may be lost. Suppose
+that the backup needs a chunk of report.odt, and a disk has a replica with that id. There are three cases:
+
+- The replica has the needed bytes. It is verified and stays.
+- It lacks some of them. It is written again with these, and with all bytes that it had: a newer state of the database
+  may need those.
+- It has other contents, because the id was used again after a rollback. It moves to the folder ``replaced``, and the
+  backup's bytes take its place.
 
 If the contents do not fit on the disks, those that a bucket of the cluster still has are verified, and left there.
 """
@@ -41,8 +46,9 @@ from cloudverge_protocol.sidecar import Header
 from cloudverge_wire.clusterid import raised
 from cloudverge_wire.handover import OF_CHUNKSERVER, take_back
 
-OVERHEAD_BYTES: Final = 16 * 1024  # of a replica: its table, and partly used pages
-DESCRIPTORS: Final = 32  # of each disk
+# Disk space that a replica needs beyond its bytes: its table of checksums, and partly used pages.
+OVERHEAD_BYTES: Final = 16 * 1024
+DESCRIPTORS: Final = 32  # file descriptors that each disk may keep open
 
 _TABLES: Final = f"""
     create temp table own (position integer, server bigint) on commit drop;
@@ -50,7 +56,8 @@ _TABLES: Final = f"""
     create temp table held (chunk bigint primary key, bucket text, size_bytes bigint) on commit drop;
     select setval('meta.server_ids', {raised("last_value")}) from meta.server_ids;
 """  # noqa: S608  # our own text
-# A new data folder takes the number of the lost one with its name, but not its replicas.
+# A new data folder takes over the server id of a lost data folder with the same name. The rows of the lost folder's
+# replicas are deleted.
 _REPLACE: Final = """
     with lost as (
         update meta.servers set uuid = $1, draining = false where server = (
@@ -66,9 +73,10 @@ _SERVER: Final = """
         returning server
     ) insert into own select $1::integer, server from found
 """
-# Servers on other machines come back by themselves if they still exist. Until then nothing is sent to them, so a trial
-# restore cannot harm the real cluster. Their replicas may have been cleaned since the backup, so they count as bad
-# until repair has compared them. Where the backup lacks bytes, they are forgotten instead, and never deleted.
+# Servers on other machines are recorded as removed, and register again by themselves if they still exist. Until then
+# nothing is sent to them, so a trial restore cannot harm the real cluster. Their replicas may have been cleaned since
+# the backup, so they count as bad until repair has compared them. If the restore lacks bytes of a chunk, the rows of
+# such replicas are deleted instead, so that repair never deletes what may be the only copy of those bytes.
 _ROWS: Final = """
     create index on placed (chunk); analyze placed;
     with lost as (
@@ -118,10 +126,10 @@ class Store(NamedTuple):
 def choose(
     held: Mapping[int, int], devices: Sequence[str], free: dict[str, int], size: int, copies: int, turn: int
 ) -> list[int] | None:
-    """The stores for a chunk, on as many disks as possible. Takes its size from ``free``; None: there is no room.
+    """Choose the stores for a chunk, on as many disks as possible, or return None if free space is lacking.
 
-    ``held``: the stores that have some of it, with the room that they need. ``devices``: the disk of each store.
-    Stores on one disk take turns.
+    The chunk's size is subtracted from ``free``. ``held``: the stores that already have some of the chunk, with the
+    disk space that each still needs. ``devices``: the disk of each store. ``turn`` rotates among stores on one disk.
     """
     chosen = list(held)
     for store, needed in held.items():
@@ -138,10 +146,11 @@ def choose(
 
 
 class Filling:
-    """``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk.
+    """Fills the disks for one restore: call ``write``, then ``write_rows``.
 
-    ``replaced``: the folders with the replicas that had other contents. ``before_replacing`` is called before the first
-    one moves, because the old database must not be used afterwards.
+    ``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk. ``replaced``: the folders
+    with the replicas that had other contents. ``before_replacing`` is called before the first such replica moves,
+    because the old database needs that replica, and must not be used afterwards.
     """
 
     def __init__(
@@ -175,7 +184,10 @@ class Filling:
         self._stack.close()
 
     def write(self, progress: Progress) -> None:
-        """Write all copies if they fit, else one of each chunk. Raises NoRoom before it writes anything."""
+        """Write all copies if they fit, else one copy of each chunk.
+
+        If even that does not fit, raise NoRoom before anything is written.
+        """
         free = {
             room.disk: Capacity(0).free_bytes(room, 0) for room in (each.disk.room() for each in self._stores)
         }

@@ -41,12 +41,14 @@ def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKe
     if key_file is not None:
         key = read_key(key_file)
     else:
-        # Even without a key, this tells of a missing target before the user types one.
+        # If the cluster has no key, try a random one, so that a missing target is reported before the user has to type
+        # the key.
         own = stored_key(folder) or RecoveryKey()
         with suppress(Denied):
             EncryptedTarget(target, own).check_key()
             return own
-        EncryptedTarget(target, own).names()  # S3 may have denied the access
+        # If ``Denied`` came from S3 and not from the key, this raises it again.
+        EncryptedTarget(target, own).names()
         if not sys.stdin.isatty():
             raise Refused(Code.INVALID, f"{target.location} needs its recovery key: add --key-file FILE")
         key = RecoveryKey(typer.prompt("Recovery key", err=True))
@@ -64,7 +66,7 @@ def address_for(folder: Folder, target: str, endpoint: str, region: str, credent
 
 
 def encrypted_at(folder: Folder, address: Address, key_file: Path | None) -> EncryptedTarget:
-    """A target whose key is right."""
+    """Open a target, with a key that was checked against it."""
     target = open_target(address)
     return EncryptedTarget(target, key_for(folder, target, key_file))
 
@@ -73,9 +75,8 @@ def chosen_head(encrypted: EncryptedTarget, at: str) -> Head:
     """The backup that the user means. Unless it is named, it must be complete."""
     heads, faults = encrypted.heads()
     names = [head.name for head in heads]
-    names += [
-        name for name in faults if name == at or name > max(names[-1:], default="")
-    ]  # it may be the newest
+    # Include an unreadable backup if it was asked for or may be the newest, so that no older one is used silently.
+    names += [name for name in faults if name == at or name > max(names[-1:], default="")]
     if at and at not in names:
         until_s = parse_past(at, time.time())
         last = head_name(until_s + 86_399 if _DATE.fullmatch(at.strip()) else until_s)

@@ -1,4 +1,11 @@
-"""The records in a target, and their names. Pure. docs/backup-format.md is their specification."""
+"""The records in a target, and their names. Pure. docs/backup-format.md is their specification.
+
+- An *object* is an encrypted file in ``data/``. Several backups can share it.
+- A *piece* is an object with bytes of one chunk.
+- The *index* of a backup lists its pieces, and is itself stored in objects.
+- The *head* of a backup is a file in ``backups/``. It names the objects with the index and the metadata backup.
+- The *writer* is the cluster that may change the target. The file ``writer`` names it.
+"""
 
 import gzip
 import math
@@ -48,7 +55,7 @@ class Stored(msgspec.Struct, frozen=True):
 class Piece(Stored, frozen=True, omit_defaults=True):
     """An object with these ranges of a chunk, one after the other.
 
-    ``born_us`` and ``fingerprint``: those of the chunk (``identities``) whose bytes it was last known to have.
+    ``born_us`` and ``fingerprint`` identify the chunk whose bytes the object was last known to have (``identities``).
     """
 
     chunk: int
@@ -58,14 +65,17 @@ class Piece(Stored, frozen=True, omit_defaults=True):
 
 
 class Head(msgspec.Struct, frozen=True, omit_defaults=True):
-    """One backup. ``lacking_bytes``: contents that could not be read when it was made.
+    """The description of one backup.
 
-    ``number`` rises with each backup in a target; it is 0 in those of earlier releases. ``clock_s``, ``counted_s``: see
-    ``keeping``. ``wrong_backups``: by the name of an older backup, the objects that have other bytes than its files.
-    ``wrong_objects`` is never stored: it is what later heads say so about this one. ``disputed_backups`` and
-    ``disputed_objects``: the same for objects that differ from another copy, if nothing tells which one is right.
-    ``follows``: the backups without a number that existed before this one; None: all.
-    ``partial_files``: the space and the inode of up to ``PARTIAL_MAX`` files that a device had uploaded only in part.
+    - ``lacking_bytes``: the size of the contents that could not be read when it was made.
+    - ``number`` rises with each backup in a target. It is 0 in the backups of earlier releases.
+    - ``clock_s``, ``counted_s``: the cluster's clock and the counted time; see ``keeping``.
+    - ``wrong_backups``: for each older backup, by name, its objects that have the bytes of other files.
+    - ``wrong_objects``: this backup's own wrong objects. It is never stored, but filled in from later heads.
+    - ``disputed_backups``, ``disputed_objects``: like the two fields above, for objects that differ from another copy
+      when nothing tells which is right. See ``wrongbackups``.
+    - ``follows``: the backups without a number that existed before this one. None means all of them.
+    - ``partial_files``: the space and inode of up to ``PARTIAL_MAX`` files that a device had uploaded only in part.
     """
 
     format: int
@@ -96,14 +106,15 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_partial_list_cut(self) -> bool:
-        """Whether it may have further files in part, after those in ``partial_files``."""
+        """Whether ``partial_files`` has reached its limit, so that further files may be incomplete."""
         return len(self.partial_files) >= PARTIAL_MAX
 
 
 class Writer(msgspec.Struct, frozen=True):
-    """The cluster that may change a target. A restored copy of it has another history.
+    """The cluster that may change a target. A restored copy of that cluster has another database history.
 
-    ``mark``: a plain copy of the cluster, or its older state, has the same history, but does not know this.
+    ``mark``: a database mark. It exposes a plain copy of the cluster's folder, or a rollback: these have the same
+    ``history``, but their database lacks the mark.
     """
 
     cluster: str
@@ -117,12 +128,16 @@ class Writer(msgspec.Struct, frozen=True):
 
 
 def in_order(heads: Iterable[Head]) -> list[Head]:
-    """The oldest first, whatever their dates are, each with what the others have found wrong in it."""
+    """Sort heads in the order of their creation, even if their dates are wrong.
+
+    Each head also gets the wrong and disputed objects that the stored heads report for it.
+    """
     ordered = list(heads)
     numbered = [head for head in ordered if head.number]
 
     def place(head: Head) -> tuple[float, bool, str]:
-        # After an upgrade was rolled back, an earlier release goes on without numbers.
+        # A head without a number can be newer than numbered ones, if the operator went back to an earlier release. It
+        # is placed before the first numbered head that ``follows`` it.
         later = (each.number for each in numbered if each.follows is None or head.name in each.follows)
         return head.number or min(later, default=math.inf), bool(head.number), head.name
 
@@ -184,7 +199,8 @@ def cover(
 ) -> tuple[list[Piece], list[Range]]:
     """Pieces that contain the needed bytes of a chunk, and the bytes that none has.
 
-    A piece is dense if at least half of it is needed. Others are the last choice, so that pruning can delete them.
+    A piece is dense if at least half of it is needed. Other pieces are chosen last, and not at all with ``only_dense``,
+    so that pruning can delete them.
     """
     ranked = []
     for piece in pieces:

@@ -1,6 +1,8 @@
-"""Keeps the files that were handed over after a backup, and says how to hand them over again. Pure.
+"""Protects the files that were handed over after a backup, and says how to hand them over again. Pure.
 
-A restore gives nobody a right, and the backup may lack the receiver. So the files are the leaver's again.
+In a *handover*, an administrator deletes Ann's account and gives her files to Bob (``--transfer-to``). A restore does
+not repeat that, because it gives nobody a new right, and the backup may lack Bob's account. So the files are Ann's
+again. If the backup has her account as deleted, that deletion is undone, or it would soon remove the files.
 """
 
 from collections.abc import Iterator, Sequence
@@ -10,7 +12,7 @@ from cloudverge_offsite.revocations import ACCOUNTS, Step, Witness
 from cloudverge_offsite.rights import Rights, Row
 
 _KEEP_USER: Final = "update users set deleted_at = null, purge_from = null, deleted_name = null where id = $1"
-# Only the deletion has paused them: those of a disabled user work.
+# The user's invitations were only paused by the deletion. They would work again once the user is merely disabled.
 _END_INVITES: Final = (
     "update invites set revoked_at = now() where made_by = $1 and used_at is null and revoked_at is null"
 )
@@ -21,7 +23,7 @@ _KEEP_GRANTS: Final = (
 
 
 def handover_steps(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
-    """They must come before the revocations, which end only grants that have not ended."""
+    """The steps of this module. Apply them first, so that ``Revocations`` can end the grants that they revive."""
     users = restored.by_id("users")
     newest_first = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
     for space in restored.tables["auth.spaces"]:
@@ -44,7 +46,10 @@ def handover_steps(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[S
 
 
 def _keeping(user: Row, space: Row) -> Step:
-    """The backup has a deletion that was undone later. It would remove the files within days."""
+    """The step that cancels a user's deletion which is in the backup, and was undone later.
+
+    Left in place, that deletion would remove the files within days.
+    """
     return Step(
         f"kept the files of {user['name']}, whose deletion was undone since: the user is only disabled, "
         "and has no open invitations",

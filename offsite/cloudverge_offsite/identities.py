@@ -1,7 +1,8 @@
-"""What a dump knows about the contents of its chunks, so that no copy is taken for one of them by its id alone.
+"""What a dump knows about the contents of its chunks, so that no copy is trusted for its chunk id alone (I20).
 
-Earlier releases gave an id out again after a rollback. And a snapshot with the memory of a running writer continues
-its open chunk with other bytes.
+Two copies with one id can have different bytes. Earlier releases gave an id out again after a rollback of the database.
+And if a virtual machine is reset to a snapshot that includes its memory, a mount in it continues its open chunk with
+other bytes. So a chunk is identified by its *birth* (the time of its allocation) and its *fingerprint*.
 """
 
 import threading
@@ -30,10 +31,11 @@ _ONE: Final = """
 
 
 class Identity(NamedTuple):
-    """``born_us``: when the chunk was allocated, which tells two chunks with one id apart; 0: not known.
+    """What distinguishes a chunk from others with the same id.
 
-    ``fingerprint``: that of its digest, or without one the time of its seal; "" while the chunk can grow.
-    ``digest`` has no checksums if the dump has none.
+    ``born_us``: when the chunk was allocated; 0 if that is not known. ``fingerprint``: the fingerprint of its digest.
+    For a chunk without a digest it is the time of sealing, and "" while the chunk can grow. ``digest`` has no checksums
+    if the dump has none.
     """
 
     born_us: int
@@ -56,16 +58,16 @@ class Identity(NamedTuple):
 
 
 def has_no_digest(piece: Piece) -> bool:
-    """Whether it is from a sealed chunk whose copies were not known to agree."""
+    """Whether the piece was read from a sealed chunk without a digest, whose copies were not known to agree."""
     return piece.fingerprint.startswith(_SEALED_AT)
 
 
-# None: the dump does not have this chunk. Any thread may call it.
+# Looks up the identity of a chunk id, or None if the dump lacks that chunk. Any thread may call it.
 Identify = Callable[[int], Identity | None]
 
 
 class Identities:
-    """Those of all chunks in one dump. ``get`` is an ``Identify``."""
+    """The identities of all chunks in one dump. ``get`` is an ``Identify``."""
 
     def __init__(self, dump: Dump) -> None:
         self._database, self._lock = scratch_database(_SCHEMA), threading.Lock()
@@ -93,7 +95,7 @@ class Identities:
         )
 
     def close(self) -> None:
-        """Free its disk space."""
+        """Delete the temporary database."""
         self._database.close()
 
 

@@ -19,7 +19,9 @@ from cloudverge_protocol.errors import Code, Refused
 DEFAULT: Final = {"last": 3, "daily": 7, "weekly": 4, "monthly": 12, "yearly": 0}
 _PERIODS: Final = {"daily": "%F", "weekly": "%G-%V", "monthly": "%Y-%m", "yearly": "%Y"}
 DAY_S: Final = 24 * 3600.0
-OFF_AT_MOST_S: Final = 3 * DAY_S  # a longer time without the cluster's clock may be a leap
+# If the date has advanced by this much more than the cluster's clock, that counts as a leap of the date, and not as
+# time during which the cluster was off.
+OFF_AT_MOST_S: Final = 3 * DAY_S
 _RULE: Final = re.compile(rf"({'|'.join(DEFAULT)})\s*=\s*([0-9]{{1,5}})")
 
 
@@ -35,7 +37,7 @@ def changed(rules: Mapping[str, int], text: str) -> dict[str, int]:
 
 
 def in_words(rules: Mapping[str, int]) -> str:
-    """As ``changed`` takes them."""
+    """The rules as a text that ``changed`` can parse."""
     return ",".join(f"{name}={count}" for name, count in rules.items() if count) or "last=1"
 
 
@@ -66,9 +68,11 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
 
 
 def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
-    """For each file that the newest backup has only in part, the last one from before that upload.
+    """The names of the backups to keep because the newest backup has some files only in part.
 
-    A list that was cut says nothing of the files after its end. So nothing is deleted while the newest one is cut.
+    For each such file, that is the last backup from before its upload began. A list of partial files that has reached
+    its limit says nothing about further files. So a backup with such a list is kept, and all are kept if the newest has
+    one.
     """
     lacking = set(newest_first[0].partial_files if newest_first else ())
     for head in newest_first[1:]:
@@ -82,6 +86,6 @@ def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
 
 
 def _period_of(head: Head, rule: str, *, is_counted: bool) -> str:
-    """For ``last``, each backup counts, also two of one second."""
+    """The day, week, month or year of a backup. For the rule ``last``, each backup is a period of its own."""
     at_s = head.counted_s if is_counted and head.clock_s else head.taken_at_s
     return head.name if rule == "last" else time.strftime(_PERIODS[rule], time.localtime(at_s))

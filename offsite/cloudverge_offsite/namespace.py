@@ -48,9 +48,10 @@ _EXTENTS: Final = """
 
 
 class Space(NamedTuple):
-    """``label`` differs from that of all others, and can be the name of a folder.
+    """A space in a dump.
 
-    ``snapshots``: the name, the folder and the seq of each.
+    ``label``: a name that no other space has, and that is valid for a folder. ``snapshots``: the name, the folder and
+    the seq of each named snapshot.
     """
 
     id: int
@@ -101,7 +102,9 @@ def folder_names(names: Mapping[int, str], deleted: Collection[int]) -> dict[int
     plain = {name: space for space, name in present.items() if uses[name] == 1 and _is_usable(name)}
     labels = {space: name for name, space in plain.items()}
     numbered = [space for space in names if space not in labels]
-    while numbered:  # numbered names differ from each other, but one can be the own name of another space
+    # Names that end with an id differ from each other. But "Team (7)" can also be the real name of another space, which
+    # must then get its id appended, too.
+    while numbered:
         space = numbered.pop()
         end = f" ({space})"
         start = names[space].replace("/", "_").encode()[: NAME_MAX - len(end)]
@@ -112,15 +115,18 @@ def folder_names(names: Mapping[int, str], deleted: Collection[int]) -> dict[int
 
 
 def _is_usable(name: str) -> bool:
-    """The export has a folder of its own that begins with a dot, and a new disk has ``lost+found``."""
+    """Whether a space's name can be used for its folder in an export.
+
+    Names with a leading dot could collide with the export's ``.incomplete``, and a new disk has ``lost+found``.
+    """
     is_reserved = name.startswith(".") or name == "lost+found"
     return 0 < len(name.encode()) <= NAME_MAX and "/" not in name and not is_reserved
 
 
 class Namespace:
-    """The trees of some spaces, each at a seq; ``ID_MAX``: the present.
+    """The trees of some spaces, each at the seq in ``seqs``. ``ID_MAX`` stands for the present state.
 
-    ``uploads``: the marks of the files that were incomplete, by space and inode.
+    ``uploads``: the upload marks of the files that were incomplete, by space and inode.
     """
 
     def __init__(self, dump: Dump, seqs: Mapping[int, int]) -> None:
@@ -151,24 +157,24 @@ class Namespace:
                 database.execute(f"insert into {table} values (?{', ?' * len(fields)})", row)  # noqa: S608
 
     def close(self) -> None:
-        """Free its disk space."""
+        """Delete the temporary database."""
         self._database.close()
 
     def node(self, space: int, ino: int) -> Node | None:
-        """None: it does not exist."""
+        """An inode, or None if it does not exist."""
         row = self._database.execute(
             "select * from inodes where space = ? and ino = ?", (space, ino)
         ).fetchone()
         return Node(*row) if row else None
 
     def child(self, folder: Node, name: bytes) -> Node | None:
-        """What has this name in a folder."""
+        """The inode that has this name in a folder, or None."""
         query = "select ino from dentries where space = ? and parent = ? and name = ?"
         row = self._database.execute(query, (folder.space, folder.ino, name)).fetchone()
         return self.node(folder.space, row[0]) if row else None
 
     def children(self, folder: Node) -> Iterator[tuple[bytes, Node]]:
-        """All in a folder."""
+        """The names and inodes in a folder."""
         query = """
             select d.name, i.* from dentries d join inodes i on i.space = d.space and i.ino = d.ino
             where d.space = ? and d.parent = ?
@@ -177,16 +183,16 @@ class Namespace:
         return ((name, Node(*row)) for name, *row in rows)
 
     def xattrs(self, node: Node) -> list[tuple[bytes, bytes]]:
-        """The names and values of its extended attributes."""
+        """The names and values of an inode's extended attributes."""
         query = "select name, value from xattrs where space = ? and ino = ?"
         return self._database.execute(query, (node.space, node.ino)).fetchall()
 
     def want(self, node: Node) -> None:
-        """Add this and all below it to ``extents``."""
+        """Select an inode and everything below it for ``extents`` and ``wanted_bytes``."""
         self._database.execute(_WANT, (node.space, node.ino))
 
     def wanted_bytes(self) -> int:
-        """The size of all ``extents``."""
+        """The total size of the extents of the files that ``want`` has selected."""
         return int(
             self._database.execute(
                 "select total(length) from extents where (space, ino) in wanted"
@@ -194,7 +200,7 @@ class Namespace:
         )
 
     def extents(self) -> Iterator[tuple[int, int, list[tuple[int, Extent]]]]:
-        """Each chunk with its space, and the inodes and extents that use it, in the order of the chunk."""
+        """Yield each chunk that the selected files use, with its space, and its inodes and extents by chunk offset."""
         for (chunk, space), rows in groupby(self._database.execute(_EXTENTS), lambda row: row[:2]):
             yield (
                 chunk,
@@ -204,7 +210,7 @@ class Namespace:
 
 
 def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str]]:
-    """How many files use these bytes of chunks, and the first of them as ``SPACE:PATH``."""
+    """Returns how many files use these bytes of chunks, and up to ``NAMED_MAX`` of them as ``SPACE:PATH``."""
     is_present: dict[tuple[int, int], bool] = {}
     columns = dict.fromkeys(("meta.extents", "meta.past_extents"), ("space", "ino", "packed"))
     for table, (space, ino, packed) in dump.rows(columns):
@@ -221,7 +227,7 @@ def files_with(dump: Dump, lacking: Mapping[int, Ranges]) -> tuple[int, list[str
 
 
 def partial_files(dump: Dump) -> list[tuple[int, int]]:
-    """The space and the inode of the first files that a device had uploaded only in part."""
+    """The space and the inode of up to ``PARTIAL_MAX`` files that a device had uploaded only in part."""
     rows = dump.rows({"meta.inodes": ("space", "ino", "nlink", "upload")})
     return heapq.nsmallest(
         PARTIAL_MAX,
@@ -234,7 +240,10 @@ def partial_files(dump: Dump) -> list[tuple[int, int]]:
 
 
 def paths_of(dump: Dump, is_present: Mapping[tuple[int, int], bool]) -> list[str]:
-    """The first of these inodes as ``SPACE:PATH``. Those that are not present are named as earlier versions."""
+    """Up to ``NAMED_MAX`` of these inodes as ``SPACE:PATH``.
+
+    ``is_present`` is false for an inode that is only concerned in the history. Its path gets a note that says so.
+    """
     labels = {space.id: space.label for space in spaces_in(dump)}
     named = []
     with closing(scratch_database("create table names (space, ino, is_past, parent, name)")) as database:

@@ -29,7 +29,8 @@ _ALL: Final = """
 class Need(NamedTuple):
     """The used bytes of a chunk. ``epoch`` and ``length`` are those that it has once it is sealed.
 
-    ``ranges``: the pages around ``used``. After a partial restore, no server may have the rest of such a page.
+    ``ranges``: ``used``, widened to whole pages. Only ``used`` is required: after an incomplete restore, the rest of
+    such a page can be missing on all servers.
     """
 
     chunk: ChunkId
@@ -43,7 +44,7 @@ class Need(NamedTuple):
 
 
 class Needs:
-    """All of one dump, by chunk. It can be read several times."""
+    """The ``Need`` of each chunk that one dump refers to, in the order of their ids. It can be iterated repeatedly."""
 
     def __init__(self, dump: Dump) -> None:
         self._database = database = scratch_database(_SCHEMA)
@@ -55,7 +56,8 @@ class Needs:
                 database.executemany("insert into used values (?, ?, ?)", rows)
                 continue
             chunk, space, state, epoch, sealed, committed, copies = fields
-            if int(state) != ChunkState.DELETED:  # the rest of a deleted space may still refer to it
+            # Skip deleted chunks. The remaining extents of a deleted space may still refer to them.
+            if int(state) != ChunkState.DELETED:
                 length, is_open = (
                     int(committed if sealed == NULL else sealed),
                     int(state) != ChunkState.SEALED,
@@ -70,6 +72,6 @@ class Needs:
             yield Need._make((*chunk, whole_pages(used), self.identities.get(chunk[0]), used))
 
     def close(self) -> None:
-        """Free its disk space."""
+        """Delete the temporary databases."""
         self._database.close()
         self.identities.close()

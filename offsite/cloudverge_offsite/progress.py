@@ -13,7 +13,7 @@ _CLEAR_LINE: Final = "\r\033[K"
 
 
 class Progress:
-    """Any thread may call ``add``."""
+    """The progress display of one command. Any thread may call ``add``."""
 
     def __init__(self) -> None:
         self.done_bytes = self.total_bytes = 0
@@ -28,7 +28,7 @@ class Progress:
             self._show(step)
 
     def add(self, size_bytes: int) -> None:
-        """So much more is done."""
+        """Count these bytes as done, and update the display if that is due."""
         with self._lock:
             self.done_bytes += size_bytes
             now_s = time.monotonic()

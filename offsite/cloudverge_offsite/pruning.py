@@ -1,6 +1,16 @@
-"""Deletes expired backups, and then the objects that no other one needs.
+"""Deletes expired backups, and then the objects that no remaining backup needs.
 
-Heads go first, so a backup that is listed is always whole. Nothing is deleted unless all that stays can be read.
+A backup consists of a *head* and the *objects* that it names (see ``formats``). Backups share objects: if report.odt
+has not changed since Monday, Friday's backup names the object that Monday's run has sent. Deleting Monday's backup must
+leave that object. So pruning has three steps:
+
+1. Collect the objects that the remaining backups name. If a head, or the index of a remaining backup, cannot be read,
+stop: any object could belong to that backup. Also stop if backups would expire while the newest complete one has lost
+an object, because an older backup may have the only copy of those bytes.
+2. Delete the heads of the expired backups, and make that durable.
+3. Delete all objects that were not collected.
+
+Heads are deleted first, so a crash leaves only surplus objects, and never a listed backup that lacks some (I18).
 """
 
 from collections.abc import Callable, Iterator, Mapping, Sequence
@@ -14,11 +24,11 @@ from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Stored
 from cloudverge_protocol.errors import ChunkFault, Code
 
-AT_ONCE: Final = cap(50, tiny=2)  # deletions after one check of the writer
+AT_ONCE: Final = cap(50, tiny=2)  # objects that are deleted after each call of ``check_writer``
 
 
 class Pruning:
-    """``check_writer`` raises if this cluster may not change the target any more."""
+    """Prunes one target. ``check_writer`` raises if this cluster may not change the target any more."""
 
     def __init__(
         self, encrypted: EncryptedTarget, catalog: Catalog, check_writer: Callable[[], None]
@@ -26,7 +36,11 @@ class Pruning:
         self._encrypted, self._catalog, self._check_writer = encrypted, catalog, check_writer
 
     def run(self, rules: Mapping[str, int] | None, *, spare_contents: bool) -> list[Head]:
-        """Returns the deleted backups. Without rules, all stay. ``spare_contents``: for a run that will continue."""
+        """Prune, and return the deleted backups. Without ``rules``, no backup expires.
+
+        ``spare_contents`` keeps the file contents that an interrupted run has sent, so that the next run need not send
+        them again.
+        """
         encrypted = self._encrypted
         heads, faults = encrypted.heads()
         for name, fault in faults.items():
@@ -48,7 +62,11 @@ class Pruning:
         return expired
 
     def _objects_of(self, heads: Sequence[Head], *, must_be_whole: bool) -> Iterator[Stored]:
-        """``must_be_whole``: the newest complete backup, because older ones are given up for it."""
+        """The objects that these backups name.
+
+        With ``must_be_whole``, raise if the newest complete backup has a missing or damaged object, because older
+        backups are about to be deleted in its favour.
+        """
         newest = next((head for head in reversed(heads) if head.is_complete), None)
         if must_be_whole and newest is not None:
             for each in self._named([newest]):

@@ -1,6 +1,16 @@
-"""Ends again, in a restored database that no server uses yet, what was revoked after its backup, and says so.
+"""Repeats in a restored database the revocations that were made after its backup, and reports them.
 
-Where that cannot be known for sure, it lists who has access.
+A backup of Monday still has the laptop that Ann revoked on Tuesday. The laptop must not get access even for a moment,
+so this runs before any server uses the restored database:
+
+1. ``witnesses`` finds other copies of the database, such as the replaced one or a newer backup.
+2. ``handovers``, ``revocations`` and ``waysin`` compare them with the restored database, and return steps.
+3. All steps are applied in one transaction, and noted in the audit log.
+4. If no administrator is left after that, an invitation for a new one is written to a file.
+5. The steps, and a list of all who have access, are written to ``access-after-restore.txt``.
+
+Only the replaced database can know every revocation. If it is lost, or does not continue the backup, the list is also
+printed, so that the operator can check it.
 """
 
 import asyncio
@@ -27,7 +37,8 @@ from cloudverge_protocol.errors import Code, Unavailable
 REPORT: Final = "access-after-restore.txt"
 
 _IN_AUTH: Final = "set search_path to auth, public"
-# As in ``cloudverge_auth.audit``, whose code may need a newer schema than the backup has.
+# Appends a line to an audit log. This repeats the SQL of ``cloudverge_auth.audit``, because that module may need a
+# newer schema than the backup has.
 _LOG: Final = """
     with head as (
         insert into audit_heads as h (space_id, seq, at, hash)
@@ -89,14 +100,18 @@ _ACCESS: Final = {
 
 
 class Reapplying:
-    """``lines``: what to tell the operator after ``adjust``. ``is_wanted``: False only lists who has access."""
+    """The part of one restore that concerns rights.
+
+    ``lines``: what to tell the operator after ``adjust``. If ``is_wanted`` is false (``--old-rights``), nothing is
+    revoked, and it only lists who has access.
+    """
 
     def __init__(self, folder: Folder, encrypted: EncryptedTarget | None, *, is_wanted: bool) -> None:
         self._folder, self._encrypted, self._is_wanted = folder, encrypted, is_wanted
         self.lines: list[str] = []
 
     def adjust(self, backup: Path, dsn: str) -> None:
-        """Change the restored database, in one transaction."""
+        """Apply the revocations to the restored database at ``dsn`` in one transaction, and write the report."""
         restored, search = asyncio.run(_restored(dsn)), Search(self._folder, backup, self._encrypted)
         if not restored.tables["auth.audit_heads"]:
             return  # no right had ever been given
@@ -142,7 +157,10 @@ async def _note(dsn: str, counters: dict[str, int]) -> None:
 
 
 async def _apply(dsn: str, steps: list[Step]) -> bool:
-    """Returns whether the steps have ended the last way to administer the cluster. auth raises all epochs itself."""
+    """Apply the steps. Returns whether they have ended the last administrator or invitation for one.
+
+    The steps need not raise membership epochs, because auth raises all of them after a restore.
+    """
     async with connected(dsn) as connection, connection.transaction():
         await connection.execute(_IN_AUTH)
         had_way = await connection.fetchval(_WAYS_TO_ADMINISTER)

@@ -1,4 +1,4 @@
-"""What off-site backups keep in the cluster's database: their lock, their state, and their hold on contents."""
+"""What off-site backups keep in the cluster's database: their lock, their state, and their backup hold."""
 
 import asyncio
 from collections.abc import AsyncIterator, Collection
@@ -24,7 +24,7 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_protocol.messages import Place
 from cloudverge_wire.database import AWAY
 
-HOLD_S: Final = 3600.0  # after the last sign of life of a run
+HOLD_S: Final = 3600.0  # how long the backup hold lasts after a run has last renewed it
 ANSWER_WITHIN_S: Final = 60.0
 LOCK_WITHIN_S: Final = 3  # PostgreSQL may still have to end the connection of a killed run
 
@@ -53,9 +53,11 @@ _KEY: Final = """
 
 
 class State(NamedTuple):
-    """``is_paused``: the cluster was restored. ``was_cut``: the last run failed or was killed.
+    """The state of a cluster's off-site backups.
 
-    ``was_killed``: it could not even record its end, for example because the machine was switched off.
+    ``is_paused``: the cluster was restored, and has not taken the target over yet. ``was_cut``: the last run failed or
+    was killed. ``was_killed``: the last run could not even record its end, for example because the machine was switched
+    off.
     """
 
     is_paused: bool
@@ -68,12 +70,15 @@ class State(NamedTuple):
 
     @property
     def progress(self) -> str:
-        """Of a running backup."""
+        """The progress of a running backup, in words."""
         return f"{size_in_words(self.sent_bytes)} of {size_in_words(self.wanted_bytes)} are sent"
 
 
 class Record:
-    """One connection. The lock ends with it, so each call also proves that the lock is still held."""
+    """The queries of off-site backups, all on one connection to the database.
+
+    The lock ends with that connection, so each call that succeeds also proves that the lock is still held.
+    """
 
     def __init__(self, connection: asyncpg.Connection) -> None:
         self._connection, self._turn = connection, asyncio.Lock()
@@ -99,7 +104,7 @@ class Record:
             return await connection.fetch(statement, *arguments)
 
     async def lock(self) -> None:
-        """Be the only one that changes the target. Raises Refused(BUSY)."""
+        """Take the lock that allows one process at a time to change the target. Raises Refused(BUSY)."""
         for _ in range(LOCK_WITHIN_S * 10):
             if (await self._rows("select pg_try_advisory_lock(hashtext('cloudverge offsite'))"))[0][0]:
                 return
@@ -109,17 +114,17 @@ class Record:
         raise Refused(Code.BUSY, f"another backup is running{how_far}: wait until it has ended")
 
     async def writer(self) -> Writer:
-        """This cluster, as a target knows it."""
+        """The ids of this cluster and its database history, in the form that a target stores."""
         return Writer(*(await self._rows("select cluster, history from public.cluster"))[0])
 
     async def marked_writer(self) -> Writer:
-        """The same with a new mark, for the target."""
+        """The result of ``writer`` with a new database mark, to be stored in the target."""
         async with self._asking() as connection:
             mark = await witnesses.new_mark(connection, Witness.TARGET)
         return replace(await self.writer(), mark=mark)
 
     async def check_mark(self, mark: str) -> None:
-        """Raise Refused if this mark of the target, or another witness, shows a later state of the cluster."""
+        """Raise Refused if the target's database mark, or another witness, shows a later state of the cluster."""
         async with self._asking() as connection:
             await witnesses.examine_mark(connection, Witness.TARGET, mark)
             problem = await witnesses.rollback_problem(connection)
@@ -131,46 +136,52 @@ class Record:
         return float((await self._rows("select extract(epoch from now())"))[0][0])
 
     async def undecided_chunks(self) -> set[int]:
-        """Those whose copies have different contents, of which a read can get any."""
+        """The chunks whose copies differ, with no digest to tell which is right.
+
+        A read can return any of the copies.
+        """
         query = "select chunk from meta.differing_copies except select chunk from meta.digests"
         return {row[0] for row in await self._rows(query)}
 
     async def note_same_bucket(self, is_same: bool) -> None:
-        """Whether the target is in a bucket that has contents, too."""
+        """Record whether the target is in a bucket that also stores the cluster's chunks."""
         await self._rows(NOTE_SAME_BUCKET, is_same)
 
     async def state(self) -> State | None:
-        """None: no target is set."""
+        """The state of the off-site backups, or None if no target is set."""
         return next((State(*row) for row in await self._rows(_STATE)), None)
 
     async def set_target(self, location: str, is_same_disk: bool, complete_at_s: float | None) -> None:
-        """Backups go to this target from now on."""
+        """Record the target to which backups go."""
         await self._rows(_SET, readable(location), (await self.writer()).history, is_same_disk, complete_at_s)
 
     async def unset(self) -> None:
-        """There is no target any more."""
+        """Record that the cluster has no target."""
         await self._rows("delete from meta.offsite")
 
     async def running(self, hold: str, sent_bytes: int, wanted_bytes: int) -> None:
-        """A sign of life. Cleaning goes on sparing what the metadata backup ``hold`` needs."""
+        """Record that the run is alive and how far it is, and renew the backup hold of the metadata backup ``hold``."""
         await self._rows(_RUNNING, hold, HOLD_S, sent_bytes, wanted_bytes)
 
     async def completed(self, taken_at_s: float, is_same_disk: bool) -> None:
-        """The target has a complete backup of this time."""
+        """Record that the target has a complete backup of this time."""
         await self._rows(_COMPLETED, taken_at_s, is_same_disk)
 
     async def restored(self, taken_at_s: float) -> None:
-        """This database comes from a complete backup, whose dump was made before its end."""
+        """Record in a restored database that its backup was completed.
+
+        The dump cannot show that, because it was made while the run was still going on.
+        """
         await self._rows(
             "update meta.offsite set complete_at = to_timestamp($1), running_at = null", taken_at_s
         )
 
     async def found_damage(self, trouble: str) -> None:
-        """Backups count as failing until the next good run."""
+        """Record a problem. Backups count as failing until the next good run."""
         await self._rows("update meta.offsite set trouble = $1", readable(trouble))
 
     async def ended(self, hold: str, trouble: str) -> None:
-        """The run is over."""
+        """Record the end of a run, and release its backup hold. ``trouble`` is empty after a success."""
         await self._rows(_ENDED, hold, readable(trouble))
 
     async def signing_key(self) -> SigningKey:
@@ -186,7 +197,7 @@ class Record:
 
 @asynccontextmanager
 async def opened(folder: Folder, *, locked: bool = True) -> AsyncIterator[Record]:
-    """The record of a running cluster."""
+    """Connect to the database of a running cluster. With ``locked``, also take the lock for its target."""
     async with connected(read_dsn(folder, "owner")) as connection:
         record = Record(connection)
         if locked:

@@ -152,7 +152,7 @@ def restore_backup(
 
 
 def _report_dispute(head: Head) -> None:
-    """The backup's own bytes were written, but that is no success yet."""
+    """Raise if the backup has disputed objects. Their bytes were written, but they may be the wrong ones."""
     if head.disputed_objects:
         raise ChunkFault(Code.DAMAGED, dispute_in_words(head))
 
@@ -182,7 +182,7 @@ def _replace(
     yes: bool,
     old_rights: bool,
 ) -> Path | None:
-    """``replace_cluster``, with the revocations since the backup."""
+    """Call ``replace_cluster``, and repeat the revocations that were made after the backup."""
     rights = Reapplying(cluster, encrypted, is_wanted=not old_rights)
     restore = partial(restore, adjust=partial(rights.adjust, backup))
     old = commands.replace_cluster(cluster, backup, listen, yes, restore)
@@ -192,7 +192,10 @@ def _replace(
 
 
 def _say_former_disks(cluster: Folder, former: Sequence[str], given: Sequence[Path]) -> None:
-    """They are never taken unasked: after a trial restore, the real cluster still uses them."""
+    """Name the disks that the cluster had and that this restore does not use.
+
+    A restore never takes them unasked, because during a trial restore the real cluster still uses them.
+    """
     known = {expanded(path).resolve() for path in (*given, *cluster.root.glob("chunkserver-*"))}
     for home in map(Path, former):
         if not known & {home, home.parent}:
@@ -249,7 +252,10 @@ def export(
 def _own_storage(
     backup: Path, cluster: str, chunks: Sequence[Path], buckets: Sequence[Path], identify: Identify
 ) -> Source:
-    """The disks, then the buckets that the backup, a cluster's folder among the disks, or the user names."""
+    """A source that reads from storage disks first, and then from buckets.
+
+    The files that describe the buckets come from the backup, from cluster folders among ``chunks``, and from the user.
+    """
     disks = [expanded(each) for each in chunks]
     files = [*bucket_files(backup, *disks), *(expanded(each) for each in buckets)]
     return Sources([DiskContents(disks, cluster, identify), BucketContents(files, cluster, identify)])
@@ -263,7 +269,8 @@ def _report(
     told = f"{items_in_words(done.files)} ({size_in_words(done.size_bytes)}) "
     told += f"{'is' if done.files == 1 else 'are'} in {to}"
     if done.faults:
-        may_lack_disks = from_disks and (to / exporting.STAGING).exists()  # it has the files that lack bytes
+        # The staging folder remains only if some files lack bytes.
+        may_lack_disks = from_disks and (to / exporting.STAGING).exists()
         advice = ". Other storage disks may have the rest: name all with --chunks" if may_lack_disks else ""
         faults = count_in_words(len(done.faults), "fault")
         raise Refused(Code.INVALID, f"the export is incomplete, with {faults}: {told}{advice}")
@@ -271,7 +278,10 @@ def _report(
 
 
 def _is_offsite(saved: str) -> bool:
-    """An empty or missing folder counts, because the message about it names the likely cause."""
+    """Whether ``saved`` names an off-site target, and not a metadata backup.
+
+    An empty or missing folder counts as a target, because that error message names the likely cause: an unplugged disk.
+    """
     path = expanded(saved)
     if inside := next(path.glob(f"*/{formats.WRITER}"), None):
         raise Refused(Code.INVALID, f"{saved} is no backup: name the one in it, {inside.parent}")

@@ -1,8 +1,8 @@
 """Returns a stopped cluster, or an empty folder, to an off-site backup.
 
 The contents come first, and the database last. So until the last step, an existing cluster can start as it was, and a
-new one refuses to start: no client ever sees a name without its contents. An existing one refuses, too, once a replica
-with other contents has made way.
+new one refuses to start: no client ever sees a name without its contents. An existing cluster also refuses to start
+once ``filling`` has moved away a replica that its old database needs.
 """
 
 import asyncio
@@ -30,10 +30,11 @@ from cloudverge_protocol.ranges import Range
 
 
 class Restore:
-    """``again``: the arguments with which the user continues it. ``source``: None restores no contents.
+    """One restore of an off-site backup.
 
-    ``complete_at_s``: the time of the backup, if it is complete.
-    ``lacking``: the bytes that could not be restored, by chunk. ``replaced``: see ``Filling``.
+    ``source``: where the contents come from; None restores only the metadata. ``again``: the arguments of ``cv
+    restore-backup`` that continue this restore after an interruption. ``complete_at_s``: the time of the backup, if it
+    is complete. ``lacking``: the bytes that could not be restored, by chunk. ``replaced``: see ``Filling``.
     """
 
     def __init__(
@@ -47,7 +48,10 @@ class Restore:
     def run(
         self, folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
     ) -> Path | None:
-        """Like ``restore_database``, for the metadata backup that was unpacked from the target."""
+        """Write the contents, then call ``restore_database`` and return its result.
+
+        ``backup`` is the metadata backup that was unpacked from the target.
+        """
         note_unfinished = partial(write_atomically, folder.unfinished_restore, os.fsencode(self._again))
         if not folder.settings_file.exists() or folder.unfinished_restore.exists():
             note_unfinished()

@@ -1,11 +1,25 @@
-"""Decides what a restored database must end again, from *witnesses*: other states of the same cluster. Pure.
+"""Decides which rights must be revoked again after a restore. Pure: ``reapplying`` executes the steps.
 
-A row is known by its id and the time of its creation, because a database that was rolled back uses ids again. What has
-ended for ever in any witness has ended. Other rights come and go, and a witness can lack one just because it stems from
-an older backup. So it counts for those only if its log continues that of the backup, or has a later line about that
-right. The newest such witness decides.
+A backup has the rights of its time. Suppose that it was made on Monday. On Tuesday, Ann revokes her stolen laptop and
+removes Bob from the space "Team". On Wednesday, the operator restores the backup. Without this module, the thief and
+Bob would have access again.
 
-No step deletes a file or a space: a deleted user is only disabled.
+So the restored database is compared with other copies of the cluster's database: the one that the restore replaces, or
+newer backups. In this package, such a copy is called a *witness* (not the glossary's witness of a rollback). Rights are
+of two kinds:
+
+- Some revocations cannot be undone: those of a device, a sign-in, a grant and an invitation. They are applied if any
+  witness shows them. This revokes Ann's laptop.
+- Other rights can be taken and given again, such as a membership. A witness may lack Bob's membership merely because it
+  was itself restored from a backup from before he joined. So a witness *counts* for such a right only if its audit log
+  contains the backup's whole log, or has a later line about that right. The newest witness that counts decides. This
+  removes Bob.
+
+Each space has its own audit log, and the accounts have one. Rows are matched by their id and their time of creation,
+because a database that was rolled back uses ids again. A *family* is one sign-in of a device. A *handover* gives the
+personal space of a deleted user, the *leaver*, to another user as a team space (see ``handovers``).
+
+No step deletes a file or a space: a user who was deleted after the backup is only disabled.
 """
 
 from collections.abc import Iterator, Sequence
@@ -13,7 +27,7 @@ from typing import Final, NamedTuple
 
 from cloudverge_offsite.rights import Rights, Row, moment
 
-ACCOUNTS: Final = "0"  # the log of the accounts
+ACCOUNTS: Final = "0"  # the space id under which the audit log of the accounts is stored
 NOUNS: Final = {"user": "grant", "token": "token", "link": "link"}
 _RANKS: Final = {"": 0, "reader": 1, "editor": 2, "owner": 3}
 
@@ -41,7 +55,11 @@ Statement = tuple[object, ...]  # SQL, then its arguments
 
 
 class Step(NamedTuple):
-    """``line``: the space, action and detail for the log, by which a later restore learns of this step."""
+    """One change to the restored database, or only a message if it has no statements.
+
+    ``words``: what the operator is told. ``line``: the space, action and detail for the audit log, from which a later
+    restore learns of this step.
+    """
 
     words: str
     statements: Sequence[Statement] = ()
@@ -49,7 +67,11 @@ class Step(NamedTuple):
 
 
 class Witness:
-    """Another state of the cluster, as seen from the restored one."""
+    """The rights in another copy of the database, prepared for comparison with the restored database.
+
+    ``knows_all``: this copy has the backup's database history and all of its audit logs, so it is a direct continuation
+    of the backup.
+    """
 
     def __init__(self, rights: Rights, restored: Rights) -> None:
         self.rights = rights
@@ -58,19 +80,24 @@ class Witness:
             for name in ("users", "devices", "families", "spaces", "grants", "invites")
         }
         self.members = {(row["space_id"], row["user_id"]): row for row in rights.tables["auth.members"]}
-        self.leavers = {  # the users whose files were handed over since
+        # The users whose personal space was handed over after the backup.
+        self.leavers = {
             row["owner_id"]
             for row in restored.tables["auth.spaces"]
             if row["kind"] == "personal" and self.rows["spaces"].get(row["id"], row)["kind"] == "team"
         }
-        self.inherited: dict[tuple[str, str], list[int]] = {}  # by space and giver
+        # The ids of the grants that a handover has kept alive, by space and by the user who gave them.
+        self.inherited: dict[tuple[str, str], list[int]] = {}
         for row in restored.tables["auth.grants"]:
             key, later = (row["space_id"], row["given_by"]), self.rows["grants"].get(row["id"])
             may_give = key in self.members and self.members[key]["role"] != "reader"
-            # Only a handover lets a grant outlast its giver's role. ``given_by`` would not show that after a restore.
+            # A grant normally ends when its giver loses the right to write. If it is still alive, a handover has passed
+            # it on. A change of ``given_by`` is no reliable sign of that, because a restore resets that column.
             if later and not later["ended_at"] and not may_give:
                 self.inherited.setdefault(key, []).append(int(row["id"]))
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
+        # ``_lacked``: the logs whose last line in the backup this witness lacks. ``_told``: the space, kind and subject
+        # of each line that is newer than the backup.
         self._lacked, self._told = set(heads), set[tuple[str, str, str]]()
         for line in rights.tables["auth.audit"]:
             head = heads.get(space := line["space_id"])
@@ -82,16 +109,19 @@ class Witness:
         self.knows_all = not self._lacked and rights.identity == restored.identity
 
     def continues(self, space: str) -> bool:
-        """Whether it has all of the backup's log of a space."""
+        """Whether this witness has all lines that the backup has in the audit log of a space."""
         return space not in self._lacked
 
     def tells_of(self, space: str, kind: str, subject: str) -> bool:
-        """Whether it has a later line such as ``member.remove`` about a name."""
+        """Whether the audit log has a line of this kind about ``subject`` that is newer than the backup.
+
+        For example, the kind "member" and the subject "bob" match a line ``member.remove`` about Bob.
+        """
         return (space, kind, subject) in self._told
 
 
 def _without_strangers(rows: dict[str, Row], restored: dict[str, Row]) -> dict[str, Row]:
-    """Leave out the rows that only share their id with one of the restored database."""
+    """Leave out each row that has the id of a restored row but another time of creation: its id was used again."""
     return {
         number: row
         for number, row in rows.items()
@@ -100,7 +130,7 @@ def _without_strangers(rows: dict[str, Row], restored: dict[str, Row]) -> dict[s
 
 
 class Revocations:
-    """Iterating gives the steps."""
+    """The revocations that the witnesses show and the restored database lacks. Iterate over it to get the steps."""
 
     def __init__(self, restored: Rights, witnesses: Sequence[Witness]) -> None:
         self._restored = restored
@@ -123,10 +153,11 @@ class Revocations:
         yield from self._of_directory()
 
     def _states(self, table: str, row: Row) -> list[Row]:
+        """The versions of a restored row in all witnesses that have it, the newest first."""
         return [each.rows[table][row["id"]] for each in self._witnesses if row["id"] in each.rows[table]]
 
     def _latest(self, table: str, row: Row, space: str, kind: str, subject: str) -> Row:
-        """The row in the newest witness that counts for it, or else the row itself."""
+        """The version of a restored row in the newest witness that counts for it; without one, the restored row."""
         for each in self._witnesses:
             if row["id"] in each.rows[table] and (
                 each.continues(space) or each.tells_of(space, kind, subject)
@@ -138,9 +169,13 @@ class Revocations:
         return self._latest("users", user, ACCOUNTS, kind, user["name"])
 
     def _is_deleted_team(self, space: Row) -> bool:
-        """Whether it was deleted since, as a team. A handover may have made it one."""
+        """Whether the space was deleted as a team space after the backup, and exists again through the restore.
+
+        A personal space of the backup can have become a team space by a handover.
+        """
         later = self._latest("spaces", space, space["id"], "space", space["name"].partition(" ")[0])
-        is_back = not space["deleted_at"] or space["kind"] == "personal"  # ``handovers`` keeps the latter
+        # A personal space is back even if the backup has it as deleted, because ``handovers`` undoes that deletion.
+        is_back = not space["deleted_at"] or space["kind"] == "personal"
         return bool(later["kind"] == "team" and later["deleted_at"] and is_back)
 
     def _of_user(self, user: Row) -> Iterator[Step]:
@@ -150,7 +185,7 @@ class Revocations:
             why = ""
             if not later["disabled_at"]:
                 why = ", who would have the files again. After the handover, restore and enable this user"
-            elif later["deleted_at"] and not is_leaver:  # for a leaver, ``handovers`` names the command
+            elif later["deleted_at"] and not is_leaver:  # ``handovers`` advises on leavers
                 why = f", who was deleted since. The files stay until cv admin user delete {name}"
             yield Step(
                 f"disabled the user {name}{why}",
@@ -193,7 +228,7 @@ class Revocations:
                 yield Step(f"ended {len(ends)} of the sign-ins of {which}", ends)
 
     def _is_revoked(self, device: Row) -> bool:
-        """auth may also have deleted its row since."""
+        """Whether a witness shows the device as revoked, or shows that auth has deleted its row after the backup."""
         is_gone = any(each.knows_all and device["id"] not in each.rows["devices"] for each in self._witnesses)
         return is_gone or any(each["revoked_at"] for each in self._states("devices", device))
 
@@ -203,7 +238,8 @@ class Revocations:
         noun, space, number = NOUNS.get(grant["kind"], "grant"), self._spaces[grant["space_id"]], grant["id"]
         which = f"{noun} {number} for {space['name']}:{grant['path']}"
         states = self._states("grants", grant)
-        # The end of a space can be undone, and ends its grants only so long.
+        # Ignore grants that ended only because their space was deleted: restoring the space revives them. But end the
+        # grants in or for a deleted team space, which this restore brings back.
         if any(each["ended_at"] and each["end_reason"] != "space" for each in states) or any(
             self._is_deleted_team(each) for each in (space, self._spaces.get(grant["to_team"], space))
         ):
@@ -224,7 +260,9 @@ class Revocations:
         roles = {user: self._later_role(space, row) for user, row in members.items()}
         payer = space["owner_id"]
         if space["kind"] == "personal":
-            roles.pop(payer, None)  # also after a handover: no user can have two personal spaces
+            # A personal space stays with its user, even if it was handed over: the receiver cannot have a second
+            # personal space.
+            roles.pop(payer, None)
         if roles.get(payer, "owner") != "owner":
             heir = self._heir(
                 space,
@@ -251,11 +289,15 @@ class Revocations:
                 yield _lowering(space, self._users[user], members[user]["role"], role, spared)
 
     def _later_role(self, space: Row, member: Row) -> str:
-        """Never a higher one. "": none."""
+        """The member's role after the backup if it is lower than the restored role, else the restored role.
+
+        The result is empty if the member was removed.
+        """
         key, name = (space["id"], member["user_id"]), self._users[member["user_id"]]["name"]
         for each in self._witnesses:
             later = each.rows["spaces"].get(space["id"])
-            # A purge deletes all members, and says nothing about any of them.
+            # When a deleted space is removed for good (``purged_at``), all its members are deleted. That does not show
+            # that any of them had lost the role.
             if later and (
                 (each.continues(key[0]) and not later["purged_at"]) or each.tells_of(key[0], "member", name)
             ):
@@ -264,7 +306,11 @@ class Revocations:
         return member["role"]
 
     def _heir(self, space: Row, owners: list[str]) -> str:
-        """An owner who stays, or else a later one whom the backup has as a user. "": there is none."""
+        """The id of the user who replaces ``spaces.owner_id``, or "" if there is no candidate.
+
+        Candidates are the ``owners`` who keep their role, then the users of the backup who became owners later. Users
+        who are not disabled come first.
+        """
         for each in self._witnesses:
             if each.continues(space["id"]) and space["id"] in each.rows["spaces"]:
                 owners += [
@@ -307,7 +353,7 @@ class Revocations:
 
 
 def narrowed(grant: Row, later: Row) -> dict[str, Statement]:
-    """The limits that a grant has got since, by their words."""
+    """The statements for the limits that a grant has got after the backup, by their descriptions for the operator."""
     number, limits = int(grant["id"]), dict[str, Statement]()
     if grant["rw"] == "t" and later["rw"] == "f":
         limits["read only"] = ("update grants set rw = false where id = $1", number)
@@ -327,7 +373,11 @@ def narrowed(grant: Row, later: Row) -> dict[str, Statement]:
 
 
 def _lowering(space: Row, user: Row, before: str, role: str, spared: list[int]) -> Step:
-    """The ``spared`` grants only pause, until they are handed over again."""
+    """The step that lowers a member's role, or removes the member if ``role`` is empty.
+
+    A member who loses the right to write also loses the grants that they gave, except the ``spared`` ones, which a
+    handover had passed on. Those are only paused until the operator repeats the handover.
+    """
     numbers, name = (int(space["id"]), int(user["id"])), user["name"]
     given: list[Statement] = [] if role == "editor" else [(_END_GIVEN, *numbers, spared)]
     if not role:

@@ -1,5 +1,6 @@
-"""What a database or a dump says about rights, as text. It works with each version of auth's schema: a column that is
-missing or null is "", and so are all rows of a missing table.
+"""Reads the tables about rights from a database or a dump, with all values as text.
+
+It works with each version of auth's schema: a missing or null column is read as "", and a missing table as empty.
 """
 
 from dataclasses import dataclass
@@ -46,7 +47,10 @@ _PRESENT: Final = (
 
 @dataclass(frozen=True)
 class Rights:
-    """``source``: where they are from, for people. ``missing``: the tables that a database does not have yet."""
+    """The tables about rights in one copy of the database.
+
+    ``source``: the name of that copy in messages. ``missing``: the tables that its schema does not have yet.
+    """
 
     source: str
     tables: dict[str, list[Row]]
@@ -58,12 +62,12 @@ class Rights:
 
     @property
     def identity(self) -> Row:
-        """The cluster and the history."""
+        """The ids of the cluster and of the database history."""
         return next(iter(self.tables["public.cluster"]), {"cluster": "", "history": ""})
 
     @property
     def changed_at(self) -> datetime:
-        """The time of the newest line in the logs."""
+        """The time of the newest line in the audit logs."""
         times = (moment(row["at"]) for row in self.tables["auth.audit_heads"])
         return max(times, default=datetime.fromtimestamp(0, UTC))
 
@@ -74,12 +78,12 @@ def moment(text: str) -> datetime:
 
 
 async def rights_in(connection: asyncpg.Connection, source: str) -> Rights:
-    """Those of a database."""
+    """Read the rights in a running database."""
     tables, missing = {}, set()
     await connection.execute("set datestyle to iso")
     for table, columns in _COLUMNS.items():
         present = {row[0] for row in await connection.fetch(_PRESENT, table)}
-        # format gives the same text as a dump.
+        # SQL's format() gives each value the same text that it has in a dump.
         fields = ", ".join(f"format('%s', \"{name}\")" if name in present else "''" for name in columns)
         rows = await connection.fetch(f"select {fields} from {table}") if present else []  # noqa: S608  our own text
         tables[table] = [dict(zip(columns, row, strict=True)) for row in rows]
@@ -88,7 +92,7 @@ async def rights_in(connection: asyncpg.Connection, source: str) -> Rights:
 
 
 def rights_of(dump: Dump, source: str) -> Rights:
-    """Those of a backup. Raises ProtocolFault if it is damaged."""
+    """Read the rights in the dump of a backup. Raises ProtocolFault if the dump is damaged."""
     tables: dict[str, list[Row]] = {table: [] for table in _COLUMNS}
     for table, fields in dump.rows(_COLUMNS):
         texts = ("" if field == NULL else text_in(field) for field in fields)

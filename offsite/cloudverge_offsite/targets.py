@@ -26,9 +26,10 @@ if TYPE_CHECKING:
     from obstore.store import S3Config
 
 S3: Final = "s3://"
-REQUEST_WITHIN: Final = timedelta(minutes=10)  # three objects share a line of 0.5 Mbit/s
+REQUEST_WITHIN: Final = timedelta(minutes=10)  # enough for three objects at once at 0.5 Mbit/s
 RETRY_WITHIN: Final = timedelta(minutes=2)
-RETRIES: Final = 6  # by the library, within seconds, so that a wrong address fails soon
+# The S3 library makes these retries within seconds, so that a wrong address fails soon.
+RETRIES: Final = 6
 THROTTLED_PAUSE_S: Final = 2.0
 _OF_NEW_DISKS: Final = {"lost+found", "System Volume Information", "$RECYCLE.BIN"}
 
@@ -49,7 +50,7 @@ class Address(msgspec.Struct, frozen=True):
 
 
 class Target(Protocol):
-    """Any thread may call these methods. They raise CloudVergeError, with a message for the user."""
+    """A place that stores files by path. Any thread may use it. Errors are CloudVergeError, worded for the user."""
 
     location: str
 
@@ -57,7 +58,10 @@ class Target(Protocol):
         """The last part of the path and the size of each file below a folder, in any order."""
 
     def get(self, path: str) -> bytes | None:
-        """A file; None if it does not exist. One that no reader could accept, or read, is empty."""
+        """The contents of a file, or None if it does not exist.
+
+        A file that is too large or has a bad sector is returned as empty, so that it counts as damaged.
+        """
 
     def put(self, path: str, data: bytes) -> None:
         """Store a file. Readers see all of it or nothing."""
@@ -73,12 +77,12 @@ class Target(Protocol):
 
 
 def open_target(address: Address) -> Target:
-    """This contacts nothing yet."""
+    """The target at an address. This does not access the disk or the network yet."""
     return Bucket(address) if address.location.startswith(S3) else Directory(Path(address.location))
 
 
 class Directory:
-    """It never creates its own folder: that may be the mountpoint of a disk that is unplugged."""
+    """A target in a folder. It never creates that folder, which may be on a disk that is unplugged."""
 
     def __init__(self, root: Path) -> None:
         self.location, self._root = str(root), root
@@ -100,7 +104,7 @@ class Directory:
     def list(self, folder: str) -> Iterator[tuple[str, int]]:
         with self._errors():
             folders = [self._root / folder] if (self._root / folder).is_dir() else []
-            for each in folders:  # the list grows
+            for each in folders:  # subfolders are appended during the loop
                 for entry in list(os.scandir(each)):
                     if entry.is_dir(follow_symlinks=False):
                         folders.append(Path(entry.path))
@@ -121,7 +125,7 @@ class Directory:
                 return b""
 
     def put(self, path: str, data: bytes) -> None:
-        # After a crash, pruning takes this for an object that no backup needs.
+        # The scratch file is named like an object. If a crash leaves it behind, pruning deletes it as unneeded.
         final, scratch = self._root / path, self._root / path_of(secrets.token_hex(32))
         with self._errors():
             for folder in (scratch.parent.parent, scratch.parent, final.parent):
@@ -133,7 +137,7 @@ class Directory:
                     file.write(data)
                     file.flush()
                     os.fsync(file.fileno())
-                    # So that a later check reads the disk.
+                    # Drop the cached pages, so that a later check really reads the disk.
                     os.posix_fadvise(file.fileno(), 0, 0, os.POSIX_FADV_DONTNEED)
                 scratch.rename(final)
             finally:
@@ -156,7 +160,7 @@ class Directory:
 
 
 class Bucket:
-    """Each file is one PUT without a condition, which every implementation of S3 has."""
+    """A target in S3. Each file is written with one unconditional PUT, which every implementation of S3 supports."""
 
     def __init__(self, address: Address) -> None:
         self.location = address.location
@@ -170,7 +174,7 @@ class Bucket:
         assert address.key_id
         assert address.secret
         for name in [name for name in os.environ if name.startswith("AWS_")]:
-            del os.environ[name]  # they could choose another endpoint
+            del os.environ[name]  # these variables could make the library use another endpoint
 
         def open_store(config: "S3Config") -> S3Store:
             return S3Store(
@@ -247,7 +251,7 @@ class Bucket:
             self._ask(lambda store: store.delete(path))
 
     def flush(self) -> None:
-        """The answer to a PUT is the store's promise."""
+        """Nothing is to be done: S3 has made a file durable when it answers the PUT."""
 
     def is_empty(self) -> bool:
         with self._errors():

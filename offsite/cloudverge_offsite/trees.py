@@ -27,7 +27,11 @@ def staged(staging: Path, space: int, ino: int) -> Path:
 
 
 class TreeWriter:
-    """``damaged``: the files that lack bytes, as space and inode. ``faults``: what is not as it was, for the user."""
+    """Writes the trees of one export.
+
+    ``damaged``: the files that lack bytes, as space and inode. ``faults``: messages for the user about everything that
+    could not be written exactly.
+    """
 
     def __init__(self, namespace: Namespace, staging: Path, damaged: Collection[tuple[int, int]]) -> None:
         self._namespace, self._staging, self._damaged = namespace, staging, damaged
@@ -36,7 +40,7 @@ class TreeWriter:
         self.faults: list[str] = []
 
     def write(self, to: Path, way: list[tuple[bytes, Node]]) -> None:
-        """Write the last of ``way`` with all that is in it, below the folders before it."""
+        """Create the folders along the path ``way``, and then its last element with everything in it."""
         here = os.open(to, _FOLDER & ~os.O_NOFOLLOW)
         levels: list[tuple[Entries, Node | None]] = [(iter(way[:1]), None)]
         try:
@@ -46,7 +50,8 @@ class TreeWriter:
                     if (folder := levels.pop()[1]) is not None:
                         here = _moved(here, b"..")
                         name = self._path.pop()
-                        self._set_attributes(here, name, folder)  # last: new names change its times
+                        # Set a folder's attributes last, because creating names in it changes its times.
+                        self._set_attributes(here, name, folder)
                 elif self._create(here, name, node) and stat.S_ISDIR(node.mode):
                     here = _moved(here, name)
                     self._path.append(name)
@@ -87,12 +92,14 @@ class TreeWriter:
         if os.geteuid() == 0:
             with self._noting(name, "lacks its owner"):
                 os.chown(path, node.uid, node.gid, follow_symlinks=False)
-        # An access control list can take the owner's right to set the other attributes.
+        # Set access control lists last: they can take away the owner's right to set the other attributes.
         for key, value in sorted(
             self._namespace.xattrs(node), key=lambda each: each[0].startswith(b"system.")
         ):
             with self._noting(name, f"lacks the attribute {os.fsdecode(key)}", fatal=()):
-                if _xattr(path, key) != value:  # another name of it may have made it read-only
+                # Skip a value that is already set. If another hard link was exported before, the file may be read-only
+                # by now.
+                if _xattr(path, key) != value:
                     os.setxattr(path, key, value, follow_symlinks=False)
         with self._noting(name, "lacks its mode or times"):
             os.utime(path, ns=(node.atime_ns, node.mtime_ns), follow_symlinks=False)
@@ -126,7 +133,7 @@ def _xattr(path: bytes, key: bytes) -> bytes | None:
 
 
 def _make(own: Path, node: Node) -> None:
-    """Complete the staged file, unless another name has done that."""
+    """Complete the staged file, unless that was done for another hard link to it."""
     with suppress(FileExistsError):
         if stat.S_ISLNK(node.mode):
             os.symlink(node.target, own)

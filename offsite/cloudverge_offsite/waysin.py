@@ -1,7 +1,8 @@
 """The steps after a restore for second factors, single sign-on, mail and groups. Pure; see ``revocations``.
 
-A stolen passkey must not return, and a new factor must not vanish. So users get the factors and the link to the
-provider that they have in the newest witness which continues the backup's log.
+A restore must not bring back a stolen passkey that Ann has removed after the backup, nor remove the one that she has
+added, and a new factor must not vanish. So users get the second factors and the single sign-on account that they have
+in the newest witness (another copy of the database) whose audit log continues that of the backup.
 """
 
 from collections.abc import Iterator, Sequence
@@ -35,7 +36,10 @@ Values = list[tuple[str, ...]]
 
 
 def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
-    """They come after those of ``Revocations``, which remove the members that a removed group gave."""
+    """The steps of this module.
+
+    Apply them after those of ``Revocations``, which remove the members who had their role through a removed group.
+    """
     newest = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
     later = next((each.rights for each in newest if each.continues(ACCOUNTS)), None)
     if later is not None:
@@ -70,7 +74,11 @@ def _of_rules(restored: Rights, later: Rights) -> Iterator[Step]:
 
 
 def _of_mail(restored: Rights, later: Rights) -> Iterator[Step]:
-    """A former address or mail server could reset passwords. auth itself deletes the links that were mailed."""
+    """The steps that bring back the later mail server and e-mail addresses.
+
+    Whoever controls a former address or mail server could otherwise reset passwords. The links that were already mailed
+    need no step, because auth deletes them itself.
+    """
     if (servers := later.tables["auth.mail_server"]) != restored.tables["auth.mail_server"]:
         statements: list[Statement] = [("delete from mail_server",)]
         statements += [(_SET_MAIL_SERVER, row["settings"]) for row in servers]
@@ -88,7 +96,7 @@ def _by_user(rights: Rights, table: str) -> dict[str, Values]:
     found: dict[str, Values] = {}
     for row in rights.tables[f"auth.{table}"]:
         user, *values = row.values()
-        if values[0]:  # an app that was never confirmed has no secret
+        if values[0]:  # an unconfirmed authenticator app has no secret
             found.setdefault(user, []).append(tuple(values))
     return {user: sorted(rows) for user, rows in found.items()}
 
@@ -100,7 +108,7 @@ def _of_users(restored: Rights, later: Rights) -> Iterator[Step]:
     later_users = later.by_id("users")
     for key, user in restored.by_id("users").items():
         if key not in later_users or later_users[key]["name"] != user["name"]:
-            continue  # a purge has removed all of it, and the user is only disabled here
+            continue  # the user was removed for good; ``Revocations`` disables the account
         name, number = user["name"], int(key)
         if any(_identities(table, then, key) != _identities(table, now, key) for table in _FACTORS):
             statements: list[Statement] = []
@@ -114,7 +122,11 @@ def _of_users(restored: Rights, later: Rights) -> Iterator[Step]:
 
 
 def _of_link(user: Row, later: Row, then: Values, now: Values) -> Iterator[Step]:
-    """``then`` and ``now``: at most one row each, of issuer, subject, groups and refresh token."""
+    """The steps for a user's account at the provider of single sign-on.
+
+    ``then`` is from the backup, and ``now`` from the witness. Each has at most one row, with the issuer, subject,
+    groups and refresh token.
+    """
     name, number = user["name"], int(user["id"])
     if [values[:2] for values in then] != [values[:2] for values in now]:
         statements: list[Statement] = [
@@ -125,14 +137,15 @@ def _of_link(user: Row, later: Row, then: Values, now: Values) -> Iterator[Step]
         way = "single sign-on, and no password" if now else "the later password, and no single sign-on"
         yield Step(f"{name} has {way}", statements, (ACCOUNTS, "password.reset", name))
     elif then != now:
-        yield Step("", [(_FOLLOW, number, *now[0][2:])])  # the older token may be used up
+        # The backup's refresh token may have been used already, so that the provider would refuse it.
+        yield Step("", [(_FOLLOW, number, *now[0][2:])])
     if later["suspended_at"] and not user["suspended_at"]:
         statement = ("update users set suspended_at = now() where id = $1", number)
         yield Step(f"suspended the user {name}", [statement], (ACCOUNTS, "sso.suspend", name))
 
 
 def _identities(table: str, rows: dict[str, dict[str, Values]], user: str) -> Values:
-    """Without the counter of a passkey, which rises with each use."""
+    """A user's factors in one table, for comparison. A passkey's counter is left out, because each use raises it."""
     return [values[:3] for values in rows[table].get(user, [])]
 
 

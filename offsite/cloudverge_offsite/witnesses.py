@@ -1,4 +1,9 @@
-"""Finds the states of a cluster that may know of revocations after a backup. None that is damaged stops a restore."""
+"""Finds the copies of a cluster's database that may show revocations after a backup (see ``revocations``).
+
+The best one is the database that the restore replaces. If it is lost, or does not continue the backup, the search also
+reads the database that an earlier restore has moved aside, the newest readable metadata backup, and the newest readable
+off-site backup. A copy that cannot be read is reported, and never stops the restore.
+"""
 
 import asyncio
 import socket
@@ -36,9 +41,11 @@ _FAULTS: Final = (
 
 
 class Search:
-    """``faults``: those that could not be read. ``is_complete``: the replaced database knows all that has happened.
+    """The search for one restore, and its results.
 
-    ``counters``: the highest values in the databases that were read.
+    ``found``: the copies that were read. ``faults``: a message about each copy that could not be read. ``is_complete``:
+    the replaced database continues the backup, so it shows every later revocation. ``counters``: the highest value of
+    each counter in the databases that were read (see ``counters``).
     """
 
     def __init__(self, folder: Folder, backup: Path, encrypted: EncryptedTarget | None) -> None:
@@ -49,13 +56,13 @@ class Search:
         self.counters: dict[str, int] = {}
 
     def read_only_counters(self, restored: Rights, restored_dsn: str) -> None:
-        """Instead of ``run``, for a restore that keeps the rights of its backup."""
+        """Read only the counters. A restore that keeps the rights of its backup calls this instead of ``run``."""
         if settings := Settings.load(self._folder):
             self._ask_databases(settings, restored, restored_dsn)
         self.found, self.faults, self.is_complete = [], [], False
 
     def run(self, restored: Rights, restored_dsn: str) -> None:
-        """The old database must still be in its place."""
+        """Search for the copies. Call this before the replaced database is moved aside."""
         settings = Settings.load(self._folder)
         if settings is not None:
             self._ask_databases(settings, restored, restored_dsn)
@@ -77,13 +84,14 @@ class Search:
             self._ask(REPLACED, partial(self._running, dsn), restored)
         self.is_complete = any(each.knows_all for each in self.found)
         if not self.is_complete and (data := max(folder.postgres.glob("before-*"), default=None)):
-            # If it is older than the backup, an earlier restore has discarded its changes, perhaps on purpose.
+            # An earlier restore has moved this database aside. If its last change is older than the backup, ignore it:
+            # that restore has discarded its changes, perhaps on purpose.
             self._ask(str(data), partial(self._stopped, settings, data.name), restored, must_be_newer=True)
 
     def _ask(
         self, source: str, read: Callable[[str], Rights], restored: Rights, *, must_be_newer: bool = False
     ) -> bool:
-        """Returns whether it could be read."""
+        """Read one copy, and add it to ``found`` if it is of this cluster. Returns whether it could be read."""
         try:
             rights = read(source)
         except _FAULTS as error:
@@ -96,10 +104,14 @@ class Search:
         return True
 
     def _stopped(self, settings: Settings, data_name: str, source: str) -> Rights:
-        """On a port of its own, because the restored database has the cluster's."""
+        """Start a stopped database, and read its rights.
+
+        It gets a free port, because the restored database is using the cluster's port.
+        """
         old = Folder(self._folder.root, data_name)
         binaries = find_binaries(old.postgres_data, postgres_account(old.postgres))
-        with socket.socket() as reserved:  # as in ``cloudverge_embedded.ports``
+        # The socket reserves the port until PostgreSQL binds it, as in ``cloudverge_embedded.ports``.
+        with socket.socket() as reserved:
             reserved.bind((LOOPBACK, 0))
             reserved.setsockopt(socket.SOL_SOCKET, socket.SO_REUSEADDR, 1)
             port, password = reserved.getsockname()[1], load_passwords(old)["owner"]
@@ -119,7 +131,10 @@ class Search:
         return asyncio.run(read())
 
     def _newer_backups(self, settings: Settings | None) -> list[Path]:
-        """The newest first: of the daily ones, and of those beside the restored one."""
+        """The metadata backups that are newer than the restored one, the newest first.
+
+        They are looked for in the folders of the daily backups, and in the folder that contains the restored backup.
+        """
         places = {self._folder.backups, *([place_of(self._folder, settings)] if settings else [])}
         times: dict[Path, float] = {}
         for place in places if self._encrypted else {*places, self._backup.parent}:

@@ -26,7 +26,11 @@ _SCHEMA: Final = "create table first (name text primary key, born integer) witho
 
 
 def are_examined(heads: Sequence[Head]) -> bool:
-    """The first backup with a number has examined all older ones, and each later head repeats what it has found."""
+    """Whether the heads already record all wrong objects, so that ``find_wrong`` need not look for them.
+
+    That is so if the newest head has a number: the first run that wrote a number has examined all older backups, and
+    each later head repeats its findings.
+    """
     return not heads or bool(heads[-1].number)
 
 
@@ -36,16 +40,16 @@ def find_wrong(
     refuted: Mapping[str, int],
     undecided: Collection[str] = (),
 ) -> list[Head]:
-    """The same heads, the oldest first, with their wrong and disputed objects. It reads the metadata of each.
+    """Returns ``heads``, the oldest first, with their wrong and disputed objects. This may read the metadata of each.
 
-    ``refuted``: by the name of an object, the ``born_us`` of a chunk whose bytes it does not have.
-    ``undecided``: the objects of chunks whose copies in the cluster differ.
+    ``refuted``: by the name of an object, the ``born_us`` of a chunk whose bytes it does not have. ``undecided``: the
+    objects of chunks whose copies in the cluster differ.
     """
     found = []
     with closing(scratch_database(_SCHEMA)) as first:
         for head in heads:
             wrong, disputed = set(head.wrong_objects), set(head.disputed_objects)
-            with suppress(Damaged):  # a check reports it
+            with suppress(Damaged):  # ``cv offsite check`` reports this damage
                 for piece, is_proven in _pieces_with_births(encrypted, head):
                     first.execute("insert or ignore into first values (?, ?)", (piece.name, piece.born_us))
                     (born_us,) = first.execute(
@@ -73,7 +77,10 @@ def without_disputes(head: Head, confirmed: Collection[str]) -> Head:
 
 
 def right_pieces(encrypted: EncryptedTarget, head: Head) -> Iterator[Piece]:
-    """The pieces of a backup, each with the ``born_us`` of its chunk, without doubtful ones. Raises Damaged."""
+    """The pieces of a backup, each with the ``born_us`` of its chunk, except wrong and disputed ones.
+
+    Raises Damaged.
+    """
     wrong = {*head.wrong_objects, *head.disputed_objects}
     return (piece for piece, _ in _pieces_with_births(encrypted, head) if piece.name not in wrong)
 
@@ -98,7 +105,11 @@ def dispute_in_words(head: Head) -> str:
 
 
 def _pieces_with_births(encrypted: EncryptedTarget, head: Head) -> Iterator[tuple[Piece, bool]]:
-    """True: the index itself has the birth, so the run has read these bytes from that chunk."""
+    """Yield each piece of a backup with the ``born_us`` of its chunk, and whether that value is proven.
+
+    It is proven if the index has it, because the bytes were then read from that chunk. Otherwise it is taken from the
+    backup's dump.
+    """
     if all(piece.born_us for piece in encrypted.index(head)):
         yield from ((piece, True) for piece in encrypted.index(head))
         return
