@@ -32,6 +32,8 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.settings import Settings, chunkserver_names
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.datadisks import lacks_disk
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_offsite.bucketcontents import BucketContents, Held, Sources
 from cloudverge_offsite.chunkfiles import REPLACED, Replica, write_replicas
 from cloudverge_offsite.comparing import Image, proves
@@ -77,7 +79,7 @@ _SERVER: Final = """
 # nothing is sent to them, so a trial restore cannot harm the real cluster. Their replicas may have been cleaned since
 # the backup, so they count as bad until repair has compared them. If the restore lacks bytes of a chunk, the rows of
 # such replicas are deleted instead, so that repair never deletes what may be the only copy of those bytes.
-_ROWS: Final = """
+_ROWS: Final = f"""
     create index on placed (chunk); analyze placed;
     with lost as (
         delete from meta.servers where node = '' and folder <> '' and server not in (select server from own)
@@ -89,30 +91,33 @@ _ROWS: Final = """
     delete from meta.replicas where chunk in (select chunk from held) and server not in (select server from own);
     insert into meta.buckets (bucket) select distinct bucket from held on conflict do nothing;
     insert into meta.objects (chunk, bucket, state, size_bytes, verified_at)
-    select chunk, bucket, 3, size_bytes, now() from held;
-    update meta.objects o set state = 3, due_at = now() where state in (3, 5) and (
+    select chunk, bucket, {ObjectState.STORED}, size_bytes, now() from held;
+    update meta.objects o set state = {ObjectState.STORED}, due_at = now() \
+where state in ({ObjectState.STORED}, {ObjectState.RETURNING}) and (
         chunk in (select chunk from placed) or exists (select from meta.replicas r where r.chunk = o.chunk)
     );
 
     with gone as (
-        update meta.chunks c set state = 4, pinned_by = null, sealing = false, idle_since = now()
-        where not exists (select from meta.objects o where o.chunk = c.chunk and o.state = 3)
-        and state <> 4 and not exists (select from placed p where p.chunk = c.chunk) and not exists (
+        update meta.chunks c set state = {ChunkState.DELETED}, pinned_by = null, sealing = false, idle_since = now()
+        where not exists (select from meta.objects o where o.chunk = c.chunk and o.state = {ObjectState.STORED})
+        and state <> {ChunkState.DELETED} and not exists (select from placed p where p.chunk = c.chunk) and not exists (
             select from meta.replicas r join own o on o.server = r.server where r.chunk = c.chunk
         ) returning chunk
     ) delete from meta.replicas where chunk in (select chunk from gone);
 
     delete from meta.replicas r using placed p
     where p.chunk = r.chunk and (not p.is_whole or r.server in (select server from own));
-    update meta.replicas set state = 4, changed_at = now() where state <> 6 and chunk in (select chunk from placed);
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = now() \
+where state <> {ReplicaState.DOOMED} and chunk in (select chunk from placed);
     insert into meta.replicas (chunk, server, state, position)
-    select p.chunk, o.server, 2, o.position from placed p join own o using (position);
+    select p.chunk, o.server, {ReplicaState.GOOD}, o.position from placed p join own o using (position);
 
-    update meta.chunks set state = 2, epoch = epoch + (state <> 2)::integer, sealing = false, pinned_by = null,
+    update meta.chunks set state = {ChunkState.SEALED}, epoch = epoch + (state <> {ChunkState.SEALED})::integer, \
+sealing = false, pinned_by = null,
         sealed_length = coalesce(sealed_length, committed_end), durable_length = coalesce(sealed_length, committed_end),
         kept_bytes = coalesce(kept_bytes, sealed_length, committed_end), sealed_at = coalesce(sealed_at, now())
     where chunk in (select chunk from placed union all select chunk from held);
-"""
+"""  # noqa: S608  # our own text
 
 
 class Store(NamedTuple):
