@@ -26,12 +26,15 @@ class Who(msgspec.Struct, frozen=True):
     admin: bool = False
     account: str = ""
     display_name: str = ""
-    language: str = ""  # the user's choice
+    language: str = ""  # the language that the user has chosen
     browser_language: str = ""
 
     @property
     def key(self) -> str:
-        """The name to keep state under. Unlike ``user``, it is never that of an earlier, deleted user."""
+        """The name under which this user's state is stored.
+
+        It differs from ``user`` if a deleted user had that name.
+        """
         return self.account or self.user
 
 
@@ -48,7 +51,10 @@ class Device(msgspec.Struct, frozen=True):
 
 
 class Addition(msgspec.Struct, frozen=True):
-    """A device, grant, token, link, member, group or invitation; or a change of an account, which nothing undoes."""
+    """Something that a device has added: another device, a grant, token, link, member, group or invitation.
+
+    The kind "account" is a change to an account, which revoking the device cannot undo.
+    """
 
     kind: str
     at: Moment = None
@@ -57,7 +63,7 @@ class Addition(msgspec.Struct, frozen=True):
     space_name: str = ""
     path: str = ""
     role: str = ""
-    before: str = ""  # the role of a member who was promoted
+    before: str = ""  # the earlier role of a member who was promoted
 
 
 class Additions(msgspec.Struct, frozen=True):
@@ -69,7 +75,7 @@ class Additions(msgspec.Struct, frozen=True):
 
     @property
     def endable(self) -> list[Addition]:
-        """Those that can end together with the device."""
+        """The additions that can be revoked together with the device."""
         return [each for each in self.additions if each.kind != "account"]
 
 
@@ -113,7 +119,7 @@ class Member(msgspec.Struct, frozen=True):
     role: str
     since: Moment = None
     accepted: bool = True
-    group: str = ""  # of the sign-in provider, if that gives the role
+    group: str = ""  # the group at the sign-in provider, if the role comes from one
     deleted: bool = False
 
 
@@ -144,27 +150,30 @@ class Grant(msgspec.Struct, frozen=True):
     downloads: int | None = None
     max_downloads: int | None = None
     deleted: bool = False  # the shared file or folder does not exist any more
-    is_folder: bool = False  # of a link
+    is_folder: bool = False  # whether a link opens a folder
     has_password: bool = False
-    team: int = 0  # then ``to`` is team:NAME
-    to_name: str = ""  # display names
+    team: int = 0  # the id of the receiving team, if ``to`` is team:NAME
+    to_name: str = ""  # the display name of ``to``
     by_name: str = ""
     to_deleted: bool = False  # the user or team is deleted
-    by_disabled: bool = False  # or deleted
+    by_disabled: bool = False  # the giver is disabled or deleted
 
     @property
     def is_for_file(self) -> bool:
-        """It is the share or link of one file, which follows the item of that file (I39)."""
+        """Whether this is the share or link of a single file. Such a grant follows the file's item (I39)."""
         return self.kind in ("link", "file") and not self.is_folder
 
     @property
     def is_to_giver(self) -> bool:
-        """Its receiver has inherited it from a deleted user, and has access as a member."""
+        """Whether giver and receiver are the same user, who has inherited the grant from a deleted user.
+
+        That user has access as a member of the space.
+        """
         return self.to == self.by
 
     @property
     def is_used_up(self) -> bool:
-        """It is a link that allows no more downloads."""
+        """Whether this is a link that allows no more downloads."""
         return 0 < (self.max_downloads or 0) <= (self.downloads or 0)
 
 
@@ -183,7 +192,10 @@ class Directory(msgspec.Struct, frozen=True):
 
 
 class ShareName(msgspec.Struct, frozen=True):
-    """The folder name of a space or a grant in apps; the other number is 0. ``since``: Unix seconds."""
+    """The folder name that apps show for a space or a grant.
+
+    Either ``space`` or ``grant`` is 0. ``since`` is in Unix seconds.
+    """
 
     space: int
     grant: int
@@ -239,7 +251,7 @@ class Log(msgspec.Struct, frozen=True):
 
 
 class Step(msgspec.Struct, frozen=True):
-    """One inode of a path, with its name in the folder before."""
+    """One inode of a path, with its name in its parent folder."""
 
     ino: int
     name: str = ""
@@ -263,7 +275,7 @@ class CopiesOnServer(msgspec.Struct, frozen=True):
     chunks: int
     good: int
     verified_at_s: float
-    bucket: str = ""  # if the server is a gateway to one
+    bucket: str = ""  # the bucket's name, if the server is a gateway
 
 
 class AffectedFile(msgspec.Struct, frozen=True):
@@ -276,7 +288,8 @@ class AffectedFile(msgspec.Struct, frozen=True):
 class Health(msgspec.Struct, frozen=True):
     """The servers with copies of a file, and the files at or below a path that lack good copies.
 
-    ``is_complete``: there are no others. ``has_unasked_chunks``: for some chunks, only the database was asked.
+    ``is_complete``: ``files`` lists all such files. ``has_unasked_chunks``: for some chunks, only the database was
+    asked.
     """
 
     kind: str
@@ -318,13 +331,18 @@ class Listed(msgspec.Struct, frozen=True):
 
 
 class Indexed(Listed, frozen=True):
-    """Documents or photos. ``is_on``: the cluster reads contents. ``waiting``: unread files, counted up to 1,000."""
+    """The documents or photos that a search of the index has found.
+
+    ``is_on``: the cluster indexes the contents of files. ``waiting``: the files not yet indexed, counted up to 1,000.
+    """
 
     is_on: bool = True
     waiting: int = 0
-    rest: tuple[int, int] | None = None  # of photos: the date and inode below which the next page begins
+    # For photos: the date and inode below which the next page begins.
+    rest: tuple[int, int] | None = None
     years: list[int] = []
-    videos: dict[int, ListedFile] = {}  # of Live Photos, by the inode of the photo
+    # The videos of Live Photos, by the inode of the photo.
+    videos: dict[int, ListedFile] = {}
 
 
 class DueFile(msgspec.Struct, frozen=True):
@@ -336,7 +354,7 @@ class DueFile(msgspec.Struct, frozen=True):
 
 
 class Backlog(msgspec.Struct, frozen=True):
-    """The reader must know all changes up to ``seq`` before it reads these files."""
+    """The next files to index. The indexer must have seen all changes up to ``seq`` before it reads them."""
 
     is_on: bool
     seq: int
@@ -344,7 +362,7 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class SpaceBacklog(msgspec.Struct, frozen=True):
-    """``is_listed``: all files of the space are counted."""
+    """How many files of a space wait for the index. ``is_listed``: all of its files have been counted."""
 
     space: int
     is_listed: bool
@@ -353,7 +371,7 @@ class SpaceBacklog(msgspec.Struct, frozen=True):
 
 
 class Indexing(msgspec.Struct, frozen=True):
-    """Whether the cluster reads contents, and what waits in the spaces that are not empty."""
+    """Whether the cluster indexes the contents of files, and how many files wait in each space that is not empty."""
 
     is_on: bool
     is_disk_full: bool
@@ -390,13 +408,13 @@ class UserAccount(msgspec.Struct, frozen=True):
     quota_inodes: int = 0
     created_at: Moment = None
     spaces: object = None
-    restorable_until: Moment = None  # of a deleted user
-    suspended: bool = False  # by the sign-in provider
+    restorable_until: Moment = None  # set only for a deleted user
+    suspended: bool = False  # the sign-in provider does not confirm the user
     display_name: str = ""
     signed_in_at: Moment = None
     used_bytes: int | None = None  # see ``usage``; None: not known
     used_inodes: int | None = None
-    email: str = ""  # if it is confirmed
+    email: str = ""  # empty unless the address is confirmed
 
 
 class AnySpace(Space, frozen=True):
@@ -410,7 +428,7 @@ class AnySpace(Space, frozen=True):
 
 
 class SpaceUse(msgspec.Struct, frozen=True):
-    """What a space counts for quotas."""
+    """The bytes and inodes of a space that count for quotas."""
 
     space: int
     used_bytes: int
@@ -435,14 +453,20 @@ class Usage(msgspec.Struct, frozen=True):
 
 
 class TrashTime(msgspec.Struct, frozen=True):
-    """For how long the cluster keeps deleted files. ``lost``: how many a change removes from the trash."""
+    """How long the cluster keeps deleted files.
+
+    ``lost``: how many files a change of this time removes from the trash.
+    """
 
     kept_s: int
     lost: int = 0
 
 
 class Transfer(msgspec.Struct, frozen=True):
-    """What ``to`` receives of a deleted user: the personal space as a team ``name``, other teams, and grants."""
+    """What the user ``to`` receives from a deleted user.
+
+    That is the personal space, which becomes a team space called ``name``, other team spaces, and grants.
+    """
 
     to: str
     name: str
@@ -470,7 +494,10 @@ class Handover(msgspec.Struct, frozen=True):
 
 
 class Deletion(msgspec.Struct, frozen=True):
-    """What goes with a user. ``guests``: the other members of the personal space. ``days``: the time to return."""
+    """What the deletion of a user affects.
+
+    ``guests``: the other members of the personal space. ``days``: how long the user can be restored.
+    """
 
     space: int
     guests: int
@@ -496,7 +523,7 @@ class Invite(msgspec.Struct, frozen=True):
     state: str = ""
     used_by: str = ""
     to: str = ""  # the address, if it was mailed
-    team: str = ""  # that the new user joins
+    team: str = ""  # the team that the new user joins
 
 
 class NewInvite(msgspec.Struct, frozen=True):
@@ -522,11 +549,15 @@ class NewKey(msgspec.Struct, frozen=True):
 
 
 class Methods(msgspec.Struct, frozen=True):
-    """``sso``: the host of the provider. ``passkeys``: the address at which they work. Empty: not offered."""
+    """The ways to sign in that a cluster offers besides a password.
+
+    ``sso``: the host of the provider of single sign-on. ``passkeys``: the address at which passkeys work. Each is empty
+    if it is not offered.
+    """
 
     sso: str = ""
     passkeys: str = ""
-    can_reset: bool = False  # a forgotten password, by mail
+    can_reset: bool = False  # a forgotten password can be reset by mail
 
 
 class Passkey(msgspec.Struct, frozen=True):
@@ -554,7 +585,7 @@ class Factors(msgspec.Struct, frozen=True):
 
 
 class FactorPolicy(msgspec.Struct, frozen=True):
-    """``without``: the users whom only a password protects."""
+    """Whether a second factor is required. ``without``: the users whom only a password protects."""
 
     is_required: bool
     without: list[str]
@@ -566,14 +597,14 @@ class _Secret(msgspec.Struct, frozen=True):
 
 
 class Offer(_Secret, frozen=True):
-    """A secret for an authenticator app, and the same as an address for a QR code."""
+    """A secret for an authenticator app. ``uri`` has that secret in the form for a QR code."""
 
     secret: str
     uri: str
 
 
 class RecoveryCodes(_Secret, frozen=True):
-    """New recovery codes; none: the earlier ones stay."""
+    """New recovery codes. If there are none, the earlier ones stay valid."""
 
     recovery_codes: tuple[str, ...]
 
@@ -585,7 +616,7 @@ class Options(_Secret, frozen=True):
 
 
 class BrowserBegun(_Secret, frozen=True):
-    """The user types ``code`` at ``url``; the device asks with ``token``."""
+    """A sign-in that waits for the browser. The user types ``code`` at ``url``, and the device polls with ``token``."""
 
     token: str
     code: str
@@ -601,7 +632,7 @@ class Waiting(msgspec.Struct, frozen=True):
 
 
 class SsoBegun(_Secret, frozen=True):
-    """The browser goes to ``url``, and keeps ``binding`` in a cookie."""
+    """A single sign-on that has begun. The browser goes to ``url``, and keeps ``binding`` in a cookie."""
 
     url: str
     binding: str
@@ -618,7 +649,11 @@ class Linked(msgspec.Struct, frozen=True):
 
 
 class Sso(msgspec.Struct, frozen=True):
-    """The provider; ``issuer`` is empty without one. ``allowed``: the groups that may sign in; none: all users."""
+    """The settings for single sign-on.
+
+    ``issuer`` is empty if there is no provider. ``allowed``: the groups that may sign in; if it is empty, all users
+    may.
+    """
 
     issuer: str
     client_id: str

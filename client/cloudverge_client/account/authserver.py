@@ -20,26 +20,28 @@ class Keys(msgspec.Struct, frozen=True):
 
     cluster: str
     web_url: str = ""
-    history: str = ""  # changes with each restore of auth's database; empty: a released server
+    # The id of the database history, which changes with each restore. Older servers leave it empty.
+    history: str = ""
 
 
 class Authority(msgspec.Struct, frozen=True):
-    """The certificate authority of the cluster, as PEM; empty if it does not have its own."""
+    """The CA certificate of the cluster, as PEM. It is empty if the cluster has no CA of its own."""
 
     ca: str = ""
 
 
 class Tokens(msgspec.Struct, frozen=True):
-    """A signed-in device."""
+    """The tokens that a device gets when it signs in or refreshes."""
 
     access_token: str
     access_expires_s: float
     refresh_token: str
     cluster: str
-    spare_token: str = ""  # for the time after a restore of the servers; empty: as before
+    # A token that works once after the servers were restored from a backup. If empty, the earlier one stays valid.
+    spare_token: str = ""
     one_address: str = ""  # empty: the cluster has none
-    user: str = ""  # of a new sign-in
-    recovery_codes: tuple[str, ...] = ()  # if it has set up the first second factor
+    user: str = ""  # the user's name; set only at a new sign-in
+    recovery_codes: tuple[str, ...] = ()  # set if this sign-in has set up the first second factor
 
     def __repr__(self) -> str:
         return f"<tokens of cluster {self.cluster}>"
@@ -66,13 +68,17 @@ class Ticket(msgspec.Struct, frozen=True):
     metaserver_url: str = ""
     one_address: str = ""  # empty: the cluster has none
     history: str = ""  # see ``Keys``
-    further: tuple[Metaserver, ...] = ()  # they take the same requests as the first one
-    by: str = ""  # who has given a machine its token
+    # The other metaservers. They accept the same requests as the first one.
+    further: tuple[Metaserver, ...] = ()
+    by: str = ""  # for a machine: the user who has made its token
     by_name: str = ""  # the display name of that user
 
     @property
     def device_name(self) -> str:
-        """As ``cv devices`` shows it; empty if the ticket has none. Not verified: it is only a label here."""
+        """The device's name as ``cv devices`` shows it, or empty.
+
+        The signature is not checked: this is only a label.
+        """
         return self._claim("dname")
 
     @property
@@ -92,7 +98,7 @@ class Ticket(msgspec.Struct, frozen=True):
         return not self.expires_s
 
     def spent(self) -> "Ticket":
-        """The same facts without the signature, so that they may be stored."""
+        """A copy with the claims but without the signature. It gives no access, so it may be stored on disk."""
         claims = [*self.ticket.split("."), ""][1]
         return msgspec.structs.replace(self, ticket=f".{claims}.", expires_s=0.0)
 
@@ -125,14 +131,15 @@ class AuthClient(JsonHttp):
         web_token: str = "",
     ) -> None:
         super().__init__("auth server", url, tls, transport)
-        self._proof = {"x-join-token": web_token} if web_token else None  # for upload links after a handover
+        # The web server's token. Its upload links need it after their maker's files were handed over to another user.
+        self._proof = {"x-join-token": web_token} if web_token else None
 
     async def keys(self) -> Keys:
         """The cluster of this server."""
         return await self.ask("GET", "/v1/keys", Keys)
 
     async def authority(self) -> Authority:
-        """The cluster's certificate authority."""
+        """The cluster's CA certificate."""
         return await self.ask("GET", "/v1/ca", Authority)
 
     async def sign_up(self, user: str, password: str, device: str, invite: str = "") -> Tokens:
@@ -153,7 +160,10 @@ class AuthClient(JsonHttp):
         return await self.ask("POST", "/v1/refresh", Tokens, body=body, params={"explain": "true"})
 
     async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
-        """A new access token. ``refresh_token`` stays unused; one from an earlier hour is refused."""
+        """A new access token, without replacing ``refresh_token``.
+
+        auth refuses this if the refresh token is from an earlier hour.
+        """
         body: dict[str, object] = {"refresh_token": refresh_token}
         return await self.ask("POST", "/v1/prolong", Tokens, body=body, token=access_token)
 
@@ -173,6 +183,6 @@ class AuthClient(JsonHttp):
         return await self.ask("GET", "/v1/spaces", list[SpaceInfo], token=access_token)
 
     async def share_names(self, access_token: str) -> list[ShareName]:
-        """The lasting names of all that others share with the user."""
+        """The stable folder names of all spaces and grants that others share with the user."""
         params = {"view": "folders"}
         return await self.ask("GET", "/v1/spaces", list[ShareName], params=params, token=access_token)

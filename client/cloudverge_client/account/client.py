@@ -29,8 +29,8 @@ T = TypeVar("T")
 def chosen(wish: Wish, profiles: Profiles) -> Choice:
     """The selected account on this machine.
 
-    The current account stays selected after signing out, and the user is told to sign in again, unless this machine
-    has a cluster.
+    After signing out, the current account stays selected, so that commands ask the user to sign in again. But if this
+    machine has a cluster, that cluster is selected instead.
     """
     folder, current = default_cluster_folder(), profiles.current()
     if current is not None and not current.is_signed_in and has_cluster(folder):
@@ -39,7 +39,7 @@ def chosen(wish: Wish, profiles: Profiles) -> Choice:
 
 
 def endpoints_of(choice: Choice) -> Endpoints:
-    """The addresses of its servers. Raises Denied if the user is not signed in, Refused if there is no cluster."""
+    """The addresses of an account's servers. Raises Denied without a sign-in, and Refused if there is no cluster."""
     profile = choice.profile
     if choice.folder is not None:
         try:

@@ -2,7 +2,7 @@
 
 The folder's ``cluster.json`` is read again for every new connection, because the servers can restart on other ports.
 
-If a certificate authority is known, nothing is ever sent in plain text.
+If a CA is known, nothing is ever sent in plain text.
 """
 
 import json
@@ -28,15 +28,15 @@ LOOPBACK = ("127.0.0.1", "localhost", "::1")
 
 @dataclass(frozen=True)
 class Endpoints:
-    """The addresses that a mount needs. The certificate authority is a file, or was pinned as PEM."""
+    """The addresses that a mount needs. The CA certificate is the file ``ca``, or the pinned text ``ca_pem``."""
 
     auth_url: str
     metaserver: tuple[str, int]
     cluster: str = ""  # empty: not known yet
-    metaserver_url: str = ""  # of its HTTP; empty: not known
+    metaserver_url: str = ""  # the metaserver's HTTP address; empty: not known
     ca: Path | None = None
     ca_pem: str = ""
-    route: Route | None = None  # to the cluster's one address
+    route: Route | None = None  # set if the cluster can be reached through its one address
 
     def tls(self) -> ssl.SSLContext | None:
         """The TLS settings for the servers; None for plain text, which is allowed on loopback without a CA."""
@@ -46,12 +46,15 @@ class Endpoints:
 
 
 def pem_in(file: Path) -> str:
-    """The certificates in a file. OpenSSL takes only ASCII, also in comments. Raises OSError, ValueError."""
+    """The certificates in a file.
+
+    Characters outside ASCII are dropped, because OpenSSL refuses them even in comments. Raises OSError, ValueError.
+    """
     return typed.text_of(file.read_bytes()).encode("ascii", "ignore").decode()
 
 
 def trusting(ca: Path | None, pem: str = "", route: Route | None = None) -> ssl.SSLContext:
-    """TLS settings that accept only servers with a certificate of this authority."""
+    """TLS settings that accept only servers with a certificate of this CA."""
     context = (ssl.SSLContext if route is None else RoutedTls)(ssl.PROTOCOL_TLS_CLIENT)
     if route is not None and isinstance(context, RoutedTls):
         context.route = route
@@ -130,7 +133,10 @@ def stores_on_disk_of(folder: Path, path: Path) -> bool:
 
 
 def data_folders_on_disk_of(folder: Path, path: Path, cluster: str) -> dict[ServerId, Path]:
-    """If ``stores_on_disk_of``, the data folders of those chunkservers of ``cluster`` that this user may read."""
+    """The data folders of the chunkservers of ``cluster`` that this user may read.
+
+    The result is empty unless ``stores_on_disk_of`` is true.
+    """
     found = {}
     for store in _stores_on_disk_of(folder, path):
         with suppress(OSError, ValueError, KeyError, TypeError, RecursionError):
@@ -142,7 +148,7 @@ def data_folders_on_disk_of(folder: Path, path: Path, cluster: str) -> dict[Serv
 
 def supervisor_runs(folder: Path) -> bool:
     """Whether the supervisor of the cluster in ``folder`` runs. It keeps the servers running."""
-    # No server can write to this folder, so a link there is its owner's.
+    # Following a symlink is safe here: no server can write to this folder, so only its owner can have made one.
     return is_locked(Path(os.path.realpath(Folder(folder).supervisor_lock)))
 
 
@@ -160,7 +166,10 @@ def remote(server_url: str, metaserver: str | None, ca: Path | None, ca_pem: str
 
 
 def routed(endpoints: Endpoints, one_address: str | None, *, is_metaserver_given: bool = False) -> Endpoints:
-    """The same, also through the cluster's one address. "": it has none. None: ``auth_url`` may be it."""
+    """Add to ``endpoints`` a route through the cluster's one address.
+
+    ``one_address`` is "" if the cluster has none. None means that this is not known, and ``auth_url`` is tried as one.
+    """
     url = endpoints.auth_url if one_address is None else one_address
     if not url.startswith("https://") or (endpoints.ca is None and not endpoints.ca_pem):
         return endpoints

@@ -4,9 +4,7 @@ They are stored by cluster id, never by URL: a URL can later belong to another c
 The credentials for a cluster on this machine are in its own folder, with a random password. Users who sign in have
 theirs in their configuration folder (``account.profiles``), with a refresh token but never a password.
 
-Refresh tokens rotate, and using one twice ends all of them. Several mounts of a user share a file. So a process holds
-the lock while it reads, refreshes and writes. It writes the next token before it asks for it: if the answer is lost,
-it can ask again.
+Several processes of a user share one file, so it has a lock. ``tokens`` explains why a refresh must hold that lock.
 """
 
 import getpass
@@ -34,11 +32,14 @@ class SignedOut(Denied):
 
 
 class Expired(SignedOut):
-    """Nobody has ended the sign-in. It was not used for too long."""
+    """The sign-in has expired because it was not used for too long. Nobody has revoked it."""
 
 
 class Suspended(Expired):
-    """The sign-in provider does not confirm the user. The same sign-in works again after the user's next one."""
+    """The provider of single sign-on does not confirm the user.
+
+    This device's sign-in works again after the user has signed in at the provider once more.
+    """
 
 
 class Credentials(msgspec.Struct, frozen=True):
@@ -51,18 +52,19 @@ class Credentials(msgspec.Struct, frozen=True):
     next_token: str = ""  # requested to replace refresh_token; not confirmed yet
     spare_token: str = ""  # works once after the servers were restored from a backup
     server: str = ""  # the auth server's URL, for a cluster on another machine
-    folder: str = ""  # of a cluster of this machine, whose addresses change
-    ca: str = ""  # the certificate authority that was pinned, as PEM
+    # The folder of a cluster on this machine. It is stored instead of a URL, because that cluster's ports can change.
+    folder: str = ""
+    ca: str = ""  # the CA certificate that was pinned, as PEM
     in_keyring: bool = False  # the refresh token is in the keyring, not in this file
-    one_address: str = ""  # as auth has named it last
+    one_address: str = ""  # the cluster's one address, from auth's last reply
 
     @property
     def is_signed_in(self) -> bool:
-        """Whether there is a secret. A user who signs out leaves the rest, for the next sign-in."""
+        """Whether a secret is stored. Signing out removes only the secrets, and keeps the rest for the next sign-in."""
         return bool(self.refresh_token or self.password or self.in_keyring)
 
     def without_secrets(self) -> "Credentials":
-        """The same without secrets."""
+        """A copy without the password and the tokens."""
         return replace(self, refresh_token="", next_token="", spare_token="", password="", in_keyring=False)
 
     def __repr__(self) -> str:
@@ -70,7 +72,7 @@ class Credentials(msgspec.Struct, frozen=True):
 
 
 class CredentialFile:
-    """The file of one cluster."""
+    """The file with the credentials of one user in one cluster."""
 
     def __init__(self, path: Path) -> None:
         self.path = path
@@ -89,7 +91,10 @@ class CredentialFile:
             ) from None
 
     def save(self, credentials: Credentials) -> None:
-        """Replace the file atomically and durably. Raises Unavailable: a disk that is full now may have room later."""
+        """Replace the file atomically and durably.
+
+        Raises Unavailable, so that callers retry: a full disk may be freed.
+        """
         try:
             make_folder(self.path.parent)
             write_atomically(self.path, jsontext.encode(credentials))
@@ -104,7 +109,7 @@ class CredentialFile:
 
     def remove(self) -> None:
         """Delete the credentials."""
-        self.path.unlink(missing_ok=True)  # but not the lock file: another process may wait for it
+        self.path.unlink(missing_ok=True)  # the lock file stays: another process may be waiting for it
 
 
 def file_in_cluster_folder(folder: Path, cluster: str, user: str = "") -> CredentialFile:

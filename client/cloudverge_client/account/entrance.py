@@ -26,7 +26,7 @@ class Invitation(msgspec.Struct, frozen=True):
 
 
 class Reset(msgspec.Struct, frozen=True):
-    """The account of a link for a new password. ``needs_code``: of a second factor."""
+    """The account that a link for a new password belongs to. ``needs_code``: a second factor's code is required."""
 
     user: str
     needs_code: bool
@@ -34,7 +34,7 @@ class Reset(msgspec.Struct, frozen=True):
 
 
 class Entrance:
-    """``headers``: with which the web server tells auth the address of the browser."""
+    """The client for these routes. The web server uses ``headers`` to tell auth the address of the browser."""
 
     def __init__(self, auth: AuthClient, headers: dict[str, str] | None = None) -> None:
         self._auth, self._headers = auth, headers
@@ -54,28 +54,28 @@ class Entrance:
         return await self._auth.ask("GET", "/v1/login/methods", a.Methods)
 
     async def with_password(self, user: str, password: str, device: str, code: str = "") -> Tokens:
-        """``code``: of a second factor."""
+        """Sign in with a password, and with the ``code`` of a second factor if the account has one."""
         more = {"code": code} if code else {}
         return await self._post("login", Tokens, user=user, password=password, device=device, **more)
 
     async def sign_up(
         self, user: str, password: str, device: str, invite: str, display_name: str = ""
     ) -> Tokens:
-        """Create an account first."""
+        """Create an account, and sign in."""
         more = {"invite": invite} if invite else {}
         more |= {"display_name": display_name} if display_name else {}
         return await self._post("signup", Tokens, user=user, password=password, device=device, **more)
 
     async def invitation(self, secret: str) -> Invitation:
-        """Raises Denied if nobody can sign up with it."""
+        """Look up an invitation by its secret. Raises Denied if nobody can sign up with it."""
         return await self._post("signup/invitation", Invitation, secret=secret)
 
     async def begin_reset(self, account: str) -> None:
-        """Ask for a link by mail. ``account``: a user name or an address."""
+        """Have a link for a new password mailed. ``account`` is a user name or an e-mail address."""
         await self._post("reset/begin", a.Fine, account=account)
 
     async def look_at_reset(self, secret: str) -> Reset:
-        """The link stays unused."""
+        """Look up the account of a link for a new password, without using the link up."""
         return await self._post("reset/look", Reset, secret=secret)
 
     async def finish_reset(self, secret: str, password: str, code: str) -> None:
@@ -87,21 +87,25 @@ class Entrance:
         return await self._post("login/totp", a.Offer, user=user, password=password)
 
     async def begin_passkey(self) -> str:
-        """The options for the browser, as JSON."""
+        """Begin a sign-in with a passkey. Returns the options for the browser's WebAuthn call, as JSON."""
         return (await self._post("login/passkey/begin", a.Options)).options
 
     async def with_passkey(self, challenge: str, credential: str, device: str) -> Tokens:
-        """``credential``: the browser's answer, as JSON."""
+        """Finish a sign-in with a passkey. ``credential`` is the browser's answer, as JSON."""
         return await self._post(
             "login/passkey", Tokens, challenge=challenge, credential=credential, device=device
         )
 
     async def begin_sso(self, *, is_proof: bool, is_separate: bool) -> a.SsoBegun:
-        """``is_proof``: the provider asks the user again. ``is_separate``: a name that is taken gets a number."""
+        """Begin a single sign-on.
+
+        ``is_proof``: the provider must authenticate the user again. ``is_separate``: if the user name is taken, the new
+        account gets that name with a number.
+        """
         return await self._post("login/sso/begin", a.SsoBegun, is_proof=is_proof, is_separate=is_separate)
 
     async def with_sso(self, state: str, code: str, binding: str, device: str) -> Tokens:
-        """With what the browser has brought from the provider."""
+        """Finish a single sign-on with the ``state`` and ``code`` that the provider has given the browser."""
         return await self._post("login/sso", Tokens, state=state, code=code, binding=binding, device=device)
 
     async def begin_browser(self, device: str) -> a.BrowserBegun:
@@ -109,5 +113,5 @@ class Entrance:
         return await self._post("login/browser/begin", a.BrowserBegun, device=device)
 
     async def poll_browser(self, token: str) -> Tokens | None:
-        """None until the user has confirmed it."""
+        """The tokens of a sign-in from ``begin_browser``, or None until the user has confirmed it."""
         return (await self._post("login/browser", _Polled, token=token)).signed_in

@@ -26,7 +26,7 @@ async def places_of(people: People) -> list[Space | Grant]:
 async def ask_everywhere(
     people: People, places: Sequence[Space | Grant], ask: Callable[[Ticket], Awaitable[T]]
 ) -> list[T | None]:
-    """The answer for each place; None where it has failed."""
+    """Call ``ask`` with a ticket for each space or grant. The answer is None where that has failed."""
 
     async def with_ticket(place: Space | Grant) -> T:
         is_space = isinstance(place, Space)
@@ -36,7 +36,7 @@ async def ask_everywhere(
 
 
 async def ask_each(places: Sequence[P], ask: Callable[[P], Awaitable[T]]) -> list[T | None]:
-    """The same for a question that differs from place to place."""
+    """Call ``ask`` for each place, a few at a time. The answer is None where that has failed."""
     answers: list[T | None] = [None] * len(places)
     waiting = iter(enumerate(places))
 

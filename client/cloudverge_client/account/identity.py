@@ -1,8 +1,18 @@
 """Fetches and renews identity tickets for one space or one grant.
 
-A ticket is valid for a minute. ``ticket`` returns one with most of this time left, because a connection uses it until
-its next HELLO. While auth is away, the last ticket is used until it expires. A refusal is final (Denied), and ends
-its use at once.
+A ticket is valid for only a minute, so that a revoked right ends soon. A connection uses its ticket until it sends the
+next HELLO, so ``ticket`` returns one with most of that minute left. The stored ticket is in one of three states:
+
+- fresh: it is younger than ``TICKET_AGE_MAX_S``, and is returned without a request.
+- old: a new one is fetched. If auth is unavailable, the old one is returned until shortly before it expires.
+- none: at the start, and after auth has refused a ticket. A refusal raises Denied, and discards the old one at once.
+
+For example, Ann's laptop has mounted the space "Team". If auth restarts, the mount goes on with its last ticket. If Bob
+removes Ann from the space, auth refuses the next ticket, and the mount stops using the old one.
+
+Names can change their meaning while a mount runs: "Team" can be deleted and another space get that name, and so can
+Ann's account. The mount would then send its unsent changes to the wrong space. So after the first ticket, ``Identity``
+asks for the space by its id, and refuses the tickets of another account.
 """
 
 import re
@@ -32,11 +42,12 @@ if TYPE_CHECKING:
 TICKET_AGE_MAX_S: Final = 10.0
 TICKET_LIFE_MIN_S: Final = 3.0
 NOT_FINAL: Final = (Code.BUSY,)  # too many requests: this says nothing about the right
+# NAME~ID: the account of a user whose name a deleted user had before.
 _LATER_ACCOUNT: Final = re.compile(USER_NAME.pattern + "~[0-9]{1,19}")
 
 
 class TicketKeeper(ABC):
-    """Tickets for one space of one cluster. ``ticket`` raises Denied when auth refuses them for ever."""
+    """Caches and renews the tickets for one space of one cluster. ``ticket`` raises Denied if auth refuses them."""
 
     def __init__(self, cluster: str, clock: Callable[[], float] = time.monotonic) -> None:
         self.cluster = cluster
@@ -53,7 +64,10 @@ class TicketKeeper(ABC):
 
     @property
     def account(self) -> str:
-        """The same, but different from that of a deleted user of this name. Known after the first ticket."""
+        """The user's name, with ``~ID`` appended if a deleted user had that name before.
+
+        This keeps the folders of the two users apart. The suffix is known only after the first ticket.
+        """
         return self.user
 
     @abstractmethod
@@ -61,15 +75,18 @@ class TicketKeeper(ABC):
         """A new ticket from auth."""
 
     async def history(self) -> str:
-        """The present ``Keys.history``. It needs no right."""
+        """The id of auth's present database history (``Keys.history``). Asking for it needs no sign-in."""
         return ""
 
     def is_signed_in(self) -> bool:
-        """Whether this device has a secret to ask with. It needs neither a server nor the keyring."""
+        """Whether this device has a secret with which it can ask for tickets.
+
+        Neither a server nor the keyring is asked.
+        """
         return True
 
     def continue_from(self, last: Ticket) -> None:  # noqa: B027  a machine token has only one meaning
-        """Ask only for the space and the account of an earlier ticket, whatever the names mean by now."""
+        """Keep to the space and the account of an earlier ticket, even if their names belong to others by now."""
 
     def renew(self) -> None:
         """A server has refused the current ticket: fetch a new one for the next request."""
@@ -114,6 +131,8 @@ class Identity(TicketKeeper):
     """Tickets of a signed-in user, for a space or for a ``grant``.
 
     ``may_sign_up``: the cluster is on this machine, and a missing account is created.
+
+    See ``SignIn`` for ``new``, ``invitation`` and ``successor``.
     """
 
     def __init__(
@@ -156,7 +175,10 @@ class Identity(TicketKeeper):
 
     @property
     def account(self) -> str:
-        """See ``TicketKeeper``. It becomes part of a path, which a server must not choose."""
+        """See ``TicketKeeper``. The name becomes part of a local path, so its form is checked.
+
+        Otherwise a server could send a name like ``../x``, and choose where the mount writes.
+        """
         return self._account if _LATER_ACCOUNT.fullmatch(self._account) else self.user
 
     async def history(self) -> str:
@@ -195,9 +217,10 @@ class Identity(TicketKeeper):
         return People(self._auth, self._sign_in, endpoints)
 
     async def places(self) -> dict[str, tuple[int, int]]:
-        """The space and the grant for each name that the user can open. One of the two numbers is 0."""
+        """For each name that the user can open, the pair (space, 0) or (0, grant)."""
         spaces = await self._sign_in.asked(self._auth.spaces)
-        # Of several spaces with one name, auth chooses the first. The others have their names as shares.
+        # If several spaces have one name, auth opens the first for that name, so the first must win here, too. The
+        # others can be opened by their names from ``share_names``.
         places = {each.name: (each.id, 0) for each in reversed(spaces)}
         for each in await self._sign_in.asked(self._auth.share_names):
             places.setdefault(each.name, (each.space, each.grant))
@@ -206,9 +229,11 @@ class Identity(TicketKeeper):
     async def _fetch(self) -> Ticket:
         fresh = await self._sign_in.asked(lambda access: self._auth.ticket(access, self._wanted, self._grant))
         self._account = self._account or fresh.account
-        if fresh.account != self._account:  # a new user of this name has signed in, and got the same file
+        # The account was deleted, and a new user with the same name has signed in on this device, into the same file of
+        # credentials.
+        if fresh.account != self._account:
             raise Denied(Code.FORBIDDEN, f"{ACCOUNT_DELETED_FOR_GOOD}, and {self.user} is another user now")
-        self._wanted = fresh.space  # another space can get this name later
+        self._wanted = fresh.space  # from now on ask by id, because another space can get this name
         return fresh
 
 

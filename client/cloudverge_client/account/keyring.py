@@ -1,7 +1,8 @@
 """The system's keyring, through an optional library that may be missing, fail, or wait for ever.
 
 So each request runs in its own thread with a short time limit, and any failure counts as "there is no keyring". While a
-request waits, for example for the user to unlock the keyring, there are no others. Nothing may depend on a keyring.
+request waits, for example for the user to unlock the keyring, further requests fail at once. Nothing may depend on a
+keyring.
 """
 
 import threading

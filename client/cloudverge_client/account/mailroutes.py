@@ -14,7 +14,11 @@ T = TypeVar("T")
 
 
 class MailServer(msgspec.Struct, frozen=True):
-    """``host``: "" if mail is off. ``url``: the beginning of links. ``trouble``: why the last message failed."""
+    """The cluster's settings for mail.
+
+    ``host`` is empty if mail is off. ``url``: the beginning of the links in messages. ``trouble``: why the last message
+    failed.
+    """
 
     host: str
     port: int
@@ -26,7 +30,10 @@ class MailServer(msgspec.Struct, frozen=True):
 
 
 class Email(msgspec.Struct, frozen=True):
-    """``address`` is confirmed, ``pending`` not yet. ``is_proved``: the sign-in is recent enough for a change."""
+    """The e-mail settings of a user.
+
+    ``address`` is confirmed, and ``pending`` not yet. ``is_proved``: the sign-in is recent enough to change them.
+    """
 
     address: str
     pending: str
@@ -36,7 +43,7 @@ class Email(msgspec.Struct, frozen=True):
 
 
 class Notice(msgspec.Struct, frozen=True):
-    """``kind``: folder, file, team, space, upload or mail. ``root``: the inode of the grant."""
+    """A notice to a user. ``kind``: folder, file, team, space, upload or mail. ``root``: the inode of the grant."""
 
     id: int
     kind: str
@@ -50,7 +57,7 @@ class Notice(msgspec.Struct, frozen=True):
 
 
 class MailRoutes:
-    """One method for each route."""
+    """The client for these routes, with one method for each."""
 
     def __init__(self, auth: AuthClient, sign_in: SignIn) -> None:
         self._auth, self._sign_in = auth, sign_in
@@ -94,7 +101,10 @@ class MailRoutes:
         await self._ask("POST", "/v1/email/confirm", Fine, secret=secret)
 
     async def set_language(self, code: str, *, is_chosen: bool) -> None:
-        """The user's choice ("": none), or the browser's language, which mail has without a choice."""
+        """Store the language that the user has chosen ("" for none), or without ``is_chosen`` that of the browser.
+
+        Mail uses the browser's language if the user has chosen none.
+        """
         await self._ask(
             "PATCH", "/v1/whoami", Fine, **{"language" if is_chosen else "browser_language": code}
         )

@@ -16,13 +16,13 @@ from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE
 
 PLACES_AT_ONCE: Final = cap(500, tiny=3)
-HEALTH_WITHIN_S: Final = 300.0  # damaged copies are read completely
+HEALTH_WITHIN_S: Final = 300.0  # long, because the servers read damaged copies completely
 
 T = TypeVar("T")
 
 
 class MetaRoutes:
-    """The client. As an async context manager, it closes its connections."""
+    """The client for these routes. As an async context manager, it closes its connections."""
 
     def __init__(self, endpoints: Endpoints) -> None:
         self._endpoints = endpoints
@@ -66,7 +66,7 @@ class MetaRoutes:
         return (await self._ask_meta(ticket, "/v1/search", a.Places, {"name": name})).paths
 
     async def matches(self, ticket: Ticket, name: str, limit: int = 500, below: int = ROOT_INODE) -> a.Listed:
-        """The same with their sizes and times, and only ``below`` a folder."""
+        """Search names as ``search`` does, but only ``below`` a folder, and return sizes and times, too."""
         asked = {"name": name, "limit": str(limit), "ino": str(below)}
         return await self._ask_meta(ticket, "/v1/search", a.Listed, asked)
 
@@ -86,7 +86,10 @@ class MetaRoutes:
     async def store_facts(
         self, ticket: Ticket, file: a.DueFile, outcome: str, words: str, taken_s: int | None
     ) -> bool:
-        """``outcome``: read, failed or unavailable. Returns whether the file was unchanged."""
+        """Store a file's words and date in the index. Returns whether the file was still unchanged.
+
+        ``outcome`` is "read", "failed" or "unavailable".
+        """
         body = asdict(file) | {"outcome": outcome, "words": words, "taken_s": taken_s}
         return await self._ask_meta(ticket, "/v1/backlog", bool, {}, method="POST", body=body)
 
@@ -110,7 +113,7 @@ class MetaRoutes:
         return await self._ask_meta(ticket, "/v1/newest", a.Listed, {k: str(v) for k, v in asked.items()})
 
     async def recent(self, ticket: Ticket, limit: int) -> a.Listed:
-        """The files that were added or changed last, with the times of that."""
+        """The files that were added or changed last, each with the time when that happened."""
         return await self._ask_meta(ticket, "/v1/recent", a.Listed, {"limit": str(limit)})
 
     async def inodes(self, ticket: Ticket, inos: Sequence[int]) -> a.Listed:
@@ -173,7 +176,10 @@ class MetaRoutes:
         limit: int | None = None,
         brief: bool = False,
     ) -> a.Log:
-        """The changes to an inode, or also to all below it. ``brief``: of very many at once, only the last ones."""
+        """The changes to an inode, and with ``below`` to everything below it.
+
+        ``brief``: if very many changes were made at once, list only the last of them.
+        """
         asked = {"ino": ino, "below": "true" if below else "false", "before": before, "limit": limit}
         given = {name: str(value) for name, value in asked.items() if value is not None}
         return await self._ask_meta(ticket, "/v1/log", a.Log, given | ({"brief": "true"} if brief else {}))
@@ -189,7 +195,7 @@ class MetaRoutes:
         *,
         body: dict[str, object] | None = None,
     ) -> T:
-        # the folder of a cluster on this machine has the newest address, because the ports change
+        # For a cluster on this machine, prefer the address from its folder: the ports can change, and it is the newest.
         url = self._endpoints.metaserver_url or ticket.metaserver_url
         if not url:
             raise Unavailable(Code.UNAVAILABLE, f"{self.where} does not know where the metaserver is")

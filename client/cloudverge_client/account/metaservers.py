@@ -14,7 +14,7 @@ KEPT_MAX: Final = 256
 
 
 class Metaservers:
-    """``tls`` is called at the first use of each server."""
+    """One HTTP client for each metaserver. ``tls`` is called at the first use of each."""
 
     def __init__(self, tls: Callable[[], ssl.SSLContext | None]) -> None:
         self._tls = tls
@@ -27,13 +27,16 @@ class Metaservers:
             await server.aclose()
 
     def at(self, url: str) -> JsonHttp:
-        """The client for one of them."""
+        """The client for the metaserver at this URL."""
         if url not in self._servers:
             self._servers[url] = JsonHttp("metaserver", url, self._tls())
         return self._servers[url]
 
     async def choose(self, first: str, further: Iterable[Metaserver], first_s: float = HEAD_START_S) -> str:
-        """The URL of one that answers now. The last choice begins, so a frozen server delays only one request."""
+        """The URL of a metaserver that answers now.
+
+        The one that was chosen last is tried first, so a frozen server delays only one request.
+        """
         urls = sorted([first, *(each.url for each in further)], key=lambda url: url != self._chosen)
         self._chosen = await first_answering(
             urls, lambda url: self.at(url).ask("GET", "/healthz", object), first_s

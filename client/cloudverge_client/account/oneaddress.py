@@ -1,4 +1,7 @@
-"""Asks an address whether it is the one address of a cluster. Only the first sign-in needs this."""
+"""Asks whether a URL is the *one address* of a cluster: a single HTTPS address that leads to all of its servers.
+
+Only the first sign-in needs this.
+"""
 
 import ssl
 from typing import Final
@@ -14,7 +17,7 @@ WELL_KNOWN: Final = "/.well-known/cloudverge"
 
 
 class Introduction(msgspec.Struct, frozen=True):
-    """What a one address says about its cluster. ``ca`` is in PEM."""
+    """What a cluster says about itself at its one address. ``ca`` is in PEM."""
 
     cluster: str
     ca: str
@@ -24,7 +27,10 @@ class Introduction(msgspec.Struct, frozen=True):
 async def introduction_of(
     url: str, outer: ssl.SSLContext, transport: httpx.AsyncBaseTransport | None = None
 ) -> Introduction | None:
-    """None if something else answers there. Raises Unavailable; Untrusted if ``outer`` refuses the certificate."""
+    """The introduction of the cluster at ``url``, or None if something else answers there.
+
+    Raises Unavailable, or Untrusted if the TLS settings ``outer`` refuse the certificate.
+    """
     try:
         async with httpx.AsyncClient(
             transport=transport or way_to_front(outer), timeout=TIMEOUT_S, trust_env=False

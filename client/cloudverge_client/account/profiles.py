@@ -79,8 +79,9 @@ class Profiles:
     def account(self, cluster: str, user: str, folder: Path | None) -> tuple[str, CredentialFile]:
         """The name and the credentials of ``user``, or of the default user if that is empty.
 
-        ``folder``: of a cluster on this machine. Its owner may lack credentials, because that account is created when
-        it is needed. For any other unknown name, which may be a typing error, it raises Refused(NOT_FOUND).
+        ``folder`` is that of a cluster on this machine, if any. Its owner may lack credentials, because that account is
+        created when it is needed. For any other unknown name, which may be a typing error, it raises
+        Refused(NOT_FOUND).
         """
         if folder is None:
             name = user or user_name()
@@ -108,11 +109,11 @@ class Profiles:
         return next((each for each in self._kept() if file_name(each.cluster, each.user) == name), None)
 
     def authority_of(self, server: str) -> str:
-        """The certificate authority that was pinned for a server, or empty."""
+        """The CA certificate that was pinned for a server, or empty."""
         return next((each.ca for each in self._kept() if each.server == server and each.ca), "")
 
     def one_address_of(self, server: str) -> str | None:
-        """The one address of a server's cluster; "": it has none; None: nobody is signed in there."""
+        """The one address of a server's cluster. It is "" if there is none, and None if nobody is signed in there."""
         return max((each.one_address for each in self.all() if each.server == server), default=None)
 
     def _kept(self) -> list[Credentials]:

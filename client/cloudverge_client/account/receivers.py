@@ -1,4 +1,4 @@
-"""Whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams."""
+"""Finds whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, NamedTuple, TypeVar
@@ -14,7 +14,10 @@ T = TypeVar("T")
 
 
 class Receiver(NamedTuple):
-    """``team`` is 0 for a user. ``may_mean_user``: the text has not said that it means a team."""
+    """The user or team that gets a share. ``team`` is 0 for a user.
+
+    ``may_mean_user``: the team was named without ``team:``, so auth must refuse it if a user has the same name.
+    """
 
     name: str
     team: int = 0
@@ -28,7 +31,7 @@ class Receiver(NamedTuple):
         return grant.team == self.team if self.team else grant.to == self.name
 
     def fields(self, *, is_file: bool, rw: bool) -> dict[str, object]:
-        """For the body of a new grant; raises Refused."""
+        """The fields that name this receiver in the request for a new grant. Raises Refused."""
         if is_file and self.team:
             raise Refused(
                 Code.NOT_DIR, f"a single file cannot be shared with {self}: name each user, or share a folder"
@@ -47,7 +50,8 @@ async def give_to_named(
 ) -> tuple[T, Receiver]:
     """Call ``give`` for whom the text means, which may be the display name of one of ``known``; raises Refused.
 
-    A user name always wins, because anybody can choose the other names. Only an attempt tells whether it exists.
+    A user name always wins. Anybody can choose a display name or a team's name, and could otherwise catch shares that
+    are meant for that user. Only an attempt to share tells whether the user exists, so that comes first.
     """
     name, teams = user_of(text), teams_called(text, spaces)
     is_plain = name and "@" not in name and not name.startswith((USER, TEAM))
@@ -77,7 +81,7 @@ async def receiver_in_dialog(
 ) -> Receiver | None:
     """The known user with this address, or the team with this plain name; raises Refused.
 
-    None: the text is for ``give_to_named``.
+    Returns None if the text is neither. The caller then passes it to ``give_to_named``.
     """
     name = user_of(text)
     is_plain = not name.startswith((USER, TEAM))
@@ -88,7 +92,8 @@ async def receiver_in_dialog(
             raise Refused(Code.INVALID, f"several users have the address {text.strip()}: write {choices}")
         if found:
             return Receiver(found[0].user)
-    # Anybody can name a team after somebody's address. If a user has its name, auth refuses the team.
+    # A text with "@" never selects a team here, because anybody can name a team after somebody's e-mail address. If a
+    # user has the same name as the team, auth refuses the share (``may_mean_user``).
     if is_plain and "@" not in name and teams_called(text, spaces) and not _users_called(name, known):
         return receiver_of(text, spaces)
     refuse_unknown(text, spaces, known)
@@ -109,7 +114,7 @@ def refuse_ambiguous(text: str, spaces: Sequence[Space], known: Sequence[Person]
 
 
 def refuse_unknown(text: str, spaces: Sequence[Space] = (), known: Sequence[Person] = ()) -> None:
-    """For a field with suggestions. Raises Refused if the text can name no user, and none of these teams and people."""
+    """Raise Refused if the text is no valid user name, and names none of the suggested teams and people."""
     name = user_of(text)
     is_known = teams_called(text, spaces) or _users_called(name, known)
     if not (is_user(name.removeprefix(USER).strip()) or is_known or (spaces and name.startswith(TEAM))):
@@ -123,12 +128,12 @@ def _users_called(display_name: str, known: Sequence[Person]) -> list[str]:
 
 
 def teams_called(name: str, spaces: Sequence[Space]) -> list[Space]:
-    """Case and accents do not count."""
+    """The teams with this name, ignoring case and accents."""
     return [each for each in spaces if each.kind == "team" and _key(each.name) == _key(name)]
 
 
 def receiver_of(text: str, spaces: Sequence[Space]) -> Receiver:
-    """From NAME, user:NAME, team:NAME or team:NUMBER; raises Refused."""
+    """The receiver that NAME, user:NAME, team:NAME or team:NUMBER means. Raises Refused."""
     text = text.strip()
     if text.lower().startswith(USER):
         return Receiver(one_user_of(text[len(USER) :]))
@@ -159,7 +164,7 @@ def text_for_team(team: Space, spaces: Sequence[Space]) -> str:
 
 
 def texts_for_users(people: Sequence[Person], spaces: Sequence[Space]) -> list[str]:
-    """The same for users."""
+    """For each person, a text that means only this user: with ``user:`` if a team or a display name is the same."""
     taken = {_key(each.name) for each in spaces if each.kind == "team"}
     taken |= {name for each in people if (name := _key(each.display_name)) != each.user}
     return [USER + each.user if each.user in taken else each.user for each in people]

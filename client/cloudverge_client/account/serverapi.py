@@ -12,7 +12,9 @@ from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.entrance import PROVIDER_WITHIN_S, Entrance
 from cloudverge_client.account.mailroutes import MailRoutes
-from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S  # released here
+
+# An earlier release offered the name here.
+from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_client.account.tokens import SignIn
@@ -20,15 +22,16 @@ from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import folded, user_of
 
-GRANTS_AT_ONCE: Final = cap(5000, tiny=2)  # of each direction
+GRANTS_AT_ONCE: Final = cap(5000, tiny=2)  # the page size, for given and for received grants each
 
 T = TypeVar("T")
 Body = dict[str, object]
-GROUP = "group:"  # before the name of a member; the name of a user has no colon
+# A member with this prefix is a group. No user name has a colon.
+GROUP = "group:"
 
 
 def group_in(member: str) -> str | None:
-    """The group that the name of a member means, if any. Providers tell its cases apart."""
+    """The group that the name of a member means, or None. Its case is kept, because it matters to sign-in providers."""
     member = member.strip()
     return member[len(GROUP) :].strip() if member.lower().startswith(GROUP) else None
 
@@ -38,7 +41,10 @@ def _in_path(user: str) -> str:
 
 
 class People(MetaRoutes):
-    """The client. As an async context manager, it closes its connections to the metaserver, but not ``auth``."""
+    """The client for all routes of a signed-in user.
+
+    As an async context manager, it closes its connections to the metaserver, but not those of ``auth``.
+    """
 
     def __init__(self, auth: AuthClient, sign_in: SignIn, endpoints: Endpoints) -> None:
         super().__init__(endpoints)
@@ -82,11 +88,11 @@ class People(MetaRoutes):
         await self._ask("PATCH", "/v1/whoami", a.Fine, {"display_name": name})
 
     async def log_out(self, *, leave: bool = False) -> None:
-        """``leave``: the device ends, too."""
+        """Sign out. With ``leave``, the device is revoked, too."""
         await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
 
     async def prove(self, fresh: Tokens) -> None:
-        """Make this sign-in as fresh as a new one of the same device."""
+        """Let this sign-in count as recent, by showing the tokens of a new sign-in of the same device."""
         await self._ask("POST", "/v1/proof", a.Fine, {"access_token": fresh.access_token})
 
     async def log_out_others(self) -> None:
@@ -105,7 +111,7 @@ class People(MetaRoutes):
         return await self._ask("GET", f"/v1/devices/{device}/additions", a.Additions)
 
     async def revoke_with_additions(self, device: int) -> a.Additions:
-        """Returns what is left."""
+        """Revoke a device together with what it has added. Returns the additions that remain."""
         return await self._ask_patiently("DELETE", f"/v1/devices/{device}/additions", a.Additions)
 
     async def add_device(self, name: str, *, is_app: bool = False) -> Tokens:
@@ -169,7 +175,7 @@ class People(MetaRoutes):
         return found[0]
 
     async def create_space(self, name: str, *, quota_bytes: int = 0) -> a.Space:
-        """Released servers refuse a request with a quota."""
+        """Create a team space. The quota is sent only if it is set, because older servers refuse that field."""
         quota = {"quota_bytes": quota_bytes} if quota_bytes else {}
         return await self._ask("POST", "/v1/spaces", a.Space, {"name": name, **quota})
 
@@ -198,10 +204,14 @@ class People(MetaRoutes):
         return await self._ask("GET", f"/v1/spaces/{space}/members", list[a.Member])
 
     async def members_and_groups(self, space: int) -> list[a.Member]:
-        """For lists: groups come first, with the names that the next three methods take."""
+        """The groups and then the members of a space.
+
+        A group is named ``group:NAME``, which ``add_member``, ``change_role`` and ``remove_member`` accept.
+        """
         try:
             groups = await self._ask("GET", f"/v1/spaces/{space}/groups", list[a.Group])
-        except Refused:  # a released server has no groups; the next request tells other causes
+        except Refused:
+            # An older server has no groups. If the refusal has another cause, the next request raises it.
             groups = []
         return [a.Member(GROUP + each.group, each.role, each.since) for each in groups] + await self.members(
             space
@@ -235,9 +245,10 @@ class People(MetaRoutes):
     # --- grants and links --------------------------------------------------------------------------------
 
     async def grants(self, *, files: bool = False, exact: bool = False) -> list[a.Grant]:
-        """``files``: also the single files that the user has received. A received grant has only its last name.
+        """All grants that the user has given or received. The path of a received grant has only its last component.
 
-        ``exact``: raise Unavailable if auth knows only earlier inodes of the files. Released servers ignore it.
+        ``files``: include the single files that the user has received. ``exact``: raise Unavailable if auth cannot tell
+        the present inodes of the shared files. Older servers ignore ``exact``.
         """
         found, before = list[a.Grant](), 0
         while True:
@@ -373,7 +384,7 @@ class People(MetaRoutes):
         return await self._ask("GET", "/v1/admin/sso", a.Sso)
 
     async def set_sso(self, body: Body) -> list[str]:
-        """Returns warnings."""
+        """Set the provider of single sign-on. Returns warnings for the administrator."""
         return (await self._ask_patiently("PUT", "/v1/admin/sso", a.SsoSet, body)).warnings
 
     async def end_sso(self) -> None:
@@ -391,5 +402,5 @@ class People(MetaRoutes):
         return await self.sign_in.asked(lambda access: self._auth.ticket(access, space, grant))
 
     async def share_names(self) -> list[a.ShareName]:
-        """The lasting names of all that others share with the user."""
+        """The stable folder names of all spaces and grants that others share with the user."""
         return await self.sign_in.asked(self._auth.share_names)

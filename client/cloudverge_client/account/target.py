@@ -39,7 +39,7 @@ class Target:
 
 
 def absolute(path: os.PathLike[str] | str | None) -> Path | None:
-    """A path of an option, which keeps its meaning in another working directory."""
+    """Make the path of an option absolute, so that it keeps its meaning in another working directory."""
     return Path(os.path.abspath(os.path.expanduser(path))) if path else None
 
 
@@ -82,7 +82,10 @@ def locate(target: Target, ticket: Ticket | None = None, profiles: Profiles | No
 
 
 def _one_address(server_url: str, ticket: Ticket | None, profiles: Profiles) -> str | None:
-    """See ``routed``. It needs no network. A stored ticket can be older than the profile."""
+    """The cluster's one address in the form that ``routed`` takes, found without a request.
+
+    A fresh ticket is preferred, then the profile, then a ticket from disk, which can be older than the profile.
+    """
     if ticket is not None and not ticket.is_spent:
         return ticket.one_address
     known = profiles.one_address_of(same_form(server_url))

@@ -1,8 +1,14 @@
 """A sign-in: the access token of one user of one cluster, kept fresh with the refresh token on disk.
 
-Refresh tokens rotate, and using one twice ends all of them. Mounts and commands of a user share a file. So a process
-holds the lock of the file while it reads, refreshes and writes. It writes the next token before it asks for it: if
-the answer is lost, it can ask again. Files are read in a thread, because a keyring may be slow.
+Each refresh replaces the refresh token. If a replaced token is used again, auth takes it for stolen and ends the
+sign-in. That must not happen by accident, and there are two ways in which it could:
+
+- Ann's mount and her ``cv status`` share one file of credentials, and could both send the same token. So a process
+  holds the lock of the file while it reads, refreshes and writes.
+- The reply with the new token could be lost. So the client chooses the next token itself, and writes it to disk before
+  it sends the request. After a lost reply or a crash, it repeats the same request, which auth allows.
+
+The file is read in a thread, because a keyring may be slow.
 """
 
 import secrets
@@ -35,7 +41,9 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.refusals import Deletion, SignInStep, deletion_in, step_after
 
-ACCESS_LIFE_MIN_S: Final = 90.0  # an idle mount asks within this time, so its token can still be prolonged
+# An access token is renewed when it has this long left. Even an idle mount makes a request within this time, so its
+# token is still valid for ``prolong``, which needs no write to a disk.
+ACCESS_LIFE_MIN_S: Final = 90.0
 LOCK_WAIT_S: Final = 30.0
 LOCK_RETRY: Final = RetryPolicy(0.05)
 PASSWORD_BYTES: Final = 32
@@ -100,7 +108,7 @@ class SignIn:
         return self._device
 
     def rename(self, user: str, file: CredentialFile) -> None:
-        """Take the real user name before anything is stored, if an e-mail address was typed."""
+        """Replace a typed e-mail address by the real user name. Call this before anything is stored."""
         self._new = replace(self._new, user=user)
         self._file = self._successor = file
 
@@ -115,7 +123,7 @@ class SignIn:
             await self._keep(self._new, await self._auth.sign_up(self.user, password, self._device, invite))
 
     async def by_tokens(self, tokens: Tokens) -> None:
-        """Continue a sign-in that was begun elsewhere."""
+        """Store the tokens of a sign-in that was made in another way, such as in a browser."""
         async with self._file_lock():
             await self._keep(self._new, tokens)
 
@@ -181,7 +189,9 @@ class SignIn:
         except CloudVergeError as error:
             if error.code in (Code.TIMEOUT, Code.UNREACHABLE):
                 raise
-            return False  # an older auth lacks the route, and a refresh explains all other refusals
+            # Fall back to a refresh. An older auth lacks this route, and for any other refusal the refresh gives the
+            # proper error.
+            return False
         return True
 
     async def _tokens_for(self, known: Credentials) -> Tokens:
@@ -190,7 +200,8 @@ class SignIn:
             try:
                 return await self._auth.refresh(known.refresh_token, known.next_token)
             except Denied as error:
-                if error.code == Code.FORBIDDEN:  # the stored password must not undo a sign-out
+                # Do not fall back to the stored password: that would undo a revocation of this device.
+                if error.code == Code.FORBIDDEN:
                     advice = self._advice(known, deletion_in(error))
                     raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
                 if step_after(error) is SignInStep.PROVIDER:
@@ -219,7 +230,7 @@ class SignIn:
             return f"cv login signs {known.user} in again"
         if deletion is Deletion.RESTORABLE:
             return f"ask for cv admin user restore {known.user}, then sign in and mount again"
-        # Never by itself: an empty space in the place of the old one would look like lost files.
+        # Never sign up again automatically: a new, empty space in the place of the old one would look like lost files.
         first = f"remove {self._file.path}, then " if known.password else ""
         return f"{first}cv signup makes a new, empty account"
 
@@ -233,7 +244,7 @@ class SignIn:
             raise self._signed_out(known) if error.code == Code.UNAUTHORIZED else error from None
 
     async def _about_to_trade(self, known: Credentials) -> Credentials:
-        """Store the next token on disk before asking for it. If no answer comes, the next try asks for the same one."""
+        """Choose the next refresh token, and store it before it is sent. A retry then sends the same token."""
         if not known.next_token:
             known = replace(known, next_token=secrets.token_urlsafe(TOKEN_BYTES))
             await trio.to_thread.run_sync(self._file.save, known)
@@ -278,5 +289,7 @@ class SignIn:
         with lock:
             try:
                 yield
-            finally:  # closing is not enough if the program has forked meanwhile: the child has the file open
+            finally:
+                # Unlock explicitly. If the program has forked meanwhile, the child has the file open, so closing it
+                # here would not release the lock.
                 release(lock.fileno())

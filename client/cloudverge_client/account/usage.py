@@ -1,4 +1,4 @@
-"""Who uses the space, for administrators. auth knows the owners of the spaces, and the metaserver their sizes."""
+"""Who uses the disk space, for administrators. auth knows the owners of the spaces, and the metaserver their sizes."""
 
 from collections import Counter
 from collections.abc import Sequence
@@ -14,7 +14,7 @@ async def measured_spaces(people: People) -> list[AnySpace]:
     """All spaces. Their use is None while the metaserver does not answer: accounts must be manageable then, too."""
     try:
         spaces = await people.all_spaces()
-    except Refused:  # an earlier server
+    except Refused:  # a server of an earlier release lacks this route
         spaces = []
     if not spaces:
         return []

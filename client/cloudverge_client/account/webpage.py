@@ -14,7 +14,7 @@ from cloudverge_client.servers.httpways import way_to_front
 from cloudverge_client.servers.route import RoutedTls
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
-SIGN_OUT_S: Final = 3.0  # an unmount waits for it
+SIGN_OUT_S: Final = 3.0  # the time limit for signing out; short, because an unmount waits for it
 
 
 async def web_url(people: People) -> str:
@@ -26,7 +26,10 @@ async def web_url(people: People) -> str:
 
 @asynccontextmanager
 async def signed_in(people: People, device: str) -> AsyncIterator[httpx.AsyncClient]:
-    """The page. The device ends with this block, and its secret is never stored."""
+    """An HTTP client that is signed in to the web page as a new device.
+
+    The device is signed out when the block ends, and its secret is never stored.
+    """
     async with entrance(people, device) as (page, path):
         await page.get(path)
         try:
@@ -39,7 +42,7 @@ async def signed_in(people: People, device: str) -> AsyncIterator[httpx.AsyncCli
 
 @asynccontextmanager
 async def entrance(people: People, device: str) -> AsyncIterator[tuple[httpx.AsyncClient, str]]:
-    """The page, and the path that signs a new device in, once."""
+    """Add a device. Yields an HTTP client for the web page, and a path on it that signs this device in once."""
     url = await web_url(people)
     trusted = people.tls()
     if trusted is not None:
