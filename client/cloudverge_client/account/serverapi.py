@@ -88,7 +88,7 @@ class People(MetaRoutes):
         await self._ask("PATCH", "/v1/whoami", a.Fine, {"display_name": name})
 
     async def log_out(self, *, leave: bool = False) -> None:
-        """Sign out. With ``leave``, the device is revoked, too."""
+        """Sign out. With ``leave``, also end the device itself."""
         await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
 
     async def prove(self, fresh: Tokens) -> None:
