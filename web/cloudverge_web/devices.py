@@ -3,8 +3,8 @@
 Each device has a random secret: a browser in a cookie, an app as its password. The sign-in is a file named by the hash
 of this secret, so the file does not reveal it.
 
-auth confirms each device at most every ``CONFIRM_S``, when it sends a request. A revoked device is refused within two
-seconds.
+When a device sends a request, auth is asked whether it is still signed in, unless auth has confirmed that within the
+last ``CONFIRM_S``. So a revoked device is refused within two seconds.
 """
 
 import hashlib
@@ -33,13 +33,15 @@ from cloudverge_protocol.typed import user_of
 from cloudverge_web.deletedshares import DeletedShares
 
 CONFIRM_S: Final = 2.0
-TRUST_S: Final = 60.0  # while auth does not answer; tickets of mounts are valid for as long
+# How long a confirmation is trusted while auth does not answer. The tickets of mounts are valid for as long.
+TRUST_S: Final = 60.0
 KNOWN_MAX: Final = 5000  # in memory
 RENEW_DAYS: Final = 10
 UNUSED_DAYS: Final = 35  # refresh tokens are valid for 30 days
-GRANTS: Final = 1 << 18  # numbers of shared folders begin here
+GRANTS: Final = 1 << 18  # ``Place.number`` of a shared folder is at least this
 SECRET_CHARS: Final = 40  # letters and digits, because people copy them to command lines
-BROWSER: Final = "web-"  # the secrets of browsers begin with it; those of apps have no right to the pages
+# The prefix of the secrets of browsers. The secrets of apps lack it, and give no access to the pages.
+BROWSER: Final = "web-"
 
 
 class Place(NamedTuple):
@@ -93,7 +95,7 @@ class Device:
         return self._who
 
     def forget_who(self) -> None:
-        """The next call of ``who`` asks auth."""
+        """Make the next call of ``who`` ask auth again."""
         self._confirmed_s -= CONFIRM_S
 
     def belongs_to(self, key: str) -> bool:
@@ -186,7 +188,8 @@ class Devices:
             device = self._known.setdefault(key, self._device(key, replace(kept, refresh_token="")))
         try:
             return device, await device.who()
-        except Suspended:  # the secret works again after its user's next sign-in
+        except Suspended:
+            # Keep the device: its secret works again after the user's next single sign-on.
             raise
         except Denied:
             self._forget(key)

@@ -1,7 +1,8 @@
-"""WebDAV's locks as other users meet them.
+"""Makes a WebDAV lock of one user visible to all other users of the space.
 
-WsgiDAV knows a lock by its address, which differs for each user. Here it is known by the space and the folder. Locks
-are in memory, and bind WebDAV, apps and the page. Mounts have locks of their own.
+The library WsgiDAV identifies a lock by its URL. But Ann's Team/report.odt can be Bob's "From Ann/report.odt", so Bob
+could overwrite the file that Ann has locked. Here a lock is identified by its space, its folder and its name. Locks are
+kept only in memory. They apply to WebDAV, apps and the page. Mounts have separate locks.
 """
 
 from collections.abc import Callable
@@ -24,7 +25,8 @@ class Locked(Refused):
 class Lock(NamedTuple):
     """A lock on the file ``name`` in a folder, or without a name on the folder itself.
 
-    ``folder``: its number for the members of the space. ``keeper``: the locks of one user at one address.
+    ``folder``: the inode number that members of the space see. ``keeper``: the object that manages the locks of one
+    user at one WebDAV address.
     """
 
     folder: int
@@ -46,7 +48,7 @@ def is_in_the_way(
 
 
 class AllLocks:
-    """The locks of all users. Their keepers limit their number and their time."""
+    """The locks of all users. The ``keeper`` of each lock limits their number and their duration."""
 
     def __init__(self) -> None:
         self._held: dict[int, list[Lock]] = {}
@@ -62,6 +64,6 @@ class AllLocks:
         return held
 
     def sweep(self) -> None:
-        """Forget those that have ended."""
+        """Forget the locks that have ended."""
         for space in list(self._held):
             self.of(space)

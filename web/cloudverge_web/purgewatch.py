@@ -1,4 +1,4 @@
-"""Deletes the pictures of a space after a purge in it, also if no browser has the space open.
+"""Deletes the pictures (thumbnails) of a space after a purge in it, also if no browser has the space open.
 
 For example, Ann looks at a scan of her passport on the page, and purges it the next day in a mount. This server then
 has a picture of the passport, but no session that would hear of the purge. So it asks a metaserver about each space
@@ -36,7 +36,10 @@ class Purges(msgspec.Struct):
 
 
 class PurgeWatch:
-    """``ask`` gets the seq of the last answer for each space, or 0. ``file`` keeps these seqs."""
+    """Asks a metaserver about purges once a minute.
+
+    ``ask`` is called with the seq from the last answer for each space, or 0. These seqs are stored in ``file``.
+    """
 
     def __init__(
         self, file: Path, store: ThumbnailStore, ask: Callable[[Mapping[int, int]], Awaitable[Purges]]

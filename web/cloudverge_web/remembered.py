@@ -1,6 +1,6 @@
 """What the web server remembers for each user: favourites, and the addresses of the links that were made here.
 
-auth has only a hash of each link. The page and the apps show its maker the address again.
+auth stores only a hash of each link, so the address is kept here for the page and the apps to show it again.
 """
 
 from collections.abc import Callable, Collection, Mapping
@@ -32,15 +32,16 @@ class Star(NamedTuple):
 
     @property
     def number(self) -> int:
-        """That of its file for apps."""
+        """The id of the file for apps, which combines the place and the inode."""
         return at_moment(self.ino, self.place)
 
 
 class Notes(msgspec.Struct, frozen=True):
-    """Of one user. ``links``: addresses by the number of the grant.
+    """All that is remembered for one user.
 
-    ``favourites`` have no item: the tops of places, and those that an earlier release has stored. They are the numbers
-    of files for apps.
+    ``links``: the addresses of links, by the number of the grant. ``stars``: the favourites that have an item.
+    ``favourites``: those without one, as ids like ``Star.number``. They are top folders of places, or were stored by an
+    earlier release.
     """
 
     favourites: frozenset[int] = frozenset()
@@ -49,12 +50,12 @@ class Notes(msgspec.Struct, frozen=True):
 
     @property
     def marked(self) -> frozenset[int]:
-        """The numbers of all favourites for apps."""
+        """The ids (see ``Star.number``) of all favourites that are not known to be gone."""
         return self.favourites.union(star.number for star in self.stars if star.ino)
 
     @property
     def count(self) -> int:
-        """The number of favourites, with those that are gone."""
+        """The number of favourites, including those whose files are gone."""
         return len(self.favourites) + len(self.stars)
 
     def __repr__(self) -> str:
@@ -82,7 +83,7 @@ class Remembered:
         )
 
     async def add_favourite(self, user: str, number: int, item: int | None) -> None:
-        """Mark a file. Raises Refused."""
+        """Add a favourite. Raises Refused if the user has too many."""
 
         def change(notes: Notes) -> Notes:
             if item is None:
@@ -98,7 +99,7 @@ class Remembered:
         await self._update(user, change)
 
     async def remove_favourites(self, user: str, numbers: Collection[int]) -> None:
-        """Remove the marks of these files."""
+        """Remove the favourites with these ids."""
 
         def change(notes: Notes) -> Notes:
             stars = frozenset(star for star in notes.stars if star.number not in numbers)

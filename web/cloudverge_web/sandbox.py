@@ -1,5 +1,8 @@
 """Runs a program on the files of a user, confined by bubblewrap.
 
+Previews are made by large programs such as LibreOffice. If Bob uploads a crafted report.odt that takes over such a
+program, it must reach neither Ann's files nor the cluster's keys.
+
 The program has no network, and sees no other process. It sees the system's programs and fonts, an empty /tmp of limited
 size, and its input on stdin. Only stdout comes back. If the sandbox cannot be made, the program does not start.
 """
@@ -23,14 +26,16 @@ VISIBLE: Final = (
     "/usr/bin", "/usr/lib", "/usr/lib64", "/usr/share", "/bin", "/lib", "/lib64", "/etc/alternatives",
     "/etc/ld.so.cache", "/etc/fonts", "/etc/libreoffice", "/var/cache/fontconfig", "/var/lib/libreoffice",
 )  # fmt: skip
-_STAGE: Final = "/sys"  # each system has this folder, and covering it hides no installation
+# Where ``_confined_by_root`` mounts the paths to show. Every system has this folder, and a mount over it hides no
+# installed software.
+_STAGE: Final = "/sys"
 _MIB: Final = 1024 * 1024
 
 _log = structlog.get_logger()
 
 
 class Limits(NamedTuple):
-    """``memory_bytes``: the address space of each process. ``tasks``: processes and threads."""
+    """The limits of one run. ``memory_bytes``: the address space of each process. ``tasks``: processes and threads."""
 
     time_s: float
     memory_bytes: int = 2048 * _MIB
@@ -50,8 +55,9 @@ def _binds(shown: Mapping[str, str]) -> list[str]:
 
 
 def _supervised(limits: Limits) -> list[str]:
-    # --die-with-parent follows the parent's thread, and trio starts programs from threads that end when idle.
-    # So the parent is timeout, which also keeps the limit if the web server is killed.
+    # bubblewrap's --die-with-parent kills it when the thread that started it ends, and trio starts programs from
+    # threads that end when they are idle. So the program ``timeout`` is made its parent. That also enforces the time
+    # limit if the web server is killed.
     return [
         "timeout", "--signal=KILL", str(limits.time_s), "nice", "-n", str(limits.niceness), "choom", "-n", "1000", "--",
     ]  # fmt: skip
@@ -62,7 +68,8 @@ def _confined(script: str, limits: Limits, bwrap: str, shown: Mapping[str, str])
         bwrap, "--unshare-all", "--unshare-user", "--disable-userns", "--cap-drop", "ALL",
         "--die-with-parent", "--new-session",
         "--proc", "/proc", "--dev", "/dev", "--size", str(limits.scratch_bytes), "--tmpfs", SCRATCH, *_binds(shown),
-        "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", SCRATCH,  # both are in memory, without a limit
+        # / and /dev are in memory and have no size limit, so they must not be writable.
+        "--remount-ro", "/dev", "--remount-ro", "/", "--chdir", SCRATCH,
         "prlimit", f"--as={limits.memory_bytes}", f"--fsize={limits.scratch_bytes}", f"--nproc={limits.tasks}",
         "--nofile=512", "--core=0",
         "sh", "-c", script,
@@ -70,9 +77,11 @@ def _confined(script: str, limits: Limits, bwrap: str, shown: Mapping[str, str])
 
 
 def _confined_by_root(script: str, limits: Limits, bwrap: str, shown: Mapping[str, str]) -> list[str]:
-    """For an installation in a private home. Root mounts its parts where the user nobody can reach them.
+    """Like ``_confined``, for a server that runs as root and must show paths that the user nobody cannot reach.
 
-    A second bubblewrap cannot do that: under Ubuntu's profile bwrap-userns-restrict, its child cannot change the user.
+    That happens if CloudVerge is installed in a private home folder. Root first mounts these paths below ``_STAGE``, in
+    a mount namespace of its own, and then becomes nobody. An outer bubblewrap cannot do these mounts: under Ubuntu's
+    AppArmor profile bwrap-userns-restrict, its child may not change the user.
     """
     staged = {inside: f"{_STAGE}/{number}" for number, inside in enumerate(shown)}
     steps = [["mount", "-n", "-t", "tmpfs", "-o", "mode=755", "tmpfs", _STAGE]]
@@ -94,14 +103,15 @@ def _is_reached_by_all(path: str) -> bool:
 
 
 class Sandbox:
-    """``private``: a folder of the cluster. Nothing runs if it would be visible."""
+    """Runs confined programs. It refuses to run any if the cluster's folder ``private`` would be visible to them."""
 
     def __init__(self, private: Path, bwrap: str = BWRAP) -> None:
         self._private, self._bwrap = private.resolve(), bwrap
 
     async def run(self, script: str, source: int, limits: Limits) -> bytes:
         """A script's output for the open file ``source``; empty if it fails or passes a limit. Raises NoSandbox."""
-        # It prints a zero byte once it is confined, and before that only errors.
+        # The shell prints a zero byte as soon as it runs inside the sandbox. Any output before that byte is an error
+        # from setting the sandbox up.
         process = await self.start(f"exec 2>/dev/null; printf '\\0'; {script}", source, limits, {})
         output = bytearray()
         assert process.stdout is not None
@@ -133,9 +143,12 @@ class Sandbox:
                 raise NoSandbox(f"the cluster is in {path}, which the programs can read: move it to /var/lib")
 
     async def start(self, script: str, source: int, limits: Limits, shown: Mapping[str, str]) -> trio.Process:
-        """Start a script, with its errors on stdout. ``shown``: further paths to read, by their names inside."""
+        """Start a script, with its errors on stdout.
+
+        ``shown`` maps paths in the sandbox to further real paths that the script may read.
+        """
         self._check(shown)
-        # Root would own the visible files, and have no limit on processes.
+        # Never run the program as root, who owns the visible files and is exempt from the limit on processes.
         user: dict[str, Any] = {} if os.geteuid() else {"user": NOBODY, "group": NOBODY, "extra_groups": []}
         command = _confined(script, limits, self._bwrap, shown)
         try:

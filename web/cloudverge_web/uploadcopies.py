@@ -1,7 +1,7 @@
 """Copies of unfinished uploads on this server's disk, from which they continue after a restart.
 
 An unfinished upload is a file without a name, which the servers delete when this process ends. A copy is only a help:
-if there is no room for it, or it is lost, the browser or app sends those bytes again.
+if the disk lacks free space for it, or it is lost, the browser or app sends those bytes again.
 """
 
 import os
@@ -53,7 +53,7 @@ class Begun(msgspec.Struct, frozen=True):
 
 
 class UploadCopies:
-    """All copies, in one folder. Only one call at a time may be about one key."""
+    """All copies, in one folder. Calls with the same key must not overlap."""
 
     def __init__(self, folder: Path) -> None:
         self._folder, self._date = folder, SteadyDate()
@@ -79,12 +79,12 @@ class UploadCopies:
     async def extend(
         self, key: str, begun: Begun, size: int, read: Callable[[int], Awaitable[bytes]]
     ) -> Begun:
-        """Copy the bytes up to ``size``, if there is room. Returns how far the copy goes then."""
+        """Copy the bytes up to ``size``, if the free space allows it. Returns the record with the copy's new size."""
         longer = msgspec.structs.replace(begun, size=await self.append(key, begun.size, size, read))
         return longer if longer.size > begun.size and await self.save(key, longer) else begun
 
     async def append(self, key: str, start: int, end: int, read: Callable[[int], Awaitable[bytes]]) -> int:
-        """Write bytes durably, if there is room, and return where they end. They count only after ``save``."""
+        """Write bytes durably, if the free space allows it, and return their end. They count only after ``save``."""
         if end <= start:
             return start
         self._reserved_bytes += end - start
@@ -138,7 +138,7 @@ class UploadCopies:
                 await trio.Path(self._folder / name).unlink(missing_ok=True)
 
     async def sweep(self) -> None:
-        """Delete the copies that nobody has continued, and the oldest ones while the disk lacks room."""
+        """Delete the copies that nobody has continued, and the oldest ones while the disk lacks free space."""
         for path, _ in sorted(await trio.to_thread.run_sync(self._files), key=lambda each: each[1].st_mtime):
             if (await trio.to_thread.run_sync(shutil.disk_usage, self._folder)).free >= FREE_BYTES_MIN:
                 break

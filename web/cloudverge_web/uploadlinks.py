@@ -36,23 +36,29 @@ class UploadLink(msgspec.Struct, frozen=True):
     by: str
     payer: str = ""  # ``Who.key`` of that user; empty in older links
     instructions: str = ""
-    sender_mark: str = ""  # "name not verified" in its maker's language; empty: the page asks for no name
+    # The words "name not verified" in the language of the link's maker, which are appended to each sender's name. If
+    # this is empty, the page asks for no name.
+    sender_mark: str = ""
 
     def __repr__(self) -> str:
         return f"<link for uploads {self.grant}>"
 
     @property
     def owner(self) -> str:
-        """The name under which its space is open. No user can have it."""
+        """The user name under which the web server opens the link's space. No real user can have this name."""
         return f"link {self.grant}"
 
     @property
     def place(self) -> Place:
-        """The folder."""
+        """The folder that receives the uploads."""
         return Place(0, self.grant)
 
     def folder_of(self, sender: bytes) -> tuple[bytes, ...]:
-        """Where a sender's files go, below the link's folder. Without brackets, no name looks like a user's."""
+        """The subfolder of the link's folder for the files of a sender, or none.
+
+        Brackets are removed from the typed name, so that a sender cannot make it look like the name of a signed-in
+        user.
+        """
         if not (self.sender_mark and sender):
             return ()
         typed = unicodedata.normalize("NFC", sender[: 4 * SENDER_BYTES_MAX].decode(errors="ignore"))
@@ -90,14 +96,17 @@ class UploadLinks:
             raise Refused(Code.NOT_FOUND, "this link does not exist, or it has ended") from None
 
     async def announce(self, link: UploadLink) -> None:
-        """Give its maker a notice of one more file. The file is stored, so no failure here may reach its sender."""
+        """Notify the link's maker of a new file.
+
+        Errors are ignored: the file is stored, so its upload must not fail.
+        """
         with suppress(CloudVergeError):
             await self._auth.ask(
                 "POST", "/v1/machine/uploaded", dict, body={"token": link.token}, timeout_s=3.0
             )
 
     def identity(self, link: UploadLink) -> MachineIdentity:
-        """The identity with which its space is opened."""
+        """The identity with which the link's space is opened."""
         return MachineIdentity(self._auth, link.token, cluster=self._cluster)
 
     def _path(self, code: str) -> Path:

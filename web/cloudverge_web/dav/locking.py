@@ -27,7 +27,7 @@ async def check_locks(tree: Tree, environ: Environ, keeper: LockStorageDict, bod
 
 
 async def note_lock(tree: Tree, path: Path, keeper: LockStorageDict, token: str) -> None:
-    """Tell the other users of a new lock. That of a reader binds nobody else."""
+    """Tell the other users of a new lock. The lock of a user who may only read does not restrict others."""
     visit, (files, inner) = tree.visit, await tree.locate(path)
     lock: dict[str, Any] | None = keeper.get(token)
     if lock is None or files.session.read_only:
