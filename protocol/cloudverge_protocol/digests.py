@@ -2,7 +2,8 @@
 
 A ``Digest`` consists of the checksums that a copy has anyway, so making one reads almost nothing. Two copies of one
 chunk can differ in their length, and in the ranges that cleaning has freed. A block in which they differ in this way
-says nothing. The holder of the copy with more bytes can make it comparable: see ``ReplicaDigest``.
+has different checksums even if the contents agree, so it is not compared. The holder of the copy with more bytes can
+make it comparable: see ``ReplicaDigest``.
 """
 
 from collections import defaultdict
@@ -40,7 +41,7 @@ def comparable_blocks(one: Digest, other: Digest) -> list[int]:
 
 
 def differ(one: Digest, other: Digest) -> bool:
-    """Whether the two are known to have other contents. What cannot be compared is no difference."""
+    """Whether two copies are known to have different contents. Blocks that cannot be compared are ignored."""
     if one.space != other.space:
         return True
     return any(one.crcs[block] != other.crcs[block] for block in comparable_blocks(one, other))
@@ -57,7 +58,7 @@ def fingerprint(digest: Digest) -> str:
 
 
 def pack(digest: Digest) -> bytes:
-    """The form in the database."""
+    """Encode a digest for the database."""
     return bytes(encode(digest))
 
 

@@ -102,7 +102,7 @@ class Outcome(enum.Enum):
 
     GRANTED = enum.auto()
     DEADLOCK = enum.auto()
-    CROWDED = enum.auto()  # it was free, but there are too many locks
+    CROWDED = enum.auto()  # the range was free, but there are too many locks
     GONE = enum.auto()  # the owner has ended
     MOVED = enum.auto()  # the metaserver decides from now on
 
@@ -154,7 +154,7 @@ class LockRules:
     def held(self, key: Key, owner: int, start: int = 0, end: int = END_MAX) -> list[Claim]:
         """The locks of an owner in a range."""
         mine = self._held.get(key, {}).get(owner, ())
-        if not mine:  # each close of a file asks
+        if not mine:  # a shortcut, because each close of a file calls this
             return []
         low, high = within(mine, start, end)
         return [
@@ -201,7 +201,10 @@ class LockRules:
             self._settle(waiter.key, set())
 
     def replace(self, key: Key, owner: int, start: int, end: int, wanted: Sequence[Claim]) -> bool:
-        """In a range, the owner has these claims and no others; returns whether all are free. Raises NO_LOCKS."""
+        """Replace an owner's claims in a range by those of ``wanted`` that conflict with no other owner.
+
+        Returns whether all of ``wanted`` were taken. Raises Refused(NO_LOCKS).
+        """
         free = [each for each in wanted if start <= each.start <= each.end <= end]
         free = [each for each in free if not any(self._conflicts(key, each))]
         inner: list[Claim] = []
@@ -209,7 +212,7 @@ class LockRules:
             inner = including(inner, claim)
         mine = self._held.get(key, {}).get(owner, [])
         claims = sorted((*without(mine, start, end), *inner), key=_start_of)
-        for claim in (*inner[:1], *inner[-1:]):  # they may continue their neighbours
+        for claim in (*inner[:1], *inner[-1:]):  # merge the outer ones with adjacent claims
             claims = including(claims, claim)
         self._put(key, owner, mine, claims)
         self._settle(key, {owner})
@@ -232,7 +235,7 @@ class LockRules:
         self._settle(key, set())
 
     def end_waits(self) -> None:
-        """All waiting requests must be repeated elsewhere."""
+        """End all waits with ``Outcome.MOVED``, so that the requests are repeated at the metaserver."""
         for waiter in [waiter for waiters in self._waiting.values() for waiter in waiters]:
             self._decide(waiter, Outcome.MOVED)
 
@@ -245,7 +248,11 @@ class LockRules:
                 yield from (held for held in claims[low:high] if collide(held, claim))
 
     def _unlock_to_convert(self, key: Key, claim: Claim) -> None:
-        """flock(2) converts a lock by unlocking first. Earlier requests go first, or both could wait for ever."""
+        """Release an owner's flock(2) lock before it changes between shared and exclusive, as Linux does.
+
+        Waiting requests can then be granted first. Otherwise, two owners that both convert a shared lock would wait for
+        each other for ever.
+        """
         mine = self._held.get(key, {}).get(claim.owner) if key.is_flock else None
         if mine and mine[0].exclusive != claim.exclusive:
             self.release(key, claim.owner)

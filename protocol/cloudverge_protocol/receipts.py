@@ -3,8 +3,8 @@
 A receipt is a keyed BLAKE2b MAC (RFC 7693) over (server, chunk, epoch, length). Only the chunkserver and the
 metaservers know the key. The client carries receipts, but can neither create nor change them.
 
-The same key proves the origin of heartbeats. Chunkservers can share their token, and server tickets are shown to
-other chunkservers. So these prove only that the sender belongs to the cluster.
+The same key proves the origin of heartbeats. A token or a server ticket could not do that: several chunkservers can
+have the same token, and they see each other's server tickets.
 """
 
 import hmac

@@ -33,5 +33,5 @@ def own_server_of(presented: str, join_token: str) -> OwnServer | None:
 
 
 def web_tokens(join_token: str) -> tuple[str, ...]:
-    """What a web server may have. One that the operator starts by hand can have the join token itself."""
+    """The tokens that are accepted from a web server. One that was started by hand may use the join token itself."""
     return (OwnServer(WEB).token(join_token), join_token) if join_token else ()

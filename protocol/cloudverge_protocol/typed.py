@@ -1,7 +1,7 @@
 """Reads what people type and save: times, durations, sizes, names, addresses and small text files.
 
-Pure, but for the local time zone. Each function raises Refused(INVALID) with the forms that it takes. A text with two
-meanings is refused with both. Units of sizes are powers of 1024.
+Pure, except that it uses the local time zone. For a text that cannot be read, a function raises Refused(INVALID) with
+examples of valid forms. If a text has two meanings, the error names both. Units of sizes are powers of 1024.
 """
 
 import codecs
@@ -17,7 +17,8 @@ from cloudverge_protocol.ids import ID_MAX
 NONE: Final = 0  # on the wire: no quota
 EXPECTED: Final = "30m, 12h, 7 days, yesterday, 2027-01-01 or 2027-01-01 18:00"
 _EXPECTED_COMING: Final = "30m, 12h, 7 days, today, next friday, Dec 24 or tomorrow 18:00"
-# The part after the @ has a dot, so no name equals that of a device's folder in the web server, USER@HEX.
+# The part after the @ must have a dot. The web server names the folders of devices USER@HEX, and no user name may equal
+# such a name.
 USER_NAME: Final = r"[a-z0-9._-]{1,64}|[a-z0-9._+-]{1,64}@[a-z0-9-]{1,63}(?:\.[a-z0-9-]{1,63}){1,6}"
 USER_NAME_CHARS: Final = 64
 USER_NAME_RULE: Final = (
@@ -42,7 +43,8 @@ def _ambiguous(text: str, *readings: str) -> Refused:
 _WITH_STROKE: Final = str.maketrans(
     {"ø": "o", "ł": "l", "đ": "d", "ð": "d", "ı": "i", "æ": "ae", "œ": "oe", "þ": "th"}
 )
-_ACCENTS: Final = re.compile("[\u0300-\u036f]")  # other marks are the vowels of their scripts
+# Only these combining characters are dropped. Others must stay, because in scripts such as Devanagari they are vowels.
+_ACCENTS: Final = re.compile("[\u0300-\u036f]")
 
 
 def folded(text: str) -> str:
@@ -64,7 +66,7 @@ def user_of(text: str) -> str:
 
 
 def one_user_of(text: str) -> str:
-    """The same where people try a list of names, which is refused."""
+    """Like ``user_of``, but raises Refused if the text is a list of names."""
     if re.search("[,;]", text):
         raise _refused(f"{text!r} is a list: name one user, and repeat the command for each of the others")
     return user_of(text)
@@ -80,9 +82,8 @@ def address_of(text: str) -> str:
     text = text.strip()
     scheme, separator, rest = (text if "://" in text or not text else f"https://{text}").partition("://")
     host, slash, path = rest.partition("/")
-    path = re.sub(
-        r"^(files/[a-z]?[0-9]+([/?].*)?|sign-(in|up)(\?.*)?)$", "", path
-    )  # from the browser's address bar
+    # Drop the path of a web page, in case the address was copied from the browser's address bar.
+    path = re.sub(r"^(files/[a-z]?[0-9]+([/?].*)?|sign-(in|up)(\?.*)?)$", "", path)
     return f"{scheme.lower()}{separator}{host.lower()}{slash}{path}".rstrip("/")
 
 
@@ -101,7 +102,7 @@ def fingerprint_of(text: str) -> str:
 
 
 def encoding_of(first: bytes) -> str:
-    """The encoding of a text that begins with these bytes. It drops a byte order mark."""
+    """The encoding of a text that begins with these bytes. Decoding with it drops a byte order mark."""
     if first.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
         return "utf-32"
     if first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
@@ -133,12 +134,15 @@ _DECIMAL: Final = re.compile(r"[0-9]{1,30}(?:[.,][0-9]{1,30})?")
 
 
 def _plain(text: str) -> str:
-    """In lower case, with one ordinary space between words."""
+    """The text in lower case, with one ordinary space between words."""
     return " ".join(unicodedata.normalize("NFKC", text).lower().split())
 
 
 def parse_size(text: str, *, needs_unit: bool = False) -> int:
-    """Bytes; ``NONE`` for no limit. ``needs_unit``: a bare number is more likely a mistake than bytes."""
+    """The bytes in a text such as "10G", or ``NONE`` for no limit.
+
+    ``needs_unit`` refuses a bare number, for options where that is more likely a mistake than a number of bytes.
+    """
     if _plain(text) in _NO_LIMIT:
         return NONE
     match, size = _SIZE.fullmatch(_plain(text)), 0
@@ -170,7 +174,7 @@ def parse_count(text: str) -> int:
 
 
 def parse_percent(text: str) -> float:
-    """From 0 to 100."""
+    """The percentage in a text such as "1%", from 0 to 100."""
     plain = {"none": "0", "all": "100"}.get(_plain(text), _plain(text)).replace(",", ".")
     found = re.fullmatch(r"([0-9]{1,3}(?:\.[0-9]{1,3})?) ?%?", plain)
     if found is None or float(found[1]) > 100:
@@ -218,7 +222,8 @@ def duration_of(text: str) -> float | None:
 TIME_CHARS: Final = 300
 _UNIX: Final = re.compile(r"[0-9]{9,10}(\.[0-9]+)?")  # as in the output of --json
 _DAYS: Final = {"yesterday": -1, "today": 0, "tomorrow": 1}
-# As in the names of .snapshots, and with a dot before the minutes. ISO 8601 would read offsets and fractions there.
+# Times such as 2027-01-01_18-30 (the names in .snapshots) and 18.30. They are rewritten with colons, because the ISO
+# 8601 parser would take the dash for a time zone's offset, and the dot for a fraction.
 _DASHED_CLOCK: Final = re.compile(r"(?<=^[0-9-]{10})_([0-9]{2})-([0-9]{2})(?:-([0-9]{2}))?(?![0-9])")
 _DOTTED_CLOCK: Final = re.compile(
     r"(^|[ t_])([01]?[0-9]|2[0-3])\.([0-5][0-9])(?:(?<=[ t_].....)\.([0-5][0-9]))?(?![0-9.])"
@@ -232,7 +237,10 @@ _OTHER_WEEKDAY: Final = re.compile(rf"\b(next|last) {_WEEKDAY.pattern}(?:(?:s|ne
 
 
 def parse_when(text: str, now_s: float) -> int:
-    """The coming time that ``text`` means, in Unix seconds. A date is its first instant, but today is its end."""
+    """The coming time that ``text`` means, in Unix seconds.
+
+    A date means the beginning of that day, but "today" means its end.
+    """
     moment = _moment(text, now_s, 1)
     today = datetime.fromtimestamp(now_s).replace(hour=0, minute=0, second=0, microsecond=0, fold=0)
     if _plain(text) == "today":
@@ -252,7 +260,10 @@ def parse_past(text: str, now_s: float, skew_s: float = 0.0) -> float:
 
 
 def _moment(text: str, now_s: float, direction: int) -> float:
-    """``direction``: 1 if an incomplete time is the next such one, -1 if it is the last one."""
+    """The time that ``text`` means, in Unix seconds.
+
+    ``direction`` says whether an incomplete time such as "friday" is the next one (1) or the last one (-1).
+    """
     expected = _EXPECTED_COMING if direction > 0 else EXPECTED
     if len(text) > TIME_CHARS:
         raise _refused(f"a time has at most {TIME_CHARS} characters: write {expected}")
@@ -292,10 +303,11 @@ def _other_weekday(found: re.Match[str], now: datetime) -> str:
 
 
 def _day(text: str, found: re.Match[str]) -> str:
-    """A date of numbers with the name of its month. With dots, the day comes first everywhere."""
+    """Rewrite a numeric date such as 24.12. as "24 Dec". With dots, the day always comes first."""
     first, second, year = int(found[1]), int(found[3]), found[4] or ""
     if (len(year) == 2 and found[2] == "-") or re.fullmatch(r"[0-9]+\.[0-9]", found[0]):
-        raise ValueError  # the year may also come first; 1.2 is more likely the name of a version
+        # In 01-02-03, the year could be first or last. And 1.2 is more likely a version number than a date.
+        raise ValueError
     orders = [(first, second)] if found[2] == "." else dict.fromkeys([(first, second), (second, first)])
     year = f" 20{year}" if len(year) == 2 else year and f" {year}"
     readings = [f"{day} {datetime(2000, month, 1):%b}{year}" for day, month in orders if 1 <= month <= 12]
@@ -308,7 +320,7 @@ def _day(text: str, found: re.Match[str]) -> str:
 
 def _completed(plain: str, now: datetime, direction: int) -> datetime:
     """A time in words. What it leaves out is filled in from the present. Raises ValueError."""
-    from dateutil import parser  # it takes 30 ms, and most commands read no time
+    from dateutil import parser  # the import takes 30 ms, and most commands parse no time
 
     # dateutil gives "UTC+2" the sign of POSIX, which is the opposite of what people mean.
     plain = re.sub(r"\b(?:utc|gmt)(?=[+-])", "", plain)
@@ -317,7 +329,8 @@ def _completed(plain: str, now: datetime, direction: int) -> datetime:
     def read(default: datetime) -> datetime:
         return parser.parse(plain.upper(), default=default, tzinfos=_zone)
 
-    # Two defaults show which fields the text has. Both are in leap years, and in months of 31 days.
+    # Parse twice with different defaults: a field that is equal in both results comes from the text. Both defaults are
+    # in leap years and in months of 31 days, so that every day is valid.
     one, other = read(datetime(2000, 1, 1, 0)), read(datetime(2004, 3, 20, 1))
     has_year, has_month, has_clock = one.year == other.year, one.month == other.month, one.hour == other.hour
     if one.day == other.day and has_month:
@@ -334,7 +347,7 @@ def _completed(plain: str, now: datetime, direction: int) -> datetime:
 
 
 def _zone(name: str | None, offset: int | None) -> int | None:
-    """dateutil would read an unknown zone as the local one."""
+    """The offset of a time zone for dateutil. Raises ValueError for an unknown zone, which dateutil would ignore."""
     if name is None or offset is not None:
         return offset
     if name not in time.tzname:

@@ -1,7 +1,8 @@
 """Messages about file locks, for mounts that share a space.
 
 The metaserver decides about the locks of such a space, by the rules of ``lockrules``. Only a mount that holds the whole
-space decides by itself, once the metaserver has no locks of it. It reports its locks before it returns the space.
+space decides by itself, once the metaserver has no locks in that space. It reports its locks before it returns the
+space.
 
 ``number`` rises with each message of a mount about locks. The metaserver uses it to ignore messages that arrive late,
 after they were repeated.
@@ -93,9 +94,10 @@ class Locks(Message, frozen=True):
 
 
 class LocksReply(Message, frozen=True):
-    """``lost``: owners whose locks conflict with those of other mounts.
+    """The reply to ``Locks``.
 
-    ``is_alone``: the mount holds the whole space, and the metaserver has no locks of it.
+    ``lost``: the owners whose reported locks conflict with those of other mounts. ``is_alone``: the mount holds the
+    whole space, and the metaserver has no locks in it, so the mount may decide about locks by itself.
     """
 
     term: int

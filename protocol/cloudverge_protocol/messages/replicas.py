@@ -1,4 +1,7 @@
-"""Messages to a chunkserver: from mounts, from the metaserver, and from other chunkservers."""
+"""Messages to a chunkserver: from mounts, from the metaserver, and from other chunkservers.
+
+A docstring that begins with "Metaserver:" describes a request that only the metaserver sends.
+"""
 
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SpaceId
 from cloudverge_protocol.messages.base import Message
@@ -23,10 +26,11 @@ class Append(Message, frozen=True):
 
 
 class AppendReply(Message, frozen=True):
-    """The chunk's length on every server of the chain afterwards, and with ``sync`` their receipts.
+    """The reply to ``Append``: the length that the chunk has on every server of the chain.
 
-    ``failed``: the server down the chain that could not be reached or refused (0: none); then nothing after it
-    was written, the receipts are those of the servers before it, and ``code``/``message`` say why.
+    With ``sync``, it also has their receipts. ``failed`` is the server further down the chain that could not be reached
+    or has refused, or 0. Nothing was written on the servers after it, the receipts are those of the servers before it,
+    and ``code`` and ``message`` give the reason.
     """
 
     length: int
@@ -39,7 +43,8 @@ class AppendReply(Message, frozen=True):
 class Read(Message, frozen=True):
     """Read [offset, offset + length) of ``chunk``.
 
-    ``exact``: the rest of the blocks is not wanted. It still comes from older servers, or with unused bytes.
+    The reply normally has whole blocks. ``exact`` asks for only this range. The caller must still accept whole blocks:
+    older servers always send them, and others do if the range has cleaned bytes or passes the chunk's end.
     """
 
     ticket: str
@@ -52,13 +57,13 @@ class Read(Message, frozen=True):
 class ReadReply(Message, frozen=True):
     """The body is [start, start + len(body)) of the chunk, whole blocks around what was asked for.
 
-    ``start`` is a multiple of BLOCK_BYTES; the last block may be short (the chunk's end). ``crcs`` has one
-    CRC-32C per block. A range that reaches past the end gives what there is.
+    ``start`` is a multiple of BLOCK_BYTES; the last block may be short (the chunk's end). ``crcs`` has one CRC-32C per
+    block. A range that reaches past the end gives what there is.
 
     With a range ticket or ``exact``, the body is exactly what was asked for, cut at block boundaries for ``crcs``.
 
-    ``unused``: ranges (start, end) of the chunk in the body that were cleaned, and read as zeroes. A file that still
-    refers to them has changed meanwhile.
+    ``unused``: ranges (start, end) of the chunk in the body that were cleaned, and read as zeroes. If the reader's
+    extents still refer to them, the file has changed since the reader got these extents.
     """
 
     start: int
@@ -71,9 +76,10 @@ class ReadReply(Message, frozen=True):
 
 
 class ReplicaSeal(Message, frozen=True):
-    """Metaserver: stop appends to ``chunk`` (raise its epoch); with ``length`` >= 0 also cut the claim to it.
+    """Metaserver: stop appends to ``chunk`` by raising its epoch. If ``length`` is not negative, seal it there.
 
-    First sent with -1 to every replica (they answer the length they can verify), then with the seal.
+    The metaserver first sends -1 to every replica, and each answers with the length that it can verify. A second
+    request then has the final length.
     """
 
     ticket: str
@@ -85,13 +91,13 @@ class ReplicaSeal(Message, frozen=True):
 class ReplicaState(Message, frozen=True, omit_defaults=True):
     """What a chunkserver knows of one of its replicas; ``length`` is verified and fsynced.
 
-    ``verified_at_s``: only in the reply to REPLICA_STAT, and 0 if it is unknown. Only that reply has ``is_cleaned``,
-    and, if it is about a single chunk, the ranges (start, end) that were cleaned. ``object_bytes``: only from a
-    gateway, the size of the chunk's object.
+    For a DAMAGED replica, ``length`` ends at the first damaged block, and ``held_length`` is the whole length.
+    ``lacks_fence``: the disk has not stored the seal, so after a restart the server would accept appends with an
+    earlier ticket. ``object_bytes``: the size of the chunk's object; only gateways set it.
 
-    A DAMAGED replica has ``length`` up to its first damaged block, and ``held_length`` with the damaged blocks.
-    ``bad``: the blocks that are known to be damaged, only in the reply to a REPLICA_STAT about a single chunk.
-    ``lacks_fence``: its disk has not stored the seal, so after a restart it would take appends with an earlier ticket.
+    Only the reply to REPLICA_STAT has ``verified_at_s`` (0 if it is unknown) and ``is_cleaned``. If that request is
+    about a single chunk, the reply also has ``unused``, the ranges (start, end) that were cleaned, and ``bad``, the
+    blocks that are known to be damaged.
     """
 
     chunk: ChunkId
@@ -120,7 +126,7 @@ class ReplicaStat(Message, frozen=True):
 
 
 class ReplicaStates(Message, frozen=True):
-    """In the order asked."""
+    """The reply to ``ReplicaStat``, in the order of the request's chunks."""
 
     states: tuple[ReplicaState, ...]
 
@@ -158,11 +164,12 @@ class Digest(Message, frozen=True):
 class ReplicaFetch(Message, frozen=True):
     """Metaserver: copy the SEALED ``chunk`` of ``length`` bytes from ``sources``, block by good block.
 
-    ``read_ticket`` lets the receiver READ the chunk from them. With ``cleaned``, replicas may differ in bytes that no
-    file uses. ``lost``: blocks that no source has. The copy is made without them, and is DAMAGED. Gateways and
-    chunkservers of earlier releases ignore ``lost``, so their copy fails.
+    ``read_ticket`` lets the receiver READ the chunk from them. ``cleaned`` says that the chunk was cleaned, so its
+    replicas may differ in bytes that no file uses. ``lost``: blocks that no source has. The copy is made without them,
+    and is DAMAGED. Gateways and chunkservers of earlier releases ignore ``lost``, so their copy fails.
 
-    With ``digest``, nothing is copied: a replica whose sidecar is damaged gets these checksums, if its bytes fit them.
+    With ``digest``, nothing is copied: a replica whose sidecar (its file of checksums) is damaged gets these checksums,
+    if its bytes match them.
     """
 
     ticket: str
@@ -205,13 +212,16 @@ class ReplicaList(Message, frozen=True):
 
 
 class ReplicaListed(Message, frozen=True):
-    """In any order."""
+    """The reply to ``ReplicaList``. The chunks are in any order."""
 
     chunks: tuple[ChunkId, ...]
 
 
 class BucketMark(Message, frozen=True):
-    """Metaserver, to a gateway: read the mark in the bucket. If it is ``expected``, replace it by ``new``, if given."""
+    """Metaserver, to a gateway: read the database mark in the bucket.
+
+    If it equals ``expected`` and ``new`` is not empty, replace it by ``new``.
+    """
 
     ticket: str
     expected: str = ""
@@ -219,7 +229,7 @@ class BucketMark(Message, frozen=True):
 
 
 class BucketMarked(Message, frozen=True):
-    """The mark that was in the bucket before the request; "": none."""
+    """The database mark that was in the bucket before the request; empty if there was none."""
 
     mark: str
 
@@ -232,13 +242,13 @@ class BucketList(Message, frozen=True):
 
 
 class BucketListed(Message, frozen=True):
-    """Chunks in rising order, each with the size of its object. None: the listing is at its end."""
+    """Chunks in rising order, each with the size of its object. An empty list ends the listing."""
 
     objects: tuple[tuple[ChunkId, int], ...]
 
 
 class Epochs(Message, frozen=True):
-    """Metaserver: from now on refuse tickets of these spaces with a lower membership epoch (a right was taken).
+    """Metaserver: from now on refuse tickets of these spaces with a lower membership epoch (a right was revoked).
 
     ``removed``: also refuse all tickets that name one of these chunkservers.
     """
