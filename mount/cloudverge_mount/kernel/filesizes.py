@@ -2,10 +2,14 @@
 
 The kernel sends an append with its own size of the file as the offset. That size is outdated after another device has
 written, so the mount must move an append to the real end. Flags alone do not say which requests are appends: pyfuse3
-hides them, and O_APPEND is also set for a write with RWF_NOAPPEND. But a write at any other offset is never one.
+hides them, and O_APPEND is also set for a write with RWF_NOAPPEND. But a write at an offset other than the kernel's
+size is never an append.
 
-The kernel ignores some of the sizes that it gets, so only a range is known. It is a single number for a file that no
-other device has changed. In doubt, a write counts as an append, which overwrites nothing.
+For example, the kernel of Ann's laptop knows log.txt with 100 bytes, and Bob's desktop has appended 20. A write at 100
+with O_APPEND is an append, and must go to 120. A write at 40 is none, whatever its flags say.
+
+The kernel ignores some of the sizes that it gets, so only a range for its size is known. That range is a single number
+for a file that no other device has changed. In doubt, a write counts as an append, which overwrites nothing.
 """
 
 from typing import Final, NamedTuple
@@ -25,7 +29,7 @@ class _Emptying(NamedTuple):
 
 
 class FileSizes:
-    """The handlers report all that changes the kernel's size of a file."""
+    """The sizes that the kernel may have for each file. The handlers report every event that can change them."""
 
     def __init__(self) -> None:
         self._ranges: dict[int, tuple[int, int]] = {}  # inode -> the least and the greatest possible size
@@ -33,7 +37,7 @@ class FileSizes:
         self._emptying: dict[int, _Emptying] = {}  # by handle
 
     def shown(self, inode: Inode) -> None:
-        """The kernel gets these attributes."""
+        """Record that the kernel is sent these attributes."""
         size, known = inode.size, self._ranges.get(inode.ino)
         if known is None:
             if len(self._ranges) >= FILES_MAX + len(self.writers):

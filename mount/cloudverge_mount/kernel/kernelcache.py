@@ -1,23 +1,31 @@
 """What the kernel may cache of the mount, for how long, and how the mount makes it forget.
 
-While this mount may read a folder, no other mount changes it. So the kernel may keep its names and attributes, and also
-the information that a name does not exist (``lasting`` says for how long). Before the mount stops reading a folder,
-``forget`` ends all of this. ``drop`` ends it for files that another device has changed. There are two exceptions:
+The kernel answers many system calls from its cache, without asking the mount. While this mount may read a folder, no
+other mount changes it. So the kernel may keep its names and attributes, and also the information that a name does not
+exist (``lasting`` says for how long). There are two exceptions:
 
 - Attributes of a file with a setuid or setgid bit. A write may clear the bit, and the kernel does not ask again.
 - Names that do not exist in the root, which the kernel does not keep at all.
 
-A name must *expire*, so that the kernel asks whether it is still true. A name that the kernel *drops* counts as
-deleted: getcwd(3) fails below it, open files lose their paths, and inner mounts are detached. ``renew_names`` (Linux
-6.16) drops all names, so it is only the last resort if a folder stays locked. Before Linux 6.2 and with pyfuse3, each
-notification drops its name. With the option ``innermounts``, names are always brief there, so that none is needed.
+Suppose that Ann's laptop has listed Documents, and Bob's desktop wants to rename report.odt there. Before the laptop
+lets that happen, it calls ``forget``, or its programs would go on seeing the old name. When a change from another
+device arrives, ``drop`` makes the kernel forget the changed files.
 
-Linux 6.19 and later keep the information that a name does not exist, even if they are told to forget this name. So
-the kernel may keep that for ``ABSENT_S`` at most.
+Names are cached in one of two modes. They are *long-lived* while the mount is alone in its space, and *brief* (a
+fraction of a second) while other devices use it. ``shorten`` and ``lengthen`` switch between the modes.
 
-Other notifications may block in the kernel until the mount has answered a request about the same file. So threads send
-them, and no recall waits long for them. Notifications about listings are an exception, because the kernel
-locks these only while it copies them.
+A cached name should *expire*, so that the kernel asks whether it is still true. A name that the kernel *drops* counts
+as deleted: getcwd(3) fails below it, open files lose their paths, and *inner mounts* (other filesystems mounted inside
+this one) are detached. ``renew_names`` (Linux 6.16) drops all names, so it is only the last resort if a folder stays
+locked. Before Linux 6.2 and with pyfuse3, each notification drops its name. On such systems, the option ``innermounts``
+keeps names always brief, so that no notification about a name is needed.
+
+Linux 6.19 and later keep the information that a name does not exist, even if they are told to forget this name. So the
+kernel may keep that for ``ABSENT_S`` at most.
+
+A notification may block in the kernel until the mount has answered a request about the same file. So threads send the
+notifications, and no recall waits long for them. Notifications about listings are an exception: a recall does wait for
+these, because the kernel locks a listing only while it copies it.
 """
 
 import errno
@@ -37,7 +45,7 @@ from cloudverge_mount.kernel.longnames import BLOCKED_S, KnownNames, LongNames
 from cloudverge_mount.kernel.mount import KernelMount
 
 LOOK_EVERY_S: Final = 0.001
-WAITING_MAX: Final = 10_000  # batches
+WAITING_MAX: Final = 10_000  # batches of notifications in each queue
 ROOT: Final = 1
 _SETID_OR_KIND: Final = stat.S_IFREG | stat.S_ISUID | stat.S_ISGID
 _SETID_FILES: Final = (
@@ -62,7 +70,7 @@ def absence_s(parent: int, cache_s: float) -> float:
 
 
 def waits_in_kernel(thread: int) -> bool:
-    """Whether this thread sleeps uninterruptibly, as for a locked page. Without /proc, that must be assumed."""
+    """Whether a thread sleeps uninterruptibly, as when it waits for a locked page. True if /proc cannot be read."""
     try:
         return Path(f"/proc/self/task/{thread}/stat").read_bytes().rpartition(b") ")[2].startswith(b"D")
     except OSError:
@@ -75,9 +83,10 @@ async def _sleep_until(end: float) -> None:
 
 
 class KernelCache:
-    """``run`` sends the queued notifications. Call ``end`` before the mount is detached.
+    """Makes the kernel forget what it has cached of one mount.
 
-    ``expects_inner_mounts``: never do what could detach an inner mount, also while none is known.
+    ``run`` sends the queued notifications. Call ``end`` before the mount is detached. With ``expects_inner_mounts``, it
+    avoids everything that could detach an inner mount, even before it has seen one.
     """
 
     def __init__(self, kernel: KernelMount, *, expects_inner_mounts: bool = False) -> None:
@@ -90,9 +99,10 @@ class KernelCache:
             WAITING_MAX
         )
         self._long_names = LongNames(kernel.lasting, self._send_names)
-        self._unsent = 0  # batches of names
+        self._unsent = 0  # batches of names that are queued or being sent
         self._sent = Signal()
-        self._settled_at = 0.0  # when the names of ``drop`` have expired that no notification reaches
+        # When the brief names in the folders given to ``drop`` have expired, even if no notification has reached them.
+        self._settled_at = 0.0
         self._expects_inner_mounts = expects_inner_mounts
         self._has_renewal = kernel.has_epochs
         self._is_always_brief = expects_inner_mounts and not kernel.has_expiry
@@ -120,7 +130,10 @@ class KernelCache:
             self._kernel.inner_mounts.find()
 
     def _can_renew(self, *, may_look: bool = True) -> bool:
-        """Whether ``renew_names`` exists and detaches nothing. One inner mount ends that for good: more may follow."""
+        """Whether ``renew_names`` exists and would detach no inner mount.
+
+        Once an inner mount was seen, the answer stays no, because more may be made at any time.
+        """
         inner = self._kernel.inner_mounts
         if self._has_renewal and (self._expects_inner_mounts or inner.seen or (may_look and inner.find())):
             self._has_renewal = False
@@ -129,11 +142,17 @@ class KernelCache:
     # --- how long ----------------------------------------------------------------------------------------
 
     def watch(self, foreign: Collection[int]) -> None:
-        """The units that other mounts may change now, as they change: the kernel keeps nothing of them."""
+        """Set the units that other mounts may change now, of which the kernel may cache nothing.
+
+        ``foreign`` is not copied, so later changes to it take effect.
+        """
         self._kernel.lasting.foreign = foreign
 
     def shorten(self, known: KnownNames) -> None:
-        """Other devices use the space: names become brief, and the long-lived ones expire in the background."""
+        """Make new names brief, and let the long-lived ones expire in the background.
+
+        Call it when others use the space.
+        """
         lasting = self._kernel.lasting
         if not lasting.is_brief:
             lasting.is_brief = True
@@ -142,11 +161,19 @@ class KernelCache:
             self._long_names.begin(known)
 
     async def shortened(self) -> None:
-        """Give ``shorten`` a moment to finish, while calls need no leases yet and so release their folders."""
+        """Wait a short time for ``shorten`` to finish.
+
+        This is the best time for its notifications: system calls do not wait for leases yet, so none of them keeps the
+        kernel's lock on a folder for long.
+        """
         await self._long_names.wait()
 
     def lengthen(self, *, others_rest: bool = False) -> None:
-        """The mount is alone. ``others_rest``: but other devices may soon want to use the space again."""
+        """Make new names long-lived again, because no other device uses the space.
+
+        ``others_rest``: other devices are only idle, and may soon return. Names then stay brief on a kernel that cannot
+        let them expire, because it would have to drop them at that return.
+        """
         if self._kernel.has_expiry or not (others_rest or self._is_always_brief):
             self._kernel.lasting.is_brief = False
             self._kernel.lasting.asked.clear()
@@ -154,9 +181,9 @@ class KernelCache:
     # --- forgetting --------------------------------------------------------------------------------------
 
     async def forget(self, units: Collection[int]) -> None:
-        """Return when the kernel asks for the names and listings of these folders again; 0: of all folders.
+        """Return when the kernel has forgotten the names and listings of these folders. The unit 0 means all folders.
 
-        The mount must have stopped answering from them, and have called ``shorten``.
+        The mount must already have stopped answering from its own copy of these folders, and have called ``shorten``.
         """
         lasting = self._kernel.lasting
         is_all = 0 in units
@@ -181,7 +208,11 @@ class KernelCache:
         await _sleep_until(lasting.expiry(units))
 
     async def _forget_listings(self, folders: set[int]) -> None:
-        """The root is among them, if necessary: the kernel never looks its name up, so it would keep the attributes."""
+        """Make the kernel forget the listings and attributes of these folders.
+
+        ``forget`` includes the root even if it was never listed. The kernel refreshes the attributes of other folders
+        when it looks their names up, but the root has no name.
+        """
         self._kernel.lasting.listed -= folders
         await trio.to_thread.run_sync(self._send_files, folders, abandon_on_cancel=True)
 
@@ -201,9 +232,10 @@ class KernelCache:
             )
 
     def drop_long_lived(self, names: Iterable[tuple[int, bytes]]) -> None:
-        """Others have changed these names, so ``LongNames`` no longer finds the old ones.
+        """Make the kernel forget those of these changed names that it may still have as long-lived ones.
 
-        After a sleep, no recall has come for the folders that others took meanwhile.
+        Normally a recall lets them expire before another device changes them. But a machine that was asleep has got no
+        recall. And ``LongNames`` cannot find the old names afterwards, because it knows only the present ones.
         """
         long = self._kernel.lasting.long
         if long and (left := [place for place in names if place[0] in long]):
@@ -226,11 +258,12 @@ class KernelCache:
         await _sleep_until(self._settled_at)
 
     def drop_misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
-        """Drop the pages into which the kernel has copied an append that it has not got an answer for.
+        """Drop the cached pages from ``offset`` on, into which the kernel has copied an append at the wrong offset.
 
-        If the last of these pages was not cached, it stays locked until the answer, and readers never get its bytes.
-        So ``done`` is called when the pages are gone, or when the drop waits for a lock. A time limit cannot tell
-        that from a busy machine.
+        The mount has not answered that write yet. If the last of these pages was not cached before, the kernel keeps it
+        locked until the answer, so no reader gets its bytes, but the drop cannot finish either. So ``done`` is called
+        when the pages are gone, or as soon as the drop waits for a lock. A time limit would not do, because it cannot
+        tell a locked page from a busy machine.
         """
         try:
             self._appends_todo.send_nowait((ino, offset, done))

@@ -14,12 +14,14 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import VIRTUAL_START
 
 LONG_S: Final = 3600.0  # how long the kernel may keep what does not change
-SHORT_S: Final = 0.05  # the same for a name, while other devices use the space
-ABSENT_S: Final = 0.5  # the same for a missing name, which the kernel cannot always be made to forget
-SPARE_S: Final = 0.05  # the kernel's clock is coarse, and it counts from when the caller wakes up
-CONTENDED_S: Final = (
-    2.0  # after a handover, names of its folder are not cached, so that the next one need not wait
-)
+SHORT_S: Final = 0.05  # how long it may keep a name while other devices use the space
+# How long the kernel may remember that a name is missing. It cannot always be made to forget that earlier.
+ABSENT_S: Final = 0.5
+# A margin for each expiry: the kernel's clock is coarse, and it counts only from when the caller wakes up.
+SPARE_S: Final = 0.05
+# How long the names of a folder are not cached after another device has taken it over. The next recall of that folder
+# then need not wait for them to expire.
+CONTENDED_S: Final = 2.0
 TIMED_MAX: Final = 10_000  # folders; with more, those whose time is over are removed
 ASKED_MAX: Final = 10_000  # names
 
@@ -27,7 +29,10 @@ Place = tuple[int, bytes]  # a folder, and a name in it
 
 
 class Lasting:
-    """The handlers ask it for each reply, and ``KernelCache`` changes it. All times are by ``time.monotonic``."""
+    """Chooses the cache time for each reply, and remembers in which folders the kernel may have cached names.
+
+    The handlers of requests ask it, and ``KernelCache`` changes its mode. All times are by ``time.monotonic``.
+    """
 
     __slots__ = (
         "_contended",
@@ -43,22 +48,23 @@ class Lasting:
     )
 
     def __init__(self) -> None:
-        self.cache_s = LONG_S  # attributes; names never last longer
+        self.cache_s = LONG_S  # the cache time of attributes; names never last longer
         self.is_brief = False  # names last for ``SHORT_S``
         self.foreign: Container[int] = ()  # folders and files that other mounts may change now; 0: all
         self.long: dict[int, float] = {}  # folders with long-lived names, and when the last one was given
-        self.linking: set[int] = set()  # those among them with hard links to files of other folders
-        self.asked: set[Place] = set()  # names in those folders that are brief already
+        # The folders in ``long`` that have hard links to files whose home folder is another one.
+        self.linking: set[int] = set()
+        self.asked: set[Place] = set()  # names in the folders of ``long`` that are already brief
         self.listed: set[int] = set()  # folders whose listings the kernel may have
-        self.turn = 0  # how often it was told to forget everything
-        self._timed: dict[int, float] = {}  # folders with other names, and when the last one expires
+        self.turn = 0  # counts the calls of ``KernelCache.forget``
+        self._timed: dict[int, float] = {}  # folders with brief or missing names, and their last expiry
         self._contended: dict[int, float] = {}  # folders whose names are not cached, and until when; 0: all
 
     def of_attributes(self, folder: int, inode: Inode) -> float:
         """How long the kernel may keep the attributes of ``inode``, which it has found in ``folder``."""
         if max(inode.ino, folder) >= VIRTUAL_START:
-            return 0.0  # the mount changes them by itself
-        home = inode.parent  # of a file; its hard links can be in other folders
+            return 0.0  # virtual inodes change without a notification
+        home = inode.parent  # a file's home folder; its hard links can be in other folders
         foreign = self.foreign
         if foreign and (folder in foreign or home in foreign or inode.ino in foreign or 0 in foreign):
             return 0.0
@@ -69,10 +75,13 @@ class Lasting:
         cache_s = self.of_attributes(folder, inode)
         if not cache_s:
             return 0.0, 0.0
-        if self.is_brief:  # a recall of the file's home would not wait for a name in another folder
+        # A hard link outside the file's home folder is not cached: a recall of the home folder would not wait for that
+        # name to expire.
+        if self.is_brief:
             return self._briefly(folder, SHORT_S) if inode.parent == folder else 0.0, cache_s
         self.long[folder] = time.monotonic()
-        if inode.parent != folder and not inode.is_dir:  # each listing has "." and ".."
+        # Folders do not count: "." and ".." in each listing would look like hard links.
+        if inode.parent != folder and not inode.is_dir:
             self.linking.add(folder)
         return cache_s, cache_s
 
@@ -95,16 +104,20 @@ class Lasting:
         self._timed[folder] = max(expires_at, self._timed.get(folder, 0.0))
 
     def looked_up(self, folder: int, name: bytes) -> None:
-        """The kernel asks for a name, as it also does before it creates one. So it has no long-lived one there."""
+        """Record that the kernel has looked a name up, which shows that it has no long-lived entry for that name.
+
+        The kernel also does this before it creates a name.
+        """
         if self.is_brief and folder in self.long:
             if len(self.asked) >= ASKED_MAX:
                 self.asked.clear()
             self.asked.add((folder, name))
 
     def renamed(self, old: Place, new: Place, *, exchanges: bool = False) -> None:
-        """A name keeps its time in the kernel when it moves.
+        """Record a rename. The kernel keeps a name's cache time, so a long-lived name makes its new folder ``long``.
 
-        Brief names must not count, or a program that keeps saving by rename would keep its folder in ``long``.
+        Names that are known to be brief must not do that, or a program that keeps saving by rename would keep its
+        folder in ``long``.
         """
         moves = ((old, new), (new, old)) if exchanges else ((old, new),)
         for source, target in [move for move in moves if move[0] not in self.asked]:
@@ -120,7 +133,10 @@ class Lasting:
             self._note(other, expires_at)
 
     def handed_over(self, folders: Collection[int]) -> None:
-        """Another device changes these folders, and will probably soon do so again; 0: all folders."""
+        """Cache no names of these folders for a while: another device changes them, and may soon do so again.
+
+        The folder 0 means all folders.
+        """
         self._contended = _in_future(self._contended) | dict.fromkeys(folders, time.monotonic() + CONTENDED_S)
 
     def expiry(self, folders: Collection[int]) -> float:

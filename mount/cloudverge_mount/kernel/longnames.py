@@ -16,17 +16,22 @@ import trio
 from cloudverge_client.waiting import Signal
 from cloudverge_mount.kernel.lasting import LONG_S, SPARE_S, Lasting
 
-BLOCKED_S: Final = 2.0  # notifications that take longer may wait for the recall that waits for them
+# After this long, a notification counts as blocked. It may be waiting for a system call that in turn waits for the
+# recall, so the recall must stop waiting for it.
+BLOCKED_S: Final = 2.0
 AGAIN_S: Final = 1.0  # on a busy machine, a reply can take so long to reach the kernel's cache
 WORKERS: Final = 3  # so that a locked folder does not stop the others
 
-KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # of a folder, in parts
+KnownNames = Callable[[int], Iterable[Collection[bytes]]]  # gives the names in a folder, in batches
 Send = Callable[[Iterable[tuple[int, bytes]]], None]
 _log = structlog.get_logger()
 
 
 async def _try(work: Callable[[], Awaitable[None]]) -> None:
-    """The database with the names can fail, or be closed because the right has ended. Each recall tries again."""
+    """Run ``work``, and only log a failure, because each recall tries again.
+
+    The mount's copy of the metadata, which has the names, can fail, or be closed because the right has ended.
+    """
     try:
         await work()
     except Exception:
@@ -34,7 +39,7 @@ async def _try(work: Callable[[], Awaitable[None]]) -> None:
 
 
 class LongNames:
-    """``send`` lets names expire, and may block. ``run`` does the work in the background."""
+    """Expires the long-lived names of one mount. ``send`` may block. ``run`` does the work in the background."""
 
     def __init__(self, lasting: Lasting, send: Send) -> None:
         self._lasting, self._send = lasting, send
@@ -45,7 +50,7 @@ class LongNames:
         self._done_by = 0.0
 
     def begin(self, known: KnownNames) -> None:
-        """The kernel gets no further long-lived names. Let the present ones expire."""
+        """Start to expire the long-lived names. From now on, the kernel must get no new ones."""
         self._known, self._is_due = known, True
         self._ready_at = max(self._lasting.long.values(), default=0.0) + SPARE_S
         self._done_by = time.monotonic() + BLOCKED_S
@@ -56,7 +61,10 @@ class LongNames:
         await self._changed.until(lambda: not self._lasting.long, max(0.0, self._done_by - time.monotonic()))
 
     async def end_in(self, folders: Collection[int]) -> bool:
-        """Let the names expire that depend on these folders; 0: on any. False: a locked folder prevents that."""
+        """Expire the long-lived names that a change of these folders can make wrong. The folder 0 means all folders.
+
+        Returns False if a locked folder prevents that.
+        """
         lasting = self._lasting
         with trio.CancelScope() as patience:
 
@@ -74,7 +82,7 @@ class LongNames:
         return set(long) if 0 in folders else self._lasting.linking.union(filter(long.__contains__, folders))
 
     def all_ended(self) -> None:
-        """The kernel has forgotten all names in another way."""
+        """Record that the kernel has forgotten all names in another way."""
         self._lasting.long.clear()
         self._lasting.linking.clear()
         self._changed.notify()
@@ -101,14 +109,20 @@ class LongNames:
             await self._expire(todo.pop())
 
     async def _again(self, folders: list[int]) -> None:
-        """A caller that wakes up late enters its name after the notification, and the kernel would keep it for long."""
+        """Notify the kernel a second time about these recently used folders.
+
+        A program that was slow to wake up can put a long-lived name into the cache after the first notification.
+        """
         await trio.sleep(AGAIN_S)
         for folder in folders:
             if self._lasting.is_brief:
                 await self._tell(folder, lambda: None)
 
     async def _expire(self, folder: int, on_progress: Callable[[], None] = lambda: None) -> None:
-        """The folder stays on the list if it gets a further long-lived name meanwhile, as by a rename."""
+        """Expire the names of one folder.
+
+        It stays in ``long`` if it gets a new long-lived name meanwhile, by a rename.
+        """
         lasting = self._lasting
         await trio.sleep(max(0.0, self._ready_at - time.monotonic()))
         given_at = lasting.long.get(folder)

@@ -18,9 +18,12 @@ RETRY_S: Final = 0.25
 
 
 async def take_folder_of(home: Home, given: Path | None, *, owned: bool) -> CacheFolder:
-    """Reserve the folder for this owner, and move those of earlier versions. ``given``: by --cache-dir."""
+    """Reserve the cache folder for the mount that ``home`` describes, and migrate the folders of earlier versions.
+
+    ``given`` is the value of --cache-dir.
+    """
     if given is not None and moved_to(given) is None and is_used(given):
-        folder = await take_folder(given)  # first, so that it stays where it is
+        folder = await take_folder(given)  # lock it first, so that ``migrate_all`` does not move it
         await trio.to_thread.run_sync(migrate_all)
     else:
         await trio.to_thread.run_sync(migrate_all)
@@ -60,7 +63,10 @@ async def take_folder(path: Path) -> CacheFolder:
 
 
 def _is_ending(holder: MountRecord) -> bool:
-    """Whether a mount is about to end. It is told to if it is a share, or only another mount namespace holds it."""
+    """Ask a mount to end if it may, and return whether it is about to end.
+
+    It may if it is a share, or if only another mount namespace still has it mounted.
+    """
     try:
         return any(answer.get("done") for answer in ask(Path(holder.socket), "end"))
     except Refused:
