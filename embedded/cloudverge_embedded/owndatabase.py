@@ -55,7 +55,8 @@ async def check_database(folder: Folder, settings: Settings, connection: asyncpg
             )
     known = set[str]()
     for path in folder.root.glob(_MEMBERSHIPS):
-        with contextlib.suppress(OSError, msgspec.DecodeError):  # its chunkserver reports this
+        # The chunkserver reports a damaged file itself.
+        with contextlib.suppress(OSError, msgspec.DecodeError):
             known.update(msgspec.json.decode(path.read_bytes(), type=_Membership).meta_keys)
     if not known:
         return

@@ -32,12 +32,12 @@ _CONNECT_LIMIT_S: Final = 10
 
 
 class Privileges:
-    """Who runs the servers of one supervisor."""
+    """Chooses the system user for each server of one supervisor."""
 
     def __init__(self, folder: Folder) -> None:
         self._folder = folder
         self._trials: dict[tuple[str, Path, bool], User | str] = {}
-        self._chosen: dict[tuple[str, Path], User | str] = {}  # a text: why the server runs as root
+        self._chosen: dict[tuple[str, Path], User | str] = {}  # a string is the reason for running as root
         self._given: dict[str, Given] = {}
         self._away: list[Path] = []
         self.as_root: list[str] = []
@@ -58,11 +58,11 @@ class Privileges:
 
     @property
     def has_new_disk(self) -> bool:
-        """Whether a disk has come that was away at ``apply``, which could not try it."""
+        """Whether a disk that was missing at the last ``apply`` is back, so that its server's user can be tested."""
         return not all(map(lacks_disk, self._away))
 
     def refresh(self) -> None:
-        """Pass renewed certificates on."""
+        """Copy renewed certificates to the folders from which the unprivileged servers read them."""
         for given in self._given.values():
             with contextlib.suppress(OSError):  # the next call tries again
                 given.refresh()
@@ -74,7 +74,8 @@ class Privileges:
         if key not in self._chosen:
             self._chosen[key] = self._examine(settings, spec)
             if isinstance(self._chosen[key], str):
-                with contextlib.suppress(OSError, Unavailable):  # read-only or in use: the server reports it
+                # If the folder is read-only or in use, the server itself reports that.
+                with contextlib.suppress(OSError, Unavailable):
                     take_back(spec.data_dir, _entries_of(spec.name))
         return self._chosen[key]
 
@@ -96,11 +97,12 @@ class Privileges:
         return user
 
     def _at(self, settings: Settings, server: str, disk: list[Path]) -> User | str:
-        if (
-            self._folder.root.stat().st_uid
-        ):  # its owner could lead root's changes anywhere, and would lose the data
+        # In another user's folder, root must not change owners: that user could redirect the changes with symlinks, and
+        # would lose access to the data.
+        if self._folder.root.stat().st_uid:
             return f"the folder belongs to another user: start it as that user, or run chown root {self._folder.root}"
-        user = self._try(settings, AUTH, self._folder.root)  # what stops auth stops all, and is told once
+        # Test auth first. An obstacle for auth is one for all servers, and is then reported only once.
+        user = self._try(settings, AUTH, self._folder.root)
         for above in (self._folder.root, *disk):
             user = user if isinstance(user, str) else self._try(settings, server, above)
         return user
@@ -128,7 +130,9 @@ class Privileges:
             spec,
             argv=tuple(argv),
             ready=ReadyFile(given.ready_file),
-            working_folder=Path("/"),  # it begins as root, and PYTHONPATH may name the working folder
+            # The process starts as root, and PYTHONPATH may include the working folder. So that must not be a folder to
+            # which the unprivileged user can write.
+            working_folder=Path("/"),
             environment=environment_for(
                 spec.name.partition("-")[0].replace("gateway", "chunkserver"), os.environ
             ),
@@ -146,7 +150,7 @@ def _kind_of(server: str) -> str:
 
 
 def _in_words(reasons: dict[str, list[str]], servers: list[str], folder: Folder) -> list[str]:
-    """A message for each reason, which has the names of its servers. Pure."""
+    """One message for each reason for running as root, with the names of the servers concerned. Pure."""
     return [
         f"{'the servers' if names == servers else ', '.join(names)} of {folder.root} "
         f"{'run' if names[1:] else 'runs'} as root: {reason}. Then run cv down and cv up"
@@ -160,7 +164,10 @@ def _binds_low_ports(settings: Settings, server: str) -> bool:
 
 
 def _check_database(user: User, dsn: str) -> None:
-    """A DSN can rely on being root: by peer authentication, or by files such as ``~/.pgpass``."""
+    """Raise Refused if root can connect to the external database, but ``user`` cannot.
+
+    A DSN can depend on being root, through peer authentication or files such as ``~/.pgpass``.
+    """
     trial = ["cloudverge_embedded.privileges"]
     roots = {name: value for name, value in os.environ.items() if not name.startswith("PG")}
     for _ in range(2):  # the database may have come up between the two trials
@@ -175,7 +182,9 @@ def _check_database(user: User, dsn: str) -> None:
 
 
 async def _connect(dsn: str) -> None:
-    import asyncpg  # only for the trial's process, as is asyncio: the supervisor would keep them in memory
+    # Imported here, as asyncio is below: only the test process needs them, and the supervisor would keep them in
+    # memory.
+    import asyncpg
 
     await (await asyncpg.connect(for_asyncpg(dsn), timeout=_CONNECT_LIMIT_S)).close()
 

@@ -208,7 +208,7 @@ def _paused(cluster: Folder) -> Iterator[None]:
             yield
     except (CloudVergeError, OSError):
         if was_running:
-            os.environ.pop(EXTERNAL_DSN_VARIABLE, None)  # with the database that it had
+            os.environ.pop(EXTERNAL_DSN_VARIABLE, None)  # start it with its former database
             try:
                 bring_up(cluster.root, Wish())
             except CloudVergeError as error:  # the first error is the one to raise
@@ -269,7 +269,10 @@ def new_history(folder: ClusterFolder = None) -> None:
 
 
 def _release(cluster: Folder, name: str, *, yes: bool) -> None:
-    """Say what is lost, and ask. Scripts may release a backup without ``--yes``, as they always could."""
+    """Release a hold, after saying what is lost and asking the user.
+
+    Without a terminal, a backup hold is released even without ``--yes``, because existing scripts rely on that.
+    """
     holds, _ = asyncio.run(_read_holds(cluster, set()))
     hold = next((each for each in holds if each.name == name), None)
     if hold is None:

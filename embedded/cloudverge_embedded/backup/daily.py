@@ -26,7 +26,7 @@ LOOK_EVERY_S: Final = 600.0
 
 
 class DailyBackup:
-    """Starts ``module`` when ``is_due`` says so, and never waits for it. ``name``: of its log."""
+    """Starts ``module`` when ``is_due`` says so, and never waits for it. ``name`` is the name of its log."""
 
     def __init__(
         self,
@@ -58,7 +58,8 @@ class DailyBackup:
 
     def _start(self) -> None:
         try:
-            with self._folder.log_file(self._name).open("ab") as log:  # private by our umask
+            # The supervisor's umask makes the file private.
+            with self._folder.log_file(self._name).open("ab") as log:
                 self._process = subprocess.Popen(
                     [sys.executable, "-P", "-m", self._module, str(self._folder.root)],
                     stdin=subprocess.DEVNULL,
@@ -73,12 +74,15 @@ class DailyBackup:
 
 
 def daily_backups(folder: Folder) -> list[DailyBackup]:
-    """That of the metadata, and the off-site one."""
+    """The two daily backups: the metadata backup and the off-site backup."""
     return [DailyBackup(folder), DailyBackup(folder, "offsite", "cloudverge_offsite.daily", offsite_is_due)]
 
 
 def offsite_is_due(folder: Folder, _settings: Settings, now_s: float) -> bool:
-    """Whether the target has got no backup for a day. Right after ``cv offsite set``, the user may run one."""
+    """Whether the target has got no backup for a day.
+
+    None is due in the first minutes after ``cv offsite set``, because the user may be about to run one.
+    """
     files = OffsiteFiles(folder)
     try:
         if abs(now_s - files.config.stat().st_mtime) < FIRST_AFTER_S:
@@ -97,6 +101,6 @@ def is_due(place: Path, cluster: str, now_s: float) -> bool:
     try:
         found = backups_in(place, cluster).values()
     except OSError:
-        return True  # its process will report the error
+        return True  # the backup's process will report the error
     times_s = [info.taken_at_s for info in found if info.automatic]
     return not times_s or not -AGAIN_AFTER_S < now_s - times_s[-1] <= EVERY_S

@@ -13,7 +13,7 @@ from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable, file_er
 
 _HEADER_BYTES: Final = 1024
 # The header ends with the versions of the server and of pg_dump, each after a sign byte and a length of four bytes.
-# An older pg_restore cannot tell them.
+# They are parsed here, because a pg_restore that is too old for the dump cannot print them.
 _VERSIONS: Final = re.compile(rb"PGDMP.*?\0.\0{3}\d\d[.a-z][ -~]*\0.\0{3}(\d\d)[.a-z]", re.DOTALL)
 
 

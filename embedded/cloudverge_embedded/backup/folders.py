@@ -33,20 +33,22 @@ class Info(msgspec.Struct, frozen=True):
     automatic: bool = False
     disks: tuple[str, ...] = ()  # the data folders on added disks, for messages
     number: int = (
-        0  # higher than those of all earlier backups in its folder, whatever the date; 0: not recorded
+        # Higher than the numbers of all earlier backups in its folder, even if the date is wrong. 0: not recorded.
+        0
     )
-    name: str = ""  # of its row in the database, also if the folder is renamed; empty: not recorded
+    # The name of its row in ``meta.backups``, which stays if the folder is renamed. Empty: not recorded.
+    name: str = ""
     keep_days: float = MANUAL_KEEP_DAYS
 
 
 class OffsiteFiles:
-    """The files of ``cv offsite`` in a cluster's folder. Each backup has those that are secrets."""
+    """The files of ``cv offsite`` in a cluster's folder. Metadata backups include ``config`` and ``key``."""
 
     def __init__(self, folder: Folder) -> None:
         self.config, self.key = folder.secrets / "offsite.json", folder.secrets / "recovery-key"
         self.state = folder.root / "offsite"
         self.catalog, self.work = self.state / "catalog.sqlite3", self.state / "work"
-        self.last_backup = self.state / "last-backup"  # its mtime counts
+        self.last_backup = self.state / "last-backup"  # its mtime is the time of the last backup
 
 
 def load_info(backup: Path) -> Info:
@@ -66,7 +68,7 @@ def backups_in(place: Path, cluster: str) -> dict[Path, Info]:
     """The complete backups of a cluster in a folder, the oldest first."""
     found = dict[Path, Info]()
     for path in place.glob(f"*/{INFO}"):
-        with contextlib.suppress(ProtocolFault):  # a damaged backup must not end the daily ones
+        with contextlib.suppress(ProtocolFault):  # one damaged backup must not stop the daily backups
             info = load_info(path.parent)
             if info.cluster == cluster:
                 found[path.parent] = info
@@ -99,7 +101,8 @@ def drop_old_backups(place: Path, cluster: str) -> None:
     """Delete a cluster's daily backups, except the newest ones, and what interrupted backups have left."""
     for path in place.glob(".[0-9]*_[0-9]*"):
         if abs(time.time() - path.stat().st_mtime) > MAKING_LIMIT_S:
-            with reserved(path) as is_free:  # a leap of the date makes a running backup look old
+            # Check the lock, too: a leap of the date can make a running backup look old.
+            with reserved(path) as is_free:
                 if is_free:
                     shutil.rmtree(path, ignore_errors=True)
     daily = [path for path, info in backups_in(place, cluster).items() if info.automatic]

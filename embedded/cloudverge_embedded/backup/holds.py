@@ -1,5 +1,14 @@
 """Lists what keeps the disk space of deleted files in use, and releases the holds of backups, restores and devices.
 
+A *hold* keeps chunks on the disks although no present file uses them. There are three kinds that the operator can
+release, each at the price of some data:
+
+- A backup hold. Monday's metadata backup names report.odt, but has no contents. If Ann deletes the file on Tuesday, its
+  chunks must stay as long as that backup may be restored.
+- The hold on lost changes. After a restore of Monday's backup, the chunks written since then are unknown to the
+  database. They stay for a while, in case the operator restores a newer backup instead.
+- A device hold. Bob's laptop is away, and its journal may refer to chunks that it has uploaded.
+
 The metaserver obeys them: see its ``upkeep.backups`` and ``upkeep.lostchunks``.
 """
 
@@ -19,8 +28,10 @@ LOST_CHANGES: Final = "lost-changes"
 _RESTORED: Final = "restored "  # the beginning of the name of a restore's row
 _MIB: Final = 1 << 20
 
-# The size is that of all unused bytes in the chunks that the backup knows. Other holds may keep the same bytes.
-# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
+# Lists the backup holds. The size of each is that of all unused bytes in the chunks that the backup knows, although
+# other holds may keep the same bytes. ``kept_bytes`` drops as soon as pages are found to be unused, before they are
+# freed, so it is ignored for a chunk that still has rows in ``unused_pages``.
+# In ``meta.chunks``, state 1 is ``ChunkState.OPEN``, and 4 is ``ChunkState.DELETED``.
 _HOLDS: Final = """
     select b.name, b.automatic, b.finished_at is not null, extract(epoch from meta.date_of(b.taken_at))::float8,
         extract(epoch from meta.date_of(least(b.keeps_until, '9000-01-01')))::float8, (
@@ -34,6 +45,7 @@ _HOLDS: Final = """
     from meta.backups b where b.keeps_until > clock_timestamp() and b.open_chunks is null order by b.taken_at
 """
 _HAS_LOST: Final = "select exists (select from meta.lost_chunks where since > 'epoch')"
+# State 4 is ``ChunkState.DELETED``.
 _PAST_BYTES: Final = "select coalesce(sum(past_bytes), 0)::bigint from meta.chunks where state <> 4"
 _OF_DEVICES: Final = "select * from meta.device_holds order by size_bytes desc, session"
 # The lock of the space keeps the device from opening its session between the check of its absence and the change.
@@ -45,6 +57,7 @@ UNPIN: Final = """
     where h.session = $1 and c.space = h.space and c.session = h.session and c.pinned_by is not null returning c.chunk
 """
 _RELEASE: Final = "update meta.backups set keeps_until = clock_timestamp() where name = $1"
+# In ``meta.objects``, state 6 is ``ObjectState.DOOMED``.
 _RELEASE_LOST: Final = """
     update meta.lost_chunks set since = 'epoch';
     update meta.objects o set due_at = clock_timestamp()
@@ -55,9 +68,10 @@ _RELEASE_LOST: Final = """
 
 @dataclass(frozen=True, slots=True)
 class Hold:
-    """``name``: for ``--release``. ``what`` it is, and the ``loss`` if it is released, are for people.
+    """A hold that can be released.
 
-    ``session``: that of the absent device whose hold it is; 0: it is of another kind.
+    ``name`` is the argument for ``--release``. ``what`` describes the hold, and ``loss`` what its release gives up.
+    ``session`` is the session of the absent device for a device hold, and otherwise 0.
     """
 
     name: str
@@ -67,7 +81,7 @@ class Hold:
 
 
 async def holds_in(connection: asyncpg.Connection, in_folder: Collection[str] = ()) -> list[Hold]:
-    """The holds that can be released. ``in_folder``: the names of the backups beside the daily ones."""
+    """The holds that can be released. ``in_folder``: the names of the backups in the folder of the daily ones."""
     holds = [_hold_of(row, in_folder) for row in await connection.fetch(_HOLDS)]
     if await connection.fetchval(_HAS_LOST):
         holds.append(
@@ -114,7 +128,7 @@ def _hold_of_device(row: asyncpg.Record) -> Hold:
 
 
 async def other_holds(connection: asyncpg.Connection) -> list[str]:
-    """The holds that end in other ways."""
+    """Descriptions of the other things that keep disk space in use, which ``--release`` cannot end."""
     past_bytes = await connection.fetchval(_PAST_BYTES)
     return [
         f"trash, earlier states and snapshots: {past_bytes // _MIB} MiB. In a mount, cv purge, cv snapshot and "

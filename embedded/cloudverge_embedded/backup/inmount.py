@@ -9,7 +9,7 @@ from cloudverge_embedded.disks import is_our_mount
 
 
 def warn_if_in_mount(place: Path) -> None:
-    """``place`` need not exist yet."""
+    """Print a warning if ``place`` is in a CloudVerge mount. It need not exist yet."""
     if _is_in_mount(place):
         typer.echo(
             f"warning: {place} is in a CloudVerge mount. If that belongs to this cluster, a backup there is lost "

@@ -54,12 +54,13 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_wire.dsn import for_asyncpg, for_libpq
 
 NAME_FORMAT: Final = "%Y-%m-%d_%H%M%S"
-KEEP_DAYS: Final = 7.0  # the contents that a daily backup needs
+KEEP_DAYS: Final = 7.0  # how long the backup hold of a daily backup lasts
 RESULT: Final = "daily-backup.json"  # in the folder ``run``, for ``cv status``
 _DAY_S: Final = 24 * 3600.0
 _CONNECT_LIMIT_S: Final = 10
 _NAME_TRIES: Final = 10
-_OF_THE_WEB: Final = ("devices", "upload-links", "share-names", "tags", "remembered")  # the rest is a cache
+# The folders of the web server that are backed up. Its other folders are caches.
+_OF_THE_WEB: Final = ("devices", "upload-links", "share-names", "tags", "remembered")
 _WORK_S: Final = 0.1
 _REST_S: Final = 0.2
 # The oplog is left out: after a restore, mounts read all metadata again.
@@ -137,20 +138,22 @@ def make_backup(
 
 
 def _abandon(folder: Folder, name: str) -> None:
-    """A backup that was not made must not keep deleted contents. Without the database, its hold ends by itself."""
+    """End the backup hold of a failed backup. If the database cannot be reached, the hold expires by itself later."""
     with suppress(CloudVergeError, OSError, asyncpg.PostgresError, asyncpg.InterfaceError):
         asyncio.run(_tell(folder, _ABANDON, name))
 
 
 def _note_result(folder: Folder, trouble: str = "") -> None:
-    with suppress(OSError):  # on a full disk, the old result stays, and soon counts as late
+    # On a full disk the old result stays, so ``cv status`` soon reports the backup as overdue.
+    with suppress(OSError):
         write_json(folder.run / RESULT, Result(time.time(), readable(trouble)))
 
 
 def _copy_files(folder: Folder, backup: Path) -> None:
     """Copy everything that another machine needs to go on as this cluster.
 
-    This must follow the dump: auth takes a refresh token that is older than its database for a stolen one.
+    This must come after the dump. The files contain refresh tokens, and if the restored database had already replaced
+    one of them, auth would take its use for theft and end that sign-in.
     """
     ignored = shutil.ignore_patterns(".*", "*.new")
     shutil.copytree(folder.secrets, backup / folder.secrets.name, ignore=ignored, copy_function=_copy)
@@ -161,7 +164,11 @@ def _copy_files(folder: Folder, backup: Path) -> None:
 
 
 def _copy_foreign(source: Path, target: Path) -> None:
-    """Copy the plain files of a folder. Its server has fewer rights than we, and so its links are not followed."""
+    """Copy the plain files of a folder.
+
+    Symlinks in it are not followed: the server that owns the folder has fewer rights than this process, and could use a
+    link to have any file copied.
+    """
     if not source.is_dir():
         return
     if source.is_symlink() and source.lstat().st_uid == os.geteuid():
@@ -177,7 +184,7 @@ def _copy_foreign(source: Path, target: Path) -> None:
 
 
 def _copy(source: str, target: str) -> None:
-    with suppress(FileNotFoundError):  # such as a sign-in that has just ended
+    with suppress(FileNotFoundError):  # a file can vanish meanwhile, as when a sign-in ends
         shutil.copy2(source, target)
 
 
@@ -185,7 +192,7 @@ def _copy(source: str, target: str) -> None:
 
 
 def client_binaries(folder: Folder, settings: Settings) -> Binaries:
-    """Those of the cluster's own PostgreSQL, or the oldest that are new enough for an external database.
+    """The programs of the cluster's own PostgreSQL, or the oldest that are new enough for an external database.
 
     A dump can be read only by programs that are at least as new as those that made it.
     """
@@ -223,7 +230,10 @@ def client_access(dsn: str) -> tuple[str, dict[str, str]]:
 def run_client(
     binaries: Binaries, program: str, options: tuple[str, ...], dsn: str, file: Path, *, yields: bool = True
 ) -> None:
-    """Run pg_dump or pg_restore; raises Unavailable with its last words. ``yields``: pg_dump leaves time to others."""
+    """Run pg_dump or pg_restore. Raises Unavailable with the end of its output.
+
+    With ``yields``, pg_dump is slowed down so that it does not delay mounts.
+    """
     shown, environment = client_access(dsn)
     target = ("--file", str(file)) if program == "pg_dump" else (str(file),)
     command = [binaries.program(program), *options, "--dbname", shown, *target]
@@ -236,7 +246,8 @@ def run_client(
                 stderr=errors,
                 env=environment,
                 umask=0o077,
-                preexec_fn=leash(signal.SIGKILL),  # a stopped pg_dump would keep its locks in the database
+                # If we die while ``_slow_down`` has paused pg_dump, it would keep its locks in the database for ever.
+                preexec_fn=leash(signal.SIGKILL),
             )
         except OSError as error:
             raise Unavailable(Code.UNAVAILABLE, f"{program} could not be started: {error}") from error
@@ -249,7 +260,7 @@ def run_client(
 
 
 def _slow_down(process: "subprocess.Popen[bytes]") -> None:
-    """Let a process, and PostgreSQL, which waits for it, work for a part of the time only. Mounts need the rest."""
+    """Pause a process again and again until it ends. PostgreSQL then waits for it, and has time to serve mounts."""
     while True:
         try:
             process.wait(_WORK_S)
@@ -312,7 +323,8 @@ def main(arguments: list[str]) -> None:
     place = place_of(folder, settings)
     try:
         made = make_backup(folder, settings, place, KEEP_DAYS, automatic=True)
-        if not asyncio.run(_has_witness(folder)):  # the others may be those of a lost time (I19)
+        # Delete no backups while a witness shows a rollback: they may be the only record of the lost changes (I19).
+        if not asyncio.run(_has_witness(folder)):
             drop_old_backups(place, settings.cluster)
     except CloudVergeError as error:
         _note_result(folder, error.message)

@@ -33,7 +33,7 @@ def needs_psql(server_major: int, binaries: Binaries) -> bool:
 def restore_through_psql(
     binaries: Binaries, options: Sequence[str], dsn: str, dump: Path, server_major: int
 ) -> None:
-    """Restore all or nothing; raises Unavailable with the last words of the programs.
+    """Restore all or nothing; raises Unavailable with the end of the programs' output.
 
     The COMMIT must come from pg_restore. With its own ``--single-transaction``, psql would commit a script that ends
     early.
@@ -49,7 +49,8 @@ def restore_through_psql(
                 command, stdin=stdin, stdout=stdout, stderr=errors, env=environment, preexec_fn=tied
             )
 
-        with suppress(BrokenPipeError), ExitStack() as running:  # psql has ended, and says why
+        # A broken pipe means that psql has ended. Its error is reported below.
+        with suppress(BrokenPipeError), ExitStack() as running:
             try:
                 reader = running.enter_context(start(read, subprocess.DEVNULL, subprocess.PIPE))
                 writer = running.enter_context(start(write, subprocess.PIPE, subprocess.DEVNULL))
@@ -65,7 +66,10 @@ def restore_through_psql(
 
 
 def _copy_for(server_major: int, script: IO[bytes], target: IO[bytes]) -> None:
-    """These statements come before all data, which may have the same lines."""
+    """Copy the SQL script, without the statements that the server would refuse.
+
+    Only the lines before the first COPY are changed, because table data could contain the same lines.
+    """
     for line in script:
         if server_major < _UNLOGGED_SINCE and line.startswith(_UNLOGGED):
             target.write(line.replace(_UNLOGGED, b"CREATE SEQUENCE "))

@@ -4,7 +4,7 @@ The cluster's own PostgreSQL gets a new data folder. The old one stays beside it
 interrupted restore changes nothing, or the next ``cv up`` finishes it. In a new folder, ``cv up`` waits for the end of
 the restore. An external database must be empty. CLOUDVERGE_DSN moves the cluster to it, after it has all data.
 
-The servers notice the restore when they start, and begin a new history (``cloudverge_wire.clusterid``).
+The servers notice the restore when they start, and begin a new database history (``cloudverge_wire.clusterid``).
 """
 
 import asyncio
@@ -37,7 +37,8 @@ from cloudverge_protocol.errors import Code, Refused, Unavailable
 _POLL_S: Final = 0.05
 _STOP_GRACE_S: Final = 60.0
 _OPTIONS: Final = ("--exit-on-error", "--jobs=2")
-# A dump has the row of its own backup as it was before the end. The schema can be that of any release.
+# The dump was made while its backup was running, so it has that backup's row as unfinished, with a short backup hold.
+# This completes the row. It must work with the schema of any release.
 _FINISH_OWN_ROW: Final = """
     update meta.backups set keeps_until = taken_at + $2::float8 * interval '24 hours',
         finished_at = greatest(taken_at, (select max(created_at) from meta.chunks)) + interval '1 us'
@@ -108,18 +109,18 @@ def restore_database(
 def restore_metadata(
     folder: Folder, backup: Path, wish: Wish, adjust: Callable[[str], None] = lambda dsn: None
 ) -> Path | None:
-    """``restore_database`` for a backup without contents. The cluster keeps these for as long as was promised."""
+    """Call ``restore_database`` for a metadata backup, and let its backup hold last as long as was promised."""
     info = load_info(backup)
 
     async def hold(dsn: str) -> None:
         async with connected(dsn) as connection:
-            if await connection.fetchval(
-                "select to_regclass('meta.backups') is not null"
-            ):  # early schemas lack it
+            # Early schemas lack this table.
+            if await connection.fetchval("select to_regclass('meta.backups') is not null"):
                 await connection.execute(_FINISH_OWN_ROW, info.name or backup.name, info.keep_days)
 
     def adjust_all(dsn: str) -> None:
-        if not info.automatic:  # the hold of the restore itself is that of a daily backup
+        # A daily backup needs nothing here: the hold that each restore gets lasts as long as a daily backup's.
+        if not info.automatic:
             asyncio.run(hold(dsn))
         adjust(dsn)
 
@@ -168,7 +169,7 @@ def replace_data(
 ) -> Path | None:
     """Make a data folder from a dump, run the SQL ``then`` and ``adjust``, and use it; returns where the old one is."""
     new = Folder(folder.root, data_name="restoring")
-    evict_leftovers(new.postgres_data)  # of a restore that was killed
+    evict_leftovers(new.postgres_data)  # end the PostgreSQL that a killed restore has left running
     for left_over in (new.postgres_data, folder.postgres_restored):
         shutil.rmtree(left_over, ignore_errors=True)
     account = postgres_account(folder.postgres)

@@ -30,7 +30,7 @@ class _Place(msgspec.Struct):
 
     @property
     def bucket(self) -> tuple[str, str] | None:
-        """The store and the bucket's name. All endpoints of AWS share their names. None: a folder."""
+        """The service and the bucket's name, or None for a folder. All endpoints of AWS count as one service."""
         host = urlsplit(self.endpoint).netloc.lower().removesuffix(":443")
         store = "" if host.endswith(".amazonaws.com") else host
         return (store, self.location.split("/")[2]) if self.location.startswith("s3://") else None
@@ -41,7 +41,10 @@ class _Config(msgspec.Struct):
 
 
 def backups_share_a_bucket(folder: Folder) -> bool:
-    """By the files in the cluster's folder. One that is damaged is reported where it is needed."""
+    """Whether the off-site target is in a bucket that also stores chunks, according to the cluster's folder.
+
+    A damaged file gives False here. The code that needs that file reports the damage.
+    """
     settings, config = Settings.load(folder), read_optional(OffsiteFiles(folder).config)
     if settings is None or config is None:
         return False
@@ -55,13 +58,13 @@ def backups_share_a_bucket(folder: Folder) -> bool:
 
 
 def note_same_bucket(folder: Folder) -> bool:
-    """Let ``cv status`` know, after a bucket was added or removed; returns whether it is so."""
+    """Store ``backups_share_a_bucket`` for ``cv status``, and return it. Call this when buckets have changed."""
     is_same = backups_share_a_bucket(folder)
 
     async def tell() -> None:
         async with connected(read_dsn(folder, "owner")) as connection:
             await connection.execute(NOTE_SAME_BUCKET, is_same)
 
-    with suppress(CloudVergeError, asyncpg.PostgresError):  # the next backup does it, too
+    with suppress(CloudVergeError, asyncpg.PostgresError):  # the next off-site backup stores it, too
         asyncio.run(tell())
     return is_same

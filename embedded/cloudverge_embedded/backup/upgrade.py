@@ -1,7 +1,7 @@
 """Moves the database of a stopped cluster to a newer major version of PostgreSQL, through a dump.
 
-No server runs meanwhile, so nothing is lost and the history goes on: clients notice only a pause. ``pg_upgrade`` would
-be faster, but it cannot turn data checksums on.
+No server runs meanwhile, so nothing is lost and the database history goes on: clients notice only a pause.
+``pg_upgrade`` would be faster, but it cannot turn data checksums on.
 """
 
 import asyncio
@@ -14,7 +14,8 @@ from cloudverge_embedded.binaries import Binaries
 from cloudverge_embedded.settings import Wish
 from cloudverge_host.clusterfolder import Folder
 
-# As in ``cloudverge_wire.clusterid``, which takes a database in another place for a restored one.
+# Identifies one physical database, as in ``cloudverge_wire.clusterid``. The servers take a database whose stored value
+# differs for a restored one, so ``_MOVE`` updates that value in the copy.
 _PLACE: Final = "(select system_identifier || '/' || '{0}.histories'::regclass::oid from pg_control_system())"
 _HERE: Final = f"select max(number) from {{0}}.histories where place = {_PLACE}"  # noqa: S608
 _MOVE: Final = f"update {{0}}.histories set place = {_PLACE} where number = {{1}};"  # noqa: S608
@@ -33,7 +34,7 @@ def move_database(folder: Folder, old: Binaries, new: Binaries) -> Path | None:
 
 
 async def _moves(dsn: str) -> str:
-    """SQL that lets the histories of this database go on in its copy."""
+    """The SQL to run in the copy, so that the servers continue the database history instead of beginning a new one."""
     moves = ""
     async with connected(dsn) as connection:
         for schema in ("auth", "meta"):
