@@ -63,7 +63,8 @@ def _check_open(chunk: Chunk, right: Header) -> None:
     if chunk.header.space != right.space:
         raise no_chunk()
     epoch = chunk.header.epoch if isinstance(chunk, SealedChunk) else chunk.epoch
-    if right.epoch != epoch:  # it cannot be higher: the right to append never passes to another session
+    # The ticket's epoch cannot be the higher one: the right to append never passes to another session.
+    if right.epoch != epoch:
         raise Denied(Code.FENCED, f"chunk {right.chunk} is at epoch {epoch}, the ticket at {right.epoch}")
     if isinstance(chunk, SealedChunk):
         raise ChunkFault(Code.SEALED, f"chunk {right.chunk} is sealed at {chunk.length} bytes")

@@ -12,7 +12,7 @@ from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import CHUNK_BYTES
 
 _RESERVE_CHUNKS: Final = 2
-_RESERVE_SHARE: Final = 8  # on a small disk no more than this part of it
+_RESERVE_SHARE: Final = 8  # on a small disk, the reserve is at most an eighth of it
 
 
 @dataclass(slots=True)
@@ -22,11 +22,17 @@ class Capacity:
     cap_bytes: int  # 0: the whole file system
     stored_bytes: int = 0
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
-    freed_bytes: int = 0  # since the start; writes can hide what was freed in ``stored_bytes``
-    unfreed_bytes: int = 0  # since the start: unused pages that a file system without holes has kept
+    # The bytes freed since the start. ``stored_bytes`` cannot show them, because writes raise it meanwhile.
+    freed_bytes: int = 0
+    # The bytes cleaned since the start that still use disk space, because the file system cannot punch holes.
+    unfreed_bytes: int = 0
 
     def freed(self, size_bytes: int) -> None:
-        """Unlike ``stored_bytes -= await ...``, this reads the count after the wait, and so loses no other change."""
+        """Count these bytes as freed.
+
+        Use this instead of ``stored_bytes -= await ...``, which reads the count before the wait, and so would lose the
+        changes that other tasks make meanwhile.
+        """
         self.stored_bytes = max(0, self.stored_bytes - size_bytes)
         self.freed_bytes += max(0, size_bytes)
 
@@ -46,7 +52,7 @@ class Capacity:
         return max(0, free - claimed_bytes)
 
     def over_limit_bytes(self, room: Room, claimed_bytes: int) -> int:
-        """The bytes to free here before ``cap_bytes`` allows a new chunk, however much room the disk has."""
+        """The bytes to free here before ``cap_bytes`` allows a new chunk, even if the disk has free space."""
         return max(0, claimed_bytes + CHUNK_BYTES - self._below_limit_bytes(room)) if self.cap_bytes else 0
 
     def check(self, room: Room, claimed_bytes: int, wanted_bytes: int) -> None:
@@ -62,6 +68,7 @@ class Capacity:
         return min(_RESERVE_CHUNKS * CHUNK_BYTES, self.total_bytes(room) // _RESERVE_SHARE)
 
     def _below_limit_bytes(self, room: Room) -> int:
-        # A larger reserve is for a database on the same disk, and ``cv up`` chooses it anew at each start.
+        # Only the default reserve counts against ``cap_bytes``. A larger one is meant for a database on the same disk,
+        # and ``cv up`` chooses it anew at each start.
         own_reserve = min(self.reserved_bytes(room), self._default_reserve_bytes(room))
         return self.cap_bytes - self.stored_bytes - own_reserve

@@ -41,7 +41,7 @@ class View(NamedTuple):
     """
 
     length: int
-    crcs: Crcs  # may be longer now; only those of blocks below ``length`` count
+    crcs: Crcs  # may have grown since; only the blocks below ``length`` count
     tail: int  # CRC of the incomplete last block, if there is one
     unused: Crcs = array("I")
 
@@ -144,7 +144,7 @@ class OpenChunk:
 
     @property
     def claim_bytes(self) -> int:
-        """The space that it may still need."""
+        """The disk space by which this chunk may still grow."""
         return 0 if self.closed or self.sync_fault else max(0, self.header.limit - self.length)
 
     def view(self) -> View:
@@ -180,12 +180,12 @@ class OpenChunk:
         return encode_lost(self.log_crc, self.length, self.durable, self.tail)
 
     def logged(self, record: bytes, crc: int) -> None:
-        """``record`` has been written at ``log_end``."""
+        """Advance the log's end and CRC after ``record`` was written at ``log_end``."""
         self.log_end += len(record)
         self.log_crc = crc
 
     def grow(self, growth: Growth) -> None:
-        """Data and record are written: from now on, the new bytes count."""
+        """Extend the chunk in memory, after its data and its log record were written."""
         self.crcs.extend(growth.finished)
         self.tail = growth.tail
         self.length = growth.length

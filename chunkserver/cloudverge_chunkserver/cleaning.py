@@ -43,7 +43,8 @@ class Cleaner:
                 table = await self._workers.run(self._table, held, unused, merged)
                 verified_at_s = self._replicas.verified_at_s(chunk)
                 await self._workers.run(self._replicas.publish, table)
-                self._store.disk.mark(chunk, Part.TABLE, verified_at_s)  # only some blocks were read now
+                # Keep the time of the last full verification, because cleaning has read only some blocks.
+                self._store.disk.mark(chunk, Part.TABLE, verified_at_s)
                 self._store.became_sealed(SealedChunk(table))
             if (freed := await self._workers.run(self._free, chunk, merged, held.length)) is not None:
                 self._store.capacity.freed(freed)
@@ -67,7 +68,10 @@ class Cleaner:
         return crc32c(without_unused(after, span, self._store.read_checked(chunk, before, span)))
 
     def _free(self, chunk: ChunkId, unused: Crcs, length: int) -> int | None:
-        """None: the disk has no holes. Only the last page is freed beyond its range: others can belong to a file."""
+        """Punch holes for the unused ranges. Returns the freed bytes, or None if the filesystem cannot do that.
+
+        Only a range at the chunk's end is extended to a whole page. After any other range, a file's bytes can follow.
+        """
         disk, last = self._store.disk, length + -length % PAGE_BYTES
         try:
             before = disk.used(chunk, Part.DATA)
@@ -95,7 +99,11 @@ def _covers(unused: Crcs, span: Span) -> bool:
 
 
 def _whole(unused: Sequence[Range], length: int) -> list[Range]:
-    """The last range can end within a page: after a restore, a replica can be longer than the database says."""
+    """Check that the ranges consist of whole pages, and return them. Raises ProtocolFault.
+
+    The last range may end within a page, and is then rounded down. It ends at the length that the database has, and
+    after a restore, a replica can be longer than that.
+    """
     pages = []
     for start, end in unused:
         is_whole = start % PAGE_BYTES == 0 and (end % PAGE_BYTES == 0 or end in (length, unused[-1][1]))

@@ -45,7 +45,7 @@ class DamageList:
         return list(self._bad)
 
     def some(self, count: int) -> list[ChunkId]:
-        """At most so many, and others each time: a chunk that cannot be repaired must not hide later ones for ever."""
+        """Up to ``count`` damaged chunks, chosen at random, so that those beyond repair cannot hide the others."""
         return self.chunks() if len(self._bad) <= count else random.sample(self.chunks(), count)
 
     def blocks(self, chunk: ChunkId) -> list[int]:
@@ -65,7 +65,7 @@ class DamageList:
         return bool(new)
 
     def forget(self, chunk: ChunkId) -> None:
-        """The chunk has been repaired or deleted."""
+        """Remove a chunk from the list, because it was repaired or deleted."""
         if self._bad.pop(chunk, None) is not None:
             self._saved = False
 

@@ -1,8 +1,12 @@
 """The chunks that were sealed or deleted and have no files here. A late append must not create them.
 
-A fence lasts until all tickets from before it have expired. The seal of an empty chunk must outlast a restart: its
-writer may not know of it, and would get receipts for bytes that the metaserver refuses. A deleted chunk has no writer.
-The same list closes an open chunk whose log cannot take a fence.
+Suppose that Ann's laptop is given a new chunk, and goes to sleep before its first append arrives. The metaserver seals
+the empty chunk. If the append arrived later and created the chunk, the laptop would get a receipt for bytes that the
+metaserver refuses to commit. So the chunk gets a *fence*, an entry in this list, which refuses appends until all
+earlier tickets have expired.
+
+The fence of a sealed chunk is written to disk, because it must outlast a restart. That of a deleted chunk is only in
+memory, because such a chunk has no writer. The list also closes an open chunk whose log cannot be written.
 """
 
 import asyncio
@@ -27,7 +31,10 @@ _CHUNKS_MAX: Final = 65536
 
 
 class Fences:
-    """With ``path`` None, they are only in memory. The date may be wrong, so a start gives each its full time."""
+    """The fences of one server, stored in ``path``, or only in memory if that is None.
+
+    After a start, each stored fence lasts for the full ``FENCE_S`` again, because the date cannot be trusted.
+    """
 
     def __init__(self, path: Path | None = None) -> None:
         self._path = path
@@ -42,7 +49,7 @@ class Fences:
         return chunk in self._sealed or chunk in self._deleted
 
     def may_be_forgotten(self, chunk: ChunkId) -> bool:
-        """Whether the disk has refused this fence, and a ticket from before it can still be valid."""
+        """Whether this fence could not be written to disk, while a ticket from before it can still be valid."""
         since_s = self._unsaved_since.get(chunk)
         return since_s is not None and chunk not in self._saved and time.monotonic() < since_s + FENCE_S
 

@@ -1,9 +1,12 @@
 """Repairs a replica, or creates one, with blocks from other servers.
 
+For example, block 3 of a chunk of report.odt is damaged here, and block 7 on the only other server. Neither replica is
+whole, but together they have every block.
+
 Good blocks are read from the local disk, the others from the sources in turn. If a source is unavailable or has a
-damaged block, another one is asked. The copy is written to a separate file, fsynced, checked against the final
-length, and renamed. The table follows. Between these two steps, the new data and the old sidecar exist together, and
-they match.
+damaged block, another one is asked. The copy is written to a separate file, fsynced, checked against the final length,
+and renamed. The table follows. Between these two steps, the new data and the old sidecar exist together, and they
+match.
 
 The CRCs are from the sources. Each source has verified the block before sending it, and this server verifies the
 received bytes against them. If this server has a complete table of its own, its CRCs must be equal, unless the chunk
@@ -16,8 +19,8 @@ copy (``sidecar``). It keeps every good block of the replica that it replaces.
 
 Pages of zeroes are not written, so the copy of a cleaned chunk uses no more disk space than the original.
 
-Over a slow line, a copy can take longer than its ticket to read is valid. So the next request continues the copy of a
-chunk that this server does not have yet. If the disk has failed, the copy begins again: after a failed fdatasync, any
+Over a slow network, a copy can take longer than its ticket to read is valid. So the next request continues the copy of
+a chunk that this server does not have yet. If the disk has failed, the copy begins again: after a failed fdatasync, any
 of its bytes may be missing.
 """
 
@@ -71,7 +74,7 @@ class NoSource(ChunkFault):
 
 
 def completed(own: Piece, other: Piece, span: Span) -> Piece:
-    """The bytes that at least one of the two has."""
+    """Merge two copies of a piece: fill the ranges that were cleaned in ``own`` with the bytes of ``other``."""
     data = bytearray(own.data)
     for start, end in own.unused:
         data[start - span.start : end - span.start] = other.data[start - span.start : end - span.start]
@@ -125,7 +128,7 @@ class Fetcher:
         self._store = replicas.store
         self._workers = workers
         self._links = links
-        # copies to be continued, by chunk: what they are to become, and what they contain already
+        # The interrupted copies, by chunk: the goal of each, and the checksums of the blocks that it already has.
         self._unfinished: dict[ChunkId, tuple[_Goal, Piece]] = {}
 
     async def fetch(self, wanted: ReplicaFetch) -> ReplicaStatus:
@@ -202,7 +205,7 @@ class Fetcher:
             await self._copy_piece(wanted, own, span, whole)
 
     async def _copy_piece(self, wanted: ReplicaFetch, own: _Own, span: Span, whole: Piece) -> None:
-        """Copy one piece whole, from here or from a source; or else each of its blocks by itself."""
+        """Copy one piece, from the local replica or from one source. If none has all of it, copy it block by block."""
         piece = await self._own_piece(wanted.chunk, own, span)
         is_lost = span.size <= BLOCK_BYTES and span.start // BLOCK_BYTES in wanted.lost
         if piece is None and is_lost:
@@ -226,7 +229,7 @@ class Fetcher:
             await self._copy_piece(wanted, own, Span(start, size), whole)
 
     def _agrees(self, wanted: ReplicaFetch, own: _Own, span: Span, piece: Piece) -> bool:
-        """Whether the checksums are those that this server knows, if they must be."""
+        """Whether a piece matches the local table of checksums. True if there is none that it must match."""
         if not isinstance(own, SealedChunk) or own.length != wanted.length or wanted.cleaned:
             return True
         known = own.table.crcs[span.start // BLOCK_BYTES :]
@@ -246,7 +249,7 @@ class Fetcher:
     async def _remote_piece(
         self, wanted: ReplicaFetch, span: Span, if_damaged: Piece | None = None
     ) -> Piece | None:
-        """The piece from the first source that has it; ``if_damaged`` if each source says that it has not."""
+        """The piece from the first source that has it; ``if_damaged`` if every source reports it damaged or missing."""
         for source in wanted.sources:
             try:
                 return await ask_source(self._links, source, wanted, span)

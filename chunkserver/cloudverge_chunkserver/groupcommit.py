@@ -87,12 +87,15 @@ class Commits:
             del self._running[chunk]
 
     def _next_sync(self, chunk: OpenChunk) -> Callable[[], None]:
-        """A sync of all that the chunk has now. ``unsynced`` lacks the records that close a chunk."""
+        """Returns a function that syncs all that the chunk has now.
+
+        A closed chunk does not use its redo file, because ``unsynced`` lacks the log records that close a chunk.
+        """
         writes = chunk.unsynced.take()
         return partial(self._sync, chunk, chunk.length, chunk.log_end, [] if chunk.closed else writes)
 
     def _sync(self, chunk: OpenChunk, length: int, log_end: int, writes: list[Written]) -> None:
-        """Runs in a thread. Otherwise, only the event loop changes a chunk, except the fields set here."""
+        """Sync a chunk, in a thread. The fields that this sets are the only ones changed outside the event loop."""
         number = chunk.header.chunk
         try:
             if not (chunk.named and chunk.redo.store(self._disk, number, writes)):

@@ -24,8 +24,9 @@ from cloudverge_protocol.ids import PAGE_BYTES, ChunkId
 log = structlog.get_logger("cloudverge.chunkserver")
 
 FILE_BYTES: Final = 512 * 1024
-SMALL_BYTES: Final = 96 * 1024  # more would fill the file after a few syncs
-FIRST_SYNCS: Final = 4  # a chunk with so few small syncs does not repay the creation of the file
+SMALL_BYTES: Final = 96 * 1024  # larger writes skip the redo file, which they would soon fill
+# The redo file is created only after this many small syncs. For fewer, it costs more than it saves.
+FIRST_SYNCS: Final = 4
 
 _CRC: Final = struct.Struct("<I")
 _FIELDS: Final = struct.Struct("<8sBII")
@@ -121,7 +122,7 @@ class Unsynced:
 
 
 class RedoFile:
-    """Only the running sync of the chunk changes it."""
+    """The state of one chunk's redo file. Only the running sync of that chunk changes it."""
 
     def __init__(self) -> None:
         self.used_bytes = 0  # 0: the data file and the log have all durable bytes
@@ -154,5 +155,5 @@ class RedoFile:
         return True
 
     def reset(self) -> None:
-        """The data file and the log have been synced."""
+        """Begin a new generation of records. Call this after the data file and the log were synced."""
         self.used_bytes = 0

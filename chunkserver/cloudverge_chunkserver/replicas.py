@@ -33,7 +33,10 @@ VERIFY_BYTES: Final = 1024 * 1024
 
 
 class ReplicaStatus(NamedTuple):
-    """State, epoch and verified length of one replica. ``held_length``: of a DAMAGED one, with its damaged blocks."""
+    """State, epoch and verified length of one replica.
+
+    For a DAMAGED replica, ``length`` ends at the first damaged block, and ``held_length`` is the whole length.
+    """
 
     chunk: ChunkId
     state: State
@@ -53,7 +56,7 @@ class Replicas:
 
     @asynccontextmanager
     async def alone_with(self, chunk: ChunkId) -> AsyncIterator[None]:
-        """Meanwhile, no other request about ``chunk`` runs."""
+        """Lock ``chunk``, so that no other request of the metaserver about it runs during the block."""
         lock = self._locks.setdefault(chunk, asyncio.Lock())
         try:
             async with lock:
@@ -91,7 +94,8 @@ class Replicas:
         if bad and (self.store.find(chunk) is None or self._has_changed_since(chunk, view)):
             return await self.verify(chunk)
         if {*bad} - {*(found.table.lost_blocks() if isinstance(found, SealedChunk) else ())}:
-            if {*self.store.damage.blocks(chunk)} - {*bad}:  # repair would give up blocks that are good again
+            # Forget the blocks that can be read again, or repair could give them up as lost.
+            if {*self.store.damage.blocks(chunk)} - {*bad}:
                 self.store.damage.forget(chunk)
             self.store.report_bad(chunk, bad)
         else:
@@ -100,7 +104,7 @@ class Replicas:
         return view.length, bad
 
     async def digest(self, wanted: ReplicaDigest) -> Digest:
-        """Raises ChunkFault(NO_CHUNK) if there is no copy with checksums."""
+        """The digest of a replica. Raises ChunkFault(NO_CHUNK) if there is no copy with checksums."""
         found = self.store.find(wanted.chunk)
         if found is None or isinstance(found, BrokenChunk):
             raise no_chunk()
@@ -152,12 +156,17 @@ class Replicas:
                 await self._stop(found, epoch)
                 if 0 <= length <= found.length:
                     await self._publish_seal(found, length)
-            else:  # a later start may be able to open it
+            else:
+                # The chunk is broken. It needs a fence, too, because a later start may be able to open it.
                 await self._fence_without_log(chunk)
             return self.status(chunk)
 
     async def _fence_without_log(self, chunk: ChunkId) -> None:
-        """A refusal would keep repairs from a last copy on a failing disk. The reply has ``lacks_fence`` instead."""
+        """Store a fence in ``Fences`` for a chunk whose log cannot take one, and ignore a failure.
+
+        If the seal failed instead, repair could never copy a last replica off a failing disk. The reply reports the
+        failure with ``lacks_fence``.
+        """
         with suppress(CloudVergeError):
             await self.store.fences.add_sealed(chunk, self._workers)
 
@@ -220,14 +229,18 @@ class Replicas:
             raise fault_of(error, table.header.chunk) from None
 
     def _tidy(self, table: Table, surplus: int) -> None:
-        """The chunk is sealed already. If something fails here, the next start repeats it."""
+        """Remove the log, the redo file and surplus bytes of a chunk that was just sealed.
+
+        Errors are ignored, because the seal is complete. The next start removes a remaining log and redo file.
+        """
         disk, chunk = self.store.disk, table.header.chunk
         try:
             disk.remove(chunk, Part.LOG)
             disk.remove(chunk, Part.REDO)
             if surplus:
                 disk.truncate(chunk, Part.DATA, table.length)
-            elif disk.preallocated(chunk, Part.DATA):  # XFS would keep up to another chunk's size for minutes
+            elif disk.preallocated(chunk, Part.DATA):
+                # Free preallocated space. XFS would keep up to another chunk's size for minutes.
                 disk.truncate(chunk, Part.DATA, disk.size(chunk, Part.DATA))
         except OSError:
             pass

@@ -1,15 +1,17 @@
 """Checks the ticket of each request: for this chunk, space, epoch and server (I6).
 
 Callers without the right get one of two answers, which do not depend on whether the chunk exists. UNAUTHORIZED: the
-ticket is not valid on this server, or was signed before a revocation. FORBIDDEN: it is valid, but for something else.
-A read with the ticket of another space or chunk, or outside its ranges, gets the same NO_CHUNK as a chunk that does
-not exist.
+ticket is not valid on this server, or was signed before a revocation. FORBIDDEN: it is valid, but for something else. A
+read with the ticket of another space or chunk, or outside its ranges, gets the same NO_CHUNK as a chunk that does not
+exist.
 
-A ticket that is shown here must be useless elsewhere. So HELLO contains a chunk ticket for this server, never an
-identity ticket. The metaserver tells which epochs have ended (EPOCHS). They are forgotten when all older tickets have
-expired.
+A chunkserver must not be able to use the tickets that it is shown to act as the user. So HELLO contains a chunk ticket
+for this server, never an identity ticket. And a removed chunkserver may have kept tickets. Each of them names that
+server, so all tickets that name a removed server are refused.
 
-Every ticket that a chunkserver is shown names that server. So tickets that name a removed one are refused.
+A revocation must work before the tickets expire. Suppose that Ann removes Bob from a space while his desktop has a
+ticket with the membership epoch 7. The metaserver sends EPOCHS with 8, which becomes the *floor* of that space: tickets
+with a lower epoch are refused. A floor is forgotten when all older tickets have expired.
 """
 
 from collections.abc import Callable, Iterable
@@ -46,7 +48,7 @@ class Rights:
         self._cluster = ""
         self._server = ServerId(0)
         self._meta = KeyRing({})
-        self.removed: frozenset[int] = frozenset()  # chunkservers
+        self.removed: frozenset[int] = frozenset()  # the ids of removed chunkservers
         # the lowest valid epoch of each space, and until when it must be remembered
         self._floors: dict[SpaceId, tuple[Epoch, float]] = {}
         self._tickets = VerifiedTokens(
@@ -99,7 +101,10 @@ class Rights:
         return ticket
 
     def append(self, message: Append) -> Header:
-        """The right for this append."""
+        """Check the ticket of an append.
+
+        Returns what it allows: the chunk, the space, the epoch and the largest size.
+        """
         ticket = self.ticket(message.ticket, "append")
         if ticket.chunk != message.chunk or not ticket.chunk:
             raise Denied(Code.FORBIDDEN, "this ticket is for another chunk")
@@ -110,7 +115,7 @@ class Rights:
         return Header(ticket.chunk, ticket.space, ticket.epoch, min(ticket.limit, CHUNK_BYTES))
 
     def read(self, message: Read) -> ChunkTicket:
-        """The right for this read."""
+        """Check the ticket of a read, and return its claims."""
         ticket = self.ticket(message.ticket, "read")
         if ticket.chunk not in (0, message.chunk) or not _is_within(message, ticket):
             refusal = no_chunk()
@@ -126,7 +131,7 @@ class Rights:
 
 
 def caller_of(caller: object) -> tuple[UserId, int] | None:
-    """The user of a connection, and the group of its grant; None for servers."""
+    """The user of a connection, and the ``group_of`` its grant, for limits per user; None for servers."""
     return (caller.user, group_of(caller.grant)) if isinstance(caller, ChunkTicket) and caller.user else None
 
 

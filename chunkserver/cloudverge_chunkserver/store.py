@@ -1,13 +1,16 @@
 """The chunks of one server: find, create, append, read. Everything here is synchronous.
 
-OPEN chunks are in memory completely. Each of them reserves disk space, which limits their number. Of SEALED chunks,
-the most recently used tables are in memory, up to a number of bytes. There is no list of all chunks; the names of the
-files are the list.
+A chunk has a data file and a *sidecar* with its checksums. While the chunk is OPEN, the sidecar is a *log* with one
+record for each append. Sealing replaces it by a *table*. A chunk whose sidecar cannot be read is *broken*. A *fence* is
+a record that ends all appends to a chunk.
 
-An append has two steps without an await between them, so that the caller can forward it in between: ``prepare``
-decides (and reads overlapping bytes), ``commit`` writes. Data is written before its log record, and the chunk in
-memory changes only after both. If a write fails in between, its bytes have no record, and the next append overwrites
-them.
+The state and checksums of all OPEN chunks are in memory. Each of them reserves disk space, which limits their number.
+Of SEALED chunks, the most recently used tables are in memory, up to a number of bytes. There is no list of all chunks;
+the names of the files are the list.
+
+An append has two steps without an await between them, so that the caller can forward it in between: ``prepare`` decides
+(and reads overlapping bytes), ``commit`` writes. Data is written before its log record, and the chunk in memory changes
+only after both. If a write fails in between, its bytes have no record, and the next append overwrites them.
 """
 
 import errno
@@ -56,7 +59,7 @@ _SIDECAR_BYTES_MAX: Final = 2 * LOG_BYTES_MAX
 
 
 class Appending(NamedTuple):
-    """A prepared append: its right, the plan, and the bytes."""
+    """A prepared append: what its ticket allows, the plan, and the bytes."""
 
     right: Header
     plan: Plan
@@ -124,7 +127,8 @@ class ChunkStore:
     def _redo(self, chunk: ChunkId, files: dict[Part, Stored]) -> bool:
         """Replay the redo file. If that fails, the chunk counts as damaged until a later start.
 
-        A file with a bad sector stays, and so does its entry in ``files``: a later start may be able to read all of it.
+        A redo file with a bad sector stays, and so does its entry in ``files``: a later start may be able to read all
+        of it.
         """
         try:
             records, is_whole = readable_part(self.disk, chunk)
@@ -160,7 +164,8 @@ class ChunkStore:
             return
         found = recover(parsed, data_bytes, lambda offset, size: self._bytes(chunk, offset, size))
         opened = self._open[chunk] = OpenChunk.recovered(parsed, found)
-        if Part.REDO in files:  # its records must still fit the other files at the next start
+        # Change no file of this chunk: the next start replays the redo file again, and its records must still fit.
+        if Part.REDO in files:
             opened.closed, opened.loggable = "its redo file cannot be read", False
         elif chunk in self.fences:
             opened.closed = opened.closed or "it was closed before a restart"
@@ -173,8 +178,10 @@ class ChunkStore:
         self._sync(opened)
 
     def _sync(self, chunk: OpenChunk) -> None:
-        """Make all recovered bytes durable now. There are receipts for some of them, but the log does not tell for
-        which. So they would all count as lost if a later sync failed.
+        """Make all recovered bytes durable now.
+
+        Receipts may exist for some of them, but the log does not tell for which. Without this sync, they would all
+        count as lost if a later sync failed.
         """
         try:
             self.disk.sync(chunk.header.chunk, Part.DATA, Part.LOG)
@@ -266,7 +273,10 @@ class ChunkStore:
             self.capacity.check(self.disk.room(), self.claimed_bytes(), right.limit)
 
     def _compare(self, chunk: OpenChunk, offset: int, sent: memoryview) -> None:
-        """Acknowledged bytes differ from the sent ones: the writer has an error, so the chunk is closed."""
+        """Compare resent bytes with the stored ones.
+
+        If they differ, the writer is faulty: close the chunk, and raise.
+        """
         number = chunk.header.chunk
         span = plan_read(chunk.view(), offset, len(sent))
         stored = self.read_checked(number, chunk.view(), span)
@@ -303,7 +313,8 @@ class ChunkStore:
     def _create(self, right: Header) -> OpenChunk:
         head, crc = begin_log(right)
         try:
-            self.disk.remove(right.chunk, Part.REDO)  # a sync can write one while its chunk is being deleted
+            # Remove a stale redo file, which a sync can have written while an earlier copy was being deleted.
+            self.disk.remove(right.chunk, Part.REDO)
             self.disk.write(right.chunk, Part.LOG, 0, head)
         except OSError as error:
             self.disk.remove(right.chunk, Part.LOG)
@@ -313,7 +324,7 @@ class ChunkStore:
         return chunk
 
     def _give_back(self, chunk: OpenChunk, error: OSError) -> None:
-        """A write failed. If the disk is full, free the space of its bytes. After other errors, close the chunk."""
+        """Clean up after a failed write: on a full disk, free its bytes; after any other error, close the chunk."""
         if error.errno not in (errno.ENOSPC, errno.EDQUOT):
             chunk.closed = "its disk failed to write"
             return
@@ -321,10 +332,10 @@ class ChunkStore:
             self.disk.truncate(chunk.header.chunk, Part.DATA, chunk.length)
             self.disk.truncate(chunk.header.chunk, Part.LOG, chunk.log_end)
         except OSError:
-            pass  # the next append overwrites it
+            pass  # the next append overwrites these bytes
 
     def fence(self, chunk: OpenChunk, epoch: Epoch, reason: str) -> None:
-        """Accept no more appends. If the log does not take this fence, ``chunk.lacks_fence`` says so."""
+        """Accept no more appends, and record that in the log. If it cannot be recorded, set ``chunk.lacks_fence``."""
         chunk.lacks_fence |= not chunk.loggable
         if chunk.closed and epoch <= chunk.epoch:
             return
@@ -390,7 +401,7 @@ class ChunkStore:
     # --- for replicas -----------------------------------------------------------------------------------
 
     def became_sealed(self, chunk: SealedChunk, *, new: bool = False) -> None:
-        """The table has been written. ``new``: the chunk did not exist here before."""
+        """Record that a chunk's table has been written. ``new``: the chunk did not exist here before."""
         number = chunk.header.chunk
         self._open.pop(number, None)
         self._broken.pop(number, None)
@@ -398,7 +409,7 @@ class ChunkStore:
         self.chunks += new
 
     def forget(self, chunk: ChunkId) -> None:
-        """The files of the chunk have been deleted."""
+        """Remove a chunk from memory after its files were deleted."""
         self._open.pop(chunk, None)
         self._broken.pop(chunk, None)
         self._sealed.pop(chunk, None)

@@ -49,7 +49,7 @@ async def try_store(store: Store, location: str) -> None:
 
 
 async def claim(bucket: Bucket, step: str, history: str) -> None:
-    """Do one of the steps. Raises if it might put objects in danger."""
+    """Do one of the steps that the module's docstring lists. Raises if the step could endanger stored objects."""
     access, owner = bucket.access, await bucket.find_owner()
     if step == "leave":
         if owner != history or await bucket.store.list(CHUNKS):
