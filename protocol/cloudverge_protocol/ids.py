@@ -59,8 +59,3 @@ MAX_READ_BYTES: Final = 4 * 1024 * 1024  # of one READ frame's body
 def region_of(offset: int) -> int:
     """The region number that a file offset lies in."""
     return offset // REGION_BYTES
-
-
-def block_of(offset: int) -> int:
-    """The block number that a chunk offset lies in."""
-    return offset // BLOCK_BYTES
