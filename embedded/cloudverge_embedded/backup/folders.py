@@ -32,10 +32,8 @@ class Info(msgspec.Struct, frozen=True):
     software: str
     automatic: bool = False
     disks: tuple[str, ...] = ()  # the data folders on added disks, for messages
-    number: int = (
-        # Higher than the numbers of all earlier backups in its folder, even if the date is wrong. 0: not recorded.
-        0
-    )
+    # Higher than the numbers of all earlier backups in its folder, even if the date is wrong. 0: not recorded.
+    number: int = 0
     # The name of its row in ``meta.backups``, which stays if the folder is renamed. Empty: not recorded.
     name: str = ""
     keep_days: float = MANUAL_KEEP_DAYS
