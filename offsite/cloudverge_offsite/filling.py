@@ -1,8 +1,13 @@
 """Writes the contents of a backup to the disks of a stopped cluster, and then tells its restored database of them.
 
-Replicas that are there already are verified and kept, so an interrupted restore continues. One that lacks bytes gets
-them, and loses none that it has: a newer state of the database may need those. One with other contents under the
-same id moves to a folder of its own.
+The disks need not be empty: the restore may have been interrupted before, or only the database may be lost. Suppose
+that the backup needs a chunk of report.odt, and a disk has a replica with that id. There are three cases:
+
+- The replica has the needed bytes. It is verified and stays.
+- It lacks some of them. It is written again with these, and with all bytes that it had: a newer state of the database
+  may need those.
+- It has other contents, because the id was used again after a rollback. It moves to the folder ``replaced``, and the
+  backup's bytes take its place.
 
 If the contents do not fit on the disks, those that a bucket of the cluster still has are verified, and left there.
 """
@@ -27,6 +32,8 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.settings import Settings, chunkserver_names
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.datadisks import lacks_disk
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_offsite.bucketcontents import BucketContents, Held, Sources
 from cloudverge_offsite.chunkfiles import REPLACED, Replica, write_replicas
 from cloudverge_offsite.comparing import Image, proves
@@ -41,8 +48,9 @@ from cloudverge_protocol.sidecar import Header
 from cloudverge_wire.clusterid import raised
 from cloudverge_wire.handover import OF_CHUNKSERVER, take_back
 
-OVERHEAD_BYTES: Final = 16 * 1024  # of a replica: its table, and partly used pages
-DESCRIPTORS: Final = 32  # of each disk
+# Disk space that a replica needs beyond its bytes: its table of checksums, and partly used pages.
+OVERHEAD_BYTES: Final = 16 * 1024
+DESCRIPTORS: Final = 32  # file descriptors that each disk may keep open
 
 _TABLES: Final = f"""
     create temp table own (position integer, server bigint) on commit drop;
@@ -50,7 +58,8 @@ _TABLES: Final = f"""
     create temp table held (chunk bigint primary key, bucket text, size_bytes bigint) on commit drop;
     select setval('meta.server_ids', {raised("last_value")}) from meta.server_ids;
 """  # noqa: S608  # our own text
-# A new data folder takes the number of the lost one with its name, but not its replicas.
+# A new data folder takes over the server id of a lost data folder with the same name. The rows of the lost folder's
+# replicas are deleted.
 _REPLACE: Final = """
     with lost as (
         update meta.servers set uuid = $1, draining = false where server = (
@@ -66,10 +75,11 @@ _SERVER: Final = """
         returning server
     ) insert into own select $1::integer, server from found
 """
-# Servers on other machines come back by themselves if they still exist. Until then nothing is sent to them, so a trial
-# restore cannot harm the real cluster. Their replicas may have been cleaned since the backup, so they count as bad
-# until repair has compared them. Where the backup lacks bytes, they are forgotten instead, and never deleted.
-_ROWS: Final = """
+# Servers on other machines are recorded as removed, and register again by themselves if they still exist. Until then
+# nothing is sent to them, so a trial restore cannot harm the real cluster. Their replicas may have been cleaned since
+# the backup, so they count as bad until repair has compared them. If the restore lacks bytes of a chunk, the rows of
+# such replicas are deleted instead, so that repair never deletes what may be the only copy of those bytes.
+_ROWS: Final = f"""
     create index on placed (chunk); analyze placed;
     with lost as (
         delete from meta.servers where node = '' and folder <> '' and server not in (select server from own)
@@ -81,30 +91,33 @@ _ROWS: Final = """
     delete from meta.replicas where chunk in (select chunk from held) and server not in (select server from own);
     insert into meta.buckets (bucket) select distinct bucket from held on conflict do nothing;
     insert into meta.objects (chunk, bucket, state, size_bytes, verified_at)
-    select chunk, bucket, 3, size_bytes, now() from held;
-    update meta.objects o set state = 3, due_at = now() where state in (3, 5) and (
+    select chunk, bucket, {ObjectState.STORED}, size_bytes, now() from held;
+    update meta.objects o set state = {ObjectState.STORED}, due_at = now() \
+where state in ({ObjectState.STORED}, {ObjectState.RETURNING}) and (
         chunk in (select chunk from placed) or exists (select from meta.replicas r where r.chunk = o.chunk)
     );
 
     with gone as (
-        update meta.chunks c set state = 4, pinned_by = null, sealing = false, idle_since = now()
-        where not exists (select from meta.objects o where o.chunk = c.chunk and o.state = 3)
-        and state <> 4 and not exists (select from placed p where p.chunk = c.chunk) and not exists (
+        update meta.chunks c set state = {ChunkState.DELETED}, pinned_by = null, sealing = false, idle_since = now()
+        where not exists (select from meta.objects o where o.chunk = c.chunk and o.state = {ObjectState.STORED})
+        and state <> {ChunkState.DELETED} and not exists (select from placed p where p.chunk = c.chunk) and not exists (
             select from meta.replicas r join own o on o.server = r.server where r.chunk = c.chunk
         ) returning chunk
     ) delete from meta.replicas where chunk in (select chunk from gone);
 
     delete from meta.replicas r using placed p
     where p.chunk = r.chunk and (not p.is_whole or r.server in (select server from own));
-    update meta.replicas set state = 4, changed_at = now() where state <> 6 and chunk in (select chunk from placed);
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = now() \
+where state <> {ReplicaState.DOOMED} and chunk in (select chunk from placed);
     insert into meta.replicas (chunk, server, state, position)
-    select p.chunk, o.server, 2, o.position from placed p join own o using (position);
+    select p.chunk, o.server, {ReplicaState.GOOD}, o.position from placed p join own o using (position);
 
-    update meta.chunks set state = 2, epoch = epoch + (state <> 2)::integer, sealing = false, pinned_by = null,
+    update meta.chunks set state = {ChunkState.SEALED}, epoch = epoch + (state <> {ChunkState.SEALED})::integer, \
+sealing = false, pinned_by = null,
         sealed_length = coalesce(sealed_length, committed_end), durable_length = coalesce(sealed_length, committed_end),
         kept_bytes = coalesce(kept_bytes, sealed_length, committed_end), sealed_at = coalesce(sealed_at, now())
     where chunk in (select chunk from placed union all select chunk from held);
-"""
+"""  # noqa: S608  # our own text
 
 
 class Store(NamedTuple):
@@ -118,10 +131,10 @@ class Store(NamedTuple):
 def choose(
     held: Mapping[int, int], devices: Sequence[str], free: dict[str, int], size: int, copies: int, turn: int
 ) -> list[int] | None:
-    """The stores for a chunk, on as many disks as possible. Takes its size from ``free``; None: there is no room.
+    """Choose the stores for a chunk, on as many disks as possible, or return None if free space is lacking.
 
-    ``held``: the stores that have some of it, with the room that they need. ``devices``: the disk of each store.
-    Stores on one disk take turns.
+    The chunk's size is subtracted from ``free``. ``held``: the stores that already have some of the chunk, with the
+    disk space that each still needs. ``devices``: the disk of each store. ``turn`` rotates among stores on one disk.
     """
     chosen = list(held)
     for store, needed in held.items():
@@ -138,10 +151,11 @@ def choose(
 
 
 class Filling:
-    """``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk.
+    """Fills the disks for one restore: call ``write``, then ``write_rows``.
 
-    ``replaced``: the folders with the replicas that had other contents. ``before_replacing`` is called before the first
-    one moves, because the old database must not be used afterwards.
+    ``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk. ``replaced``: the folders
+    with the replicas that had other contents. ``before_replacing`` is called before the first such replica moves,
+    because the old database needs that replica, and must not be used afterwards.
     """
 
     def __init__(
@@ -175,7 +189,10 @@ class Filling:
         self._stack.close()
 
     def write(self, progress: Progress) -> None:
-        """Write all copies if they fit, else one of each chunk. Raises NoRoom before it writes anything."""
+        """Write all copies if they fit, else one copy of each chunk.
+
+        If even that does not fit, raise NoRoom before anything is written.
+        """
         free = {
             room.disk: Capacity(0).free_bytes(room, 0) for room in (each.disk.room() for each in self._stores)
         }
