@@ -47,7 +47,7 @@ def adapt(_app: Sphinx, page: str, source: list[str]) -> None:
     if page == "index":
         text += navigation(text)
     elif page == "decisions/README":
-        text += "\n```{toctree}\n:glob:\n:maxdepth: 1\n\n0*\n```\n"
+        text += "\n```{toctree}\n:glob:\n:hidden:\n\n0*\n```\n"
     elif page.startswith("decisions/"):  # their long titles would rank above the guides
         text = f"---\nnosearch: true\n---\n{text}"
     source[0] = text
