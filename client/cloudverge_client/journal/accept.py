@@ -1,13 +1,23 @@
-"""The ledger: the one place where an operation is accepted.
+"""The ledger: the one place where a mount accepts an operation.
 
-It checks the rules, writes the journal, changes the rows, and queues the operation or lets it wait. All of this is
-synchronous. No other task runs between the check and the write to the journal, so no lock is needed, and programs see
-the changes in the order of the journal. An exception leaves no trace.
+A system call returns before the metaserver has heard of it. Programs must see the change at once, and a crash of the
+mount must not lose it. So the ledger checks the rules, writes a journal record, and changes the *rows*: the local copy
+of inodes, names and extents. All of this is synchronous. No other task runs between the check and the write to the
+journal, so no lock is needed, and programs see the changes in the order of the journal. An exception leaves no trace.
 
-The rows are the only local state. Every accepted operation changes them at once, even if it must wait before it
-becomes a journal entry. This is correct, because the order of the entries differs from the order of acceptance only
-for operations without common rows, for different names of one folder (``entries`` corrects its times), and for Writes,
-which change the rows when they become entries. ``writes`` contains the future attributes of dirty files.
+An accepted operation is *held* if it must wait (see ``order``). Then, or at once, it becomes an *entry* in the outbox.
+In the end it is *committed* or *set aside*.
+
+Example: Ann's editor writes report.tmp and renames it to report.odt. The Create becomes an entry at once. The Rename is
+held until the bytes are durable and their Write is an entry. Her programs see the new report.odt all the time.
+
+Every accepted operation changes the rows at once, even if it is held. So the metaserver can apply operations in another
+order than the mount did. The results are equal, because the orders differ only in three cases:
+
+- The operations have no row in common.
+- They change different names of one folder. ``entries`` corrects the times of the folder.
+- One of them is a Write, which changes the rows only when its bytes are durable. Until then, ``writes`` has the size
+  and times of the dirty file (see ``unsavedattributes``).
 """
 
 import itertools
@@ -51,7 +61,7 @@ class Ledger:
 
     def __init__(self, rows: Rows, journal: Journal, rights: Rights, clock_ns: Callable[[], int]) -> None:
         self.clock_ns = clock_ns  # for the times in operations
-        self.seq = -1  # the rows have all committed changes up to it
+        self.seq = -1  # the rows include all committed changes up to this seq
         self.rows = rows
         self.journal = journal
         self.rights = rights
@@ -62,17 +72,23 @@ class Ledger:
         self.quota = self.entries.quota
         self.writes = Writes(self.entries, self.local, journal)
         self.pendings = self.writes.pendings
-        self.unbuilt: Touched | None = None  # rows that lack our changes, because ``Rebase`` has failed
+        # Rows that lack our uncommitted changes, because ``Rebase`` has not finished.
+        self.unbuilt: Touched | None = None
         self.merges = 0  # how often reconciling has added operations
-        self.copies: dict[int, int] = {}  # the last conflict copies, by their old files
+        # The most recent conflict copies: inode of the original file -> inode of its copy.
+        self.copies: dict[int, int] = {}
         self.cover = LeaseCover()
         self.subscribers = Subscribers()
-        self.on_held: Callable[[Held], None] = lambda held: None  # an accepted operation must wait
+        # Called when an accepted operation must wait.
+        self.on_held: Callable[[Held], None] = lambda held: None
 
     def accept(self, op: Operation, newborn: int = 0, sources: tuple[int, ...] = (), growth: int = 0) -> None:
-        """Do ``op``. ``sources``: dirty files whose bytes must be committed before it. They are in the spill already.
+        """Check ``op``, record it in the journal, and apply it to the rows.
 
-        ``growth``: bytes that it adds to the used space.
+        ``newborn`` is the inode that it creates, or 0. ``sources`` are dirty files whose bytes must be committed before
+        it; the caller has saved these bytes in the spill file. ``growth`` is the number of bytes that it adds to the
+        used space.
+
         Raises Refused, NotLoaded (load and call again) or NoRoom (the journal's disk is full).
         """
         local, holding, spills = self.local, self.holding, self.writes.spills
@@ -104,10 +120,11 @@ class Ledger:
             self.writes.ended(InodeId(ended))
 
     def _makes_room(self, op: Operation) -> bool:
-        """Whether ``op`` deletes a file, and overtakes the operations in its folder that wait for room on the servers.
+        """Whether ``op`` deletes a file while the chunkservers are full, and may overtake the held operations nearby.
 
-        Otherwise they would wait for each other for ever. The order matters only for the times of the folder: an
-        operation on the same name would touch the file, too.
+        Otherwise there would be a deadlock: a rename in the folder waits for an upload, the upload waits for free
+        space, and the deletion that frees the space waits for the rename. Overtaking affects only the times of the
+        folder: a held operation on the same name would touch the file, too, and this method checks that none does.
         """
         return type(op) is Unlink and not self.holding.meets(op.ino) and self.quota.are_servers_full
 
@@ -124,7 +141,11 @@ class Ledger:
         return held
 
     def _check_cut(self, op: Truncate | PunchHole) -> None:
-        """A rename that still waits for dirty bytes lets later Writes pass. Behind it, ``op`` would cut their bytes."""
+        """Refuse a cut in a file for whose dirty bytes a rename waits, unless the cut removes all of these bytes.
+
+        The cut is held behind the rename, but later Writes of the file overtake the rename. The metaserver would apply
+        the cut after these Writes, and remove bytes that were written after it.
+        """
         start, end = (
             (op.size, FILE_BYTES_MAX) if isinstance(op, Truncate) else (op.offset, op.offset + op.length)
         )
@@ -139,7 +160,10 @@ class Ledger:
         return met
 
     def _chain(self, op: Rename) -> list[int]:
-        """All folders above the targets of moved folders, because the rules read them."""
+        """All folders above the new places of moved folders.
+
+        The rule against moving a folder into itself reads them.
+        """
         chain: list[int] = []
         moves = [(op.ino, op.new_parent)]
         if op.flags & RENAME_EXCHANGE:
@@ -155,20 +179,24 @@ class Ledger:
         return chain
 
     def is_marked(self, ino: int) -> bool:
-        """Whether a file has an upload mark. Whoever replaces its contents must end that, with a Truncate."""
+        """Whether a file has an upload mark.
+
+        A caller that replaces its contents must end the upload mark with a Truncate.
+        """
         row = self.entries.row(ino)
         return row is not None and bool(row.upload)
 
     def wants_stored(self, ino: int) -> bool:
         """Whether dirty bytes of this file must be uploaded before any of them is cut off.
 
-        They must be if a rename or link waits for them (I9). This is impossible while the servers are away, when
-        users still save the same file repeatedly. Then the rename waits for the new bytes of the file instead.
+        They must be if a rename or link waits for them (I9). While the servers are away, no upload is possible, but
+        users still save the same file repeatedly. Then the cut is allowed, and the rename waits for the new bytes
+        instead.
         """
         return self.holding.waits_for(ino) and not self.rights.contact.is_away
 
     def overtake(self, op: Operation) -> None:
-        """``op`` replaces older future attributes of these dirty files."""
+        """Drop those future attributes of dirty files that the newer operation ``op`` replaces."""
         for ino in (getattr(op, "ino", 0), getattr(op, "target", 0), getattr(op, "dst", 0)):
             pending = self.pendings.get(ino) if isinstance(ino, int) else None
             if pending is not None and type(op) is not Write:
@@ -192,7 +220,11 @@ class Ledger:
             self.holding.add(held, record.sources)
 
     def show_last(self, ino: int, last: Pending) -> None:
-        """Restore the attributes of a file's last Write, which were accepted after operations that it has overtaken."""
+        """After a replay, give a file the attributes of its last Write again.
+
+        That Write has overtaken older, held operations. The replay applies these after it, so they have overwritten its
+        newer times or mode.
+        """
         row = self.entries.row(ino)
         if row is None or not row.nlink:
             self.entries.restate.discard(ino)
@@ -211,14 +243,17 @@ class Ledger:
     # --- after a commit, or giving up ----------------------------------------------------------------------
 
     def committed(self, items: Sequence[Item]) -> None:
-        """These operations are committed or were given up: release the data that they needed."""
+        """Release the journal segments and spilled bytes of these operations, which were committed or given up."""
         self.entries.drop(*items)
         for item in items:
             if item.settles is not None:
                 self.writes.spill_committed(*item.settles)
 
     def give_up(self, held: Iterable[Held]) -> None:
-        """These operations never become entries. Release the operations that waited only for them."""
+        """Drop these held operations without making entries of them.
+
+        Release the operations that waited only for them.
+        """
         chosen = list(held)
         hopeless = {waiting.hold for waiting in chosen}
         ready: list[Held] = []
@@ -238,7 +273,7 @@ class Ledger:
                 writes.spill_committed(ino, writes.spills.last(ino))
 
     def unsent(self) -> tuple[list[Entry], list[Held]]:
-        """The journal entries that the metaserver does not have, and the operations that wait to become one."""
+        """The journal entries that the metaserver does not have, and the held operations."""
         return [entry_of(item) for item in self.outbox], list(self.holding.held.values())
 
     def needs_old(self) -> bool:

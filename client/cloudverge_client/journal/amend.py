@@ -1,4 +1,4 @@
-"""Changes or removes uncommitted operations, because other devices have done something that they do not fit.
+"""Changes or removes uncommitted operations that do not fit what other devices have done meanwhile.
 
 One journal record contains all changes. So after a kill, either all of them are valid or none.
 """
@@ -18,7 +18,7 @@ NumberedEntry = tuple[int, int]  # incarnation and number
 
 
 class Added(NamedTuple):
-    """A new operation. ``after``: further inodes whose earlier operations it must follow."""
+    """An operation that reconciling adds. It also follows the earlier operations on the inodes in ``after``."""
 
     op: Operation
     after: tuple[int, ...] = ()
@@ -33,7 +33,7 @@ def uncommitted(ledger: Ledger, others: Others) -> Iterator[Operation]:
 def revise(
     ledger: Ledger, others: Others, fit: Callable[[Operation], Operation | None], added: Sequence[Added]
 ) -> bool:
-    """``amend`` all uncommitted operations that ``fit`` changes. Returns whether anything has changed."""
+    """Amend all uncommitted operations that ``fit`` changes. Returns whether anything has changed."""
     entries: dict[NumberedEntry, Operation | None] = {
         (item.incarnation, item.number): new
         for item in ledger.outbox
@@ -45,7 +45,7 @@ def revise(
 
 
 def _waiting(ledger: Ledger, hold: int, added: Added) -> HeldRecord:
-    """A file gets a name only after its bytes (I9)."""
+    """The record of an added operation. A link or rename of a dirty file waits for the file's bytes (I9)."""
     op, writes = added.op, ledger.writes
     dirty = (op.ino,) if isinstance(op, Link | Rename) and writes.content.is_dirty(op.ino) else ()
     for ino in dirty:
@@ -61,9 +61,10 @@ def amend(
     held: Mapping[int, Operation | None],
     added: Sequence[Added] = (),
 ) -> None:
-    """Send these operations in place of the accepted ones; None: send nothing. ``held``: by the number of the hold.
+    """Replace accepted operations by new ones, or remove them where the new one is None.
 
-    The ``added`` operations wait until the caller has changed the rows, and releases them.
+    The keys of ``held`` are the numbers of held operations. The ``added`` operations are held, until the caller has
+    changed the rows and releases them.
     """
     if not entries and not held and not added:
         return
@@ -78,7 +79,7 @@ def amend(
     more = tuple(_waiting(ledger, *each) for each in enumerate(added, ledger.entries.last_hold + 1))
     record = AsideRecord(gone, gone_held, tuple(new.values()), tuple(new_held.items()), more)
     segment = ledger.journal.append(ASIDE, encode(record))
-    ledger.journal.sync()  # see ``AsideRecord``
+    ledger.journal.sync()  # ``AsideRecord`` explains why the record must be durable first
     ledger.outbox.replace({key: encode(entry) for key, entry in new.items()})
     ledger.holding.replace(new_held)
     ledger.committed(ledger.outbox.remove({(int(first), int(second)) for first, second in gone}))

@@ -12,7 +12,7 @@ import structlog
 
 from cloudverge_protocol import jsontext
 
-SHOWN_MAX: Final = 1000  # in the status, which refers to cv conflicts for the others
+SHOWN_MAX: Final = 1000  # conflicts shown in the status, which refers to cv conflicts for the rest
 FILE_BYTES_MAX: Final = 16 * 1024 * 1024
 UNMOVED: Final = "not moved here, because another device has moved or deleted it"
 
@@ -20,9 +20,10 @@ _log = structlog.get_logger()
 
 
 class Conflict(msgspec.Struct, frozen=True):
-    """``path`` in the space, and what has become of this device's change. ``yours``: the path of its version, or "".
+    """A conflict at ``path`` in the space, and what has become of this device's change.
 
-    ``missing_bytes``: so many bytes of that version could not be read. ``is_unmoved``: a move to ``path`` was not done.
+    ``yours`` is the path of this device's version, or empty if there is none. ``missing_bytes`` counts the bytes of
+    that version that could not be read. ``is_unmoved`` says that a move to ``path`` was not done.
     """
 
     at: float
@@ -32,7 +33,10 @@ class Conflict(msgspec.Struct, frozen=True):
     is_unmoved: bool = False
 
     def damage(self) -> str:
-        """What is wrong with this device's version, to follow its name."""
+        """A remark about unreadable bytes, to print after the name of this device's version.
+
+        Empty if there are none.
+        """
         lacking = f"; {self.missing_bytes} of its bytes could not be read and may be wrong: see cv history"
         return lacking if self.missing_bytes else ""
 
@@ -46,13 +50,13 @@ class Conflict(msgspec.Struct, frozen=True):
 
 
 class ConflictList:
-    """The list of the mount with this cache folder."""
+    """The list of conflicts of the mount that uses this cache folder."""
 
     def __init__(self, cache_dir: Path) -> None:
         self._path = cache_dir / "conflicts.jsonl"
 
     def add(self, conflicts: list[Conflict]) -> None:
-        """Append these, and log them. A full disk is no reason to stop."""
+        """Append these conflicts to the file, and log them. A failure to write, as on a full disk, is only logged."""
         for conflict in conflicts:
             _log.warning("a conflict with another device", path=conflict.path, yours=conflict.yours)
         if not conflicts:
@@ -71,17 +75,17 @@ class ConflictList:
         return False
 
     def read(self, newest: int = 0) -> list[Conflict]:
-        """All conflicts, or only so many of the newest ones; oldest first."""
+        """All conflicts, oldest first. If ``newest`` is not 0, only that many of the most recent ones."""
         try:
             lines = self._path.read_bytes().splitlines()[-newest:]
         except OSError:
             return []
         found = []
         for line in lines:
-            with suppress(ValueError, msgspec.DecodeError):  # a full disk has cut it off
+            with suppress(ValueError, msgspec.DecodeError):  # a full disk may have cut the line short
                 found.append(jsontext.decode(line, Conflict))
         return found
 
     def clear(self) -> None:
-        """The user has seen them."""
+        """Delete the list, because the user has seen the conflicts."""
         self._path.unlink(missing_ok=True)

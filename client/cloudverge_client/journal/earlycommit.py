@@ -1,15 +1,22 @@
 """Sends the commit of a small fsync together with its bytes, which saves a round trip to distant servers.
 
-The mount *proposes* the Write that it will journal when the receipts arrive. The metaserver gets receipts from the
-chunkservers itself, and commits the proposal only with them (I3). If the next entry of the journal is exactly the
-proposal, all is as after an ordinary batch.
+An ordinary fsync takes two round trips: the bytes go to the chunkservers, and then the Write goes to the metaserver
+with their receipts. Here the mount *proposes* the Write while the bytes are on their way. The metaserver gets the
+receipts from the chunkservers itself, and commits the proposal only if it has them (I3). A proposal ends in one of two
+states:
 
-Otherwise the proposal is *withdrawn*, and the fsync takes the ordinary way. The servers may have committed the proposal
-nevertheless, so later entries must replace all its effects: ``Entries.withdraw`` restores the size and the times,
-and the bytes are still dirty. They go to the spill, so that this also holds after a kill.
+- *Entered*: the next entry of the journal is exactly the proposal. All is as after an ordinary batch.
+- *Withdrawn*: another entry comes first, or the upload fails or is late. The fsync takes the ordinary way. The servers
+  may have committed the proposal nevertheless, so later entries must replace all its effects. ``Entries.withdraw``
+  restores the size and the times, and the bytes are still dirty, so they are sent again. They also go to the spill
+  file, so that a kill does not prevent this.
 
-A record of each proposal is in the journal before it is sent. If the proposal has not become an entry, a start
-loads the row of this file again, and of this file alone (``Verdicts.proposed``).
+Example: Ann's laptop syncs a new line of notes.txt, and proposes the Write as entry 8. Before the receipts arrive,
+another program creates a file. So the proposal is withdrawn, and number 8 stays unused. Entry 9 restores the size of
+notes.txt, entry 10 is the Create, and entry 11 is the ordinary Write.
+
+A record of each proposal is in the journal before it is sent. If the proposal has not become an entry, the next start
+loads the row of this one file again (``Verdicts.proposed``).
 """
 
 from collections.abc import Callable
@@ -28,16 +35,16 @@ from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 
-DISTANT_S: Final = 0.008  # with a shorter round trip, the further work of the servers takes most of the gain
-PAUSES: Final = RetryPolicy(
-    0.5, 60.0
-)  # after failed proposals, as beside other writers or with older servers
+# With a shorter round trip, the extra work on the servers costs most of the time saved.
+DISTANT_S: Final = 0.008
+# Pauses after failed proposals. They fail, for example, if other programs write meanwhile, or the servers are older.
+PAUSES: Final = RetryPolicy(0.5, 60.0)
 
 _log = structlog.get_logger()
 
 
 class EarlyCommits:
-    """``round_trip_s`` tells the distance to the metaserver."""
+    """Makes the proposals. ``round_trip_s`` returns the round-trip time to the metaserver."""
 
     def __init__(
         self,
@@ -53,7 +60,10 @@ class EarlyCommits:
         self._paused_until = 0.0
 
     async def upload(self, ino: InodeId) -> None:
-        """``FileData.upload``, which may commit the bytes, too."""
+        """Upload the dirty bytes of a file, like ``FileData.upload``.
+
+        If the servers are distant, also propose their Write.
+        """
         if self._round_trip_s() < DISTANT_S or trio.current_time() < self._paused_until:
             return await self._content.upload(ino)
         failure = None
@@ -61,7 +71,7 @@ class EarlyCommits:
             nursery.start_soon(self._commit, ino, nursery)  # begins when the upload has sent its append
             try:
                 await self._content.upload(ino)
-            except CloudVergeError as error:  # the nursery would put it into a group
+            except CloudVergeError as error:  # the nursery would wrap the error in an exception group
                 failure = error
         if failure is not None:
             raise failure
@@ -88,11 +98,12 @@ class EarlyCommits:
         pending.is_stored_whole = False
         op = pending.write(row, extents, max(row.size, pending.size))
         try:
-            # In a task, because a withdrawal can come in the middle of another change of the journal.
+            # The spill runs in a new task, because a withdrawal can come in the middle of another change of the
+            # journal.
             return ledger.entries.propose(
                 op, row, lambda withdrawn: nursery.start_soon(self._spill, withdrawn)
             )
-        except CloudVergeError:  # the ordinary way reports a full journal
+        except CloudVergeError:  # the journal is full; the ordinary commit will report that
             return None
 
     async def _spill(self, proposal: Proposal) -> None:

@@ -1,12 +1,16 @@
-"""Writes operations to the journal: as numbered entries for the outbox, or as waiting operations.
+"""Writes operations to the journal: as numbered entries for the outbox, or as held operations.
 
-Every function first writes one journal record, and then changes memory. If it raises, it has changed nothing,
-except that it may have withdrawn a proposal.
+Every function first writes one journal record, and then changes memory. If it raises, it has changed nothing, except
+that it may have withdrawn a proposal (see ``earlycommit``).
 
-One effect of the order needs a correction. A Write overtakes the operations that wait for its bytes. When the
-metaserver applies these later, they set ctime, or mode and times. If the file was written after such an operation,
-the attributes are sent again after the last of these operations (``restate``). So are the times of a folder in which
-an operation was overtaken.
+One effect of the order (see ``order``) needs a correction. A Write overtakes the operations that wait for its bytes.
+When the metaserver applies these later, they overwrite the Write's ctime, or its mode and times, with older values.
+
+Example: Ann renames the dirty file report.tmp to report.odt at 10:00, and appends to it at 10:01. The metaserver gets
+the Write first and the Rename second, so the ctime would end as 10:00.
+
+So the mount *restates* the file's attributes: it sends them again after the last of these operations. It also restates
+the times of a folder in which one operation has overtaken another.
 """
 
 from collections import deque
@@ -49,11 +53,11 @@ _log = structlog.get_logger()
 
 @dataclass(slots=True)
 class Proposal:
-    """The expected next entry, which is sent before it is in the journal: see ``earlycommit``."""
+    """A Write that is sent as the expected next entry, before that entry is in the journal: see ``earlycommit``."""
 
     entry: Entry
     before: Inode
-    segment: int  # of its record
+    segment: int  # the journal segment with the proposal's record
     on_withdrawal: "Callable[[Proposal], None]"
     decided: trio.Event = field(default_factory=trio.Event)
     is_entered: bool = False
@@ -62,7 +66,8 @@ class Proposal:
 class Entries:
     """The uncommitted operations, and their numbers."""
 
-    may_enter: Callable[[Held], bool]  # set by ``LentFolders``: whether a lent operation has its leases again
+    # Set by ``LentFolders``: whether the mount has regained the leases for an operation in a lent folder.
+    may_enter: Callable[[Held], bool]
 
     def __init__(self, rows: Rows, journal: Journal, rights: Rights) -> None:
         self._rows = rows
@@ -76,10 +81,11 @@ class Entries:
         self.restate: set[int] = set()  # files whose attributes must be sent again
         self.incarnation = Incarnation(0)  # of new entries
         self.number = 0  # of the last entry
-        self.old_hold = 0  # the last waiting operation of earlier incarnations
+        self.old_hold = 0  # the number of the last held operation of earlier incarnations
         self._hold = 0
         self._proposal: Proposal | None = None
-        self._withdrawn: dict[int, int] = {}  # inode -> the segment with the record of its last such proposal
+        # Inode -> the journal segment with the record of its last withdrawn proposal.
+        self._withdrawn: dict[int, int] = {}
         self.renumber()
 
     def _is_settled(self) -> bool:
@@ -97,7 +103,7 @@ class Entries:
         return self._hold
 
     def skip_holds(self, hold: int) -> None:
-        """Do not use numbers of waiting operations up to this one again."""
+        """Make sure that new held operations get numbers above ``hold``."""
         self._hold = self.old_hold = max(self._hold, hold)
 
     def row(self, ino: int) -> Inode | None:
@@ -106,13 +112,13 @@ class Entries:
         return None if node is None else node.row
 
     def is_known(self, ino: int) -> bool:
-        """Whether the row of an inode is known. It is not if the network went while rows were rebuilt."""
+        """Whether the row of an inode is known. It can be unknown if the network failed while rows were rebuilt."""
         return self._rows.node(ino) is not None
 
     # --- writing ----------------------------------------------------------------------------------------
 
     def enter(self, op: Operation, item: Item = PLAIN, kind: int = ENTRY, hold: int = 0) -> None:
-        """Make ``op`` the next entry. ``hold``: its number as a waiting operation."""
+        """Make ``op`` the next entry. If it was held, ``hold`` is the number that it had then."""
         if self._proposal is not None and self._proposal.entry != self._next_entry(op):
             self.withdraw()
         number = EntryNumber(self.number + 1)
@@ -153,9 +159,10 @@ class Entries:
         return self._proposal
 
     def withdraw(self) -> None:
-        """End a proposal that has not become an entry. The servers may have it, so its number is not used again.
+        """End a proposal that has not become an entry. The servers may have committed it, so its number is not reused.
 
-        An entry restores the size, because a truncation that cuts only dirty bytes has no entry of its own.
+        A new entry restores the earlier size and times. Otherwise the servers could keep the proposed size after a
+        program has cut those bytes off, because a truncation of only dirty bytes has no entry of its own.
         """
         proposal, self._proposal = self._proposal, None
         if proposal is None:
@@ -168,7 +175,8 @@ class Entries:
         op = replace(attributes_of(proposal.before), mode=None)
         try:
             self.enter(op)
-        except CloudVergeError as error:  # later entries count on this one, so it is sent without a record
+        except CloudVergeError as error:
+            # Later entries rely on the restored size, so this entry is sent even though the journal lacks it.
             _log.warning("the journal cannot store the size of a file", inode=op.ino, reason=error.message)
             raw, self.number = encode(self._next_entry(op)), self.number + 1
             item = Item(self.incarnation, self.number, raw, proposal.segment, ino=op.ino)
@@ -176,20 +184,27 @@ class Entries:
             self.outbox.push(item, self._journal.end)
 
     def note_spilled(self, proposal: Proposal) -> None:
-        """The spill has the bytes of this withdrawn proposal, so programs see them also after a kill."""
+        """Record that the spill file has the bytes of this withdrawn proposal, so that they outlast a kill."""
         entry = proposal.entry
         record = ProposedRecord(entry.incarnation, entry.number, proposal.before.ino, is_spilled=True)
         self._journal.append(PROPOSED, encode(record))
 
     def keep_withdrawn(self, ino: int, segment: int) -> None:
-        """The servers may have extents of this file that its row lacks. A start needs the record that says so."""
+        """Keep the journal segment with the record of a withdrawn proposal for this file.
+
+        The servers may have extents of the file that its local row lacks. Only this record tells that to the next
+        start.
+        """
         self.needs.add(segment)
         if ino in self._withdrawn:
             self.needs.drop(self._withdrawn[ino])
         self._withdrawn[ino] = segment
 
     def release_withdrawn(self, is_dirty: Callable[[InodeId], bool]) -> None:
-        """Call this after a commit. The entries of a clean file replace all that was proposed for it."""
+        """After a commit, release the records of withdrawn proposals whose files have no dirty bytes.
+
+        The entries of such a file replace all that was proposed for it.
+        """
         for ino in [ino for ino in self._withdrawn if not is_dirty(InodeId(ino))]:
             self.needs.drop(self._withdrawn.pop(ino))
 
@@ -210,7 +225,7 @@ class Entries:
         return Held(hold, op, met, item, overlap)
 
     def chunk_done(self, chunk: ChunkId) -> None:
-        """See ``Sink``."""
+        """Record that the mount has finished with a chunk, behind any held Writes that name it. See ``Sink``."""
         op = ChunkDone(chunk)
         if self.holding.blocks_done(chunk):
             self.holding.add_done(self.hold(op, ()), chunk)
@@ -218,21 +233,22 @@ class Entries:
             self.enter(op)
 
     def ending_chunks(self, chunks: Iterable[ChunkId]) -> set[ChunkId]:
-        """See ``Sink``."""
-        if len(self.outbox) > ITEMS_MAX:  # reading them from the journal would take too long
+        """Those of these chunks for which a ChunkDone may still be uncommitted. See ``Sink``."""
+        # Reading the remaining entries back from the journal would take too long.
+        if len(self.outbox) > ITEMS_MAX:
             return set(chunks)
         ops = [entry_of(item).op for item in self.outbox if not item.ino]
         ops += (held.op for held in self.holding.held.values())
         return {op.chunk for op in ops if type(op) is ChunkDone}.intersection(chunks)
 
     def keep(self, item: Item) -> None:
-        """The operation needs its journal segment, and counts for the quota, until ``drop``."""
+        """Keep the operation's journal segment, and count its growth for the quota, until ``drop``."""
         self.needs.add(item.segment)
         self.quota.entered_bytes += item.growth_bytes
         self.quota.entered_inodes += item.growth_inodes
 
     def drop(self, *items: Item) -> None:
-        """These operations are committed or set aside, or have new records."""
+        """Undo ``keep`` for operations that are committed or set aside, or that have got a newer journal record."""
         segments = []
         for item in items:
             segments.append(item.segment)
@@ -243,7 +259,10 @@ class Entries:
     # --- after waiting ----------------------------------------------------------------------------------
 
     def release_all(self, ready: Iterable[Held]) -> None:
-        """Make these operations entries, and all that become ready by this. If the journal fails, they keep waiting."""
+        """Make entries of these held operations, and of all that become ready as a result.
+
+        If the journal cannot be written, the remaining operations stay held.
+        """
         todo = deque(sorted(ready, key=lambda held: held.hold))
         try:
             while todo:
@@ -277,7 +296,7 @@ class Entries:
                 self.enter(Setattr(row.ino, row.ctime_ns, mtime_ns=row.mtime_ns))
 
     def restate_due(self) -> None:
-        """Write the attributes again for which the journal failed before."""
+        """Send the attributes that are still to be restated because an earlier write to the journal failed."""
         try:
             self._restate_after(tuple(self.restate))
         except CloudVergeError as error:
@@ -285,7 +304,7 @@ class Entries:
 
 
 def _replaced(op: Operation, item: Item) -> int:
-    """The highest number of the spill records that a Write replaces. (Other operations only end them.)"""
+    """The highest number of the spill records whose bytes a Write contains. 0 for any other operation."""
     return item.settles[1] if item.settles and isinstance(op, Write) else 0
 
 

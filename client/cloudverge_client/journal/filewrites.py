@@ -1,8 +1,10 @@
-"""Makes ``Write`` entries from durable bytes: most of ``Sink``.
+"""Makes ``Write`` entries from durable bytes. This is most of ``Sink``, through which file contents reach the journal.
 
-A Write is made when bytes have become durable. It contains the file's current attributes: the row in the journal,
-with the future attributes over it. One record contains the Write and the number of the spill records that it
-replaces.
+A Write is made when bytes have become durable. It contains the attributes that programs see: those of the file's row,
+overlaid with its *future attributes*, which are in no entry yet (see ``unsavedattributes``).
+
+A *spill record* is a numbered journal record that names bytes in the spill file (see ``retention``). The journal record
+of a Write also says up to which number it replaces these, so that a crash cannot separate the two facts.
 """
 
 import itertools
@@ -47,9 +49,8 @@ class Writes:
     """Write entries, and the future attributes of dirty files."""
 
     content: FileData  # set by ``Vfs``: the contents and the journal need each other
-    on_freed: Callable[
-        [int], None
-    ]  # set by ``Orphans``: no operation waits for the bytes of this inode any more
+    # Set by ``Orphans``. Called when no operation waits for the bytes of an inode any more.
+    on_freed: Callable[[int], None]
 
     def __init__(self, entries: Entries, local: LocalSet, journal: Journal) -> None:
         self._entries = entries
@@ -62,7 +63,7 @@ class Writes:
         self._freeing = trio.Lock()
 
     def log_spill(self, record: Spilled) -> None:
-        """See ``Sink``."""
+        """Record in the journal that bytes are in the spill file, with the file's future attributes. See ``Sink``."""
         pending = self.pendings.get(record.ino)
         if pending is None:
             payload = SpillRecord(record)
@@ -74,17 +75,17 @@ class Writes:
         self.spilled(record, segment, payload.size, payload.written_ns)
 
     def log_coming(self, ino: InodeId, size: int, now_ns: int, mode: int | None) -> None:
-        """Record a new size of a dirty file with closed bytes, so that a kill cannot undo the change.
+        """Record the new size of a dirty file that has spilled bytes, so that a kill cannot undo the truncation.
 
-        This record is sufficient: other records of a truncation follow later, or never after a kill.
+        A replay needs only this record. The other records of the truncation follow later, and a kill may prevent them.
         """
-        self._entries.withdraw()  # a proposal may have the bytes that the caller will cut off
+        self._entries.withdraw()  # a pending proposal may contain bytes that the caller is about to cut off
         if ino in self.spills:
             self._journal.append(COMING, encode(ComingRecord(ino, size, now_ns, now_ns, mode)))
             self.spills.resized(ino, size)
 
     def spilled(self, record: Spilled, segment: int, size: int, mtime_ns: int | None) -> None:
-        """This record is in the journal."""
+        """Update the bookkeeping in memory for a spill record that is in the journal."""
         if record.forgets:
             self.spills.cut(record)
         elif self.spills.add(record, segment, size, mtime_ns):
@@ -93,7 +94,7 @@ class Writes:
     def enter_write(
         self, ino: InodeId, extents: Extents, receipts: Receipts, durable_below: int, spilled_through: int
     ) -> None:
-        """See ``Sink``."""
+        """Add a Write for these durable extents to the journal. See ``Sink``."""
         row = self._entries.row(ino)
         if row is None:
             if self._entries.is_known(ino):
@@ -133,21 +134,24 @@ class Writes:
             self._freed(ino, ready)
 
     def content_settled(self, ino: InodeId) -> None:
-        """See ``Sink``. If the journal fails, ``retry`` tries again."""
+        """Record the last attributes of a file that has no dirty bytes left, and release what waits for it.
+
+        See ``Sink``. If the journal cannot be written, ``retry`` does this later.
+        """
         try:
             self._settle(ino)
         except CloudVergeError as error:
             _log.error("the attributes of a file are not in the journal yet", inode=ino, reason=error.message)
 
     def settle_if_clean(self, ino: InodeId) -> None:
-        """If this file has no dirty bytes, end its future attributes."""
+        """If this file has no dirty bytes, move its future attributes into the journal."""
         if not self.content.is_dirty(ino):
             self.content_settled(ino)
 
     def _settle(self, ino: InodeId) -> None:
         pending, row = self.pendings.get(ino), self._entries.row(ino)
         if pending is not None and row is None and not self._entries.is_known(ino):
-            return  # ``retry`` does it when the row is loaded
+            return  # ``retry`` settles the file when its row is loaded
         if pending is not None:
             if row is not None and (pending.differs(row) or self.spills.has_fresh(ino)):
                 size = max(row.size, pending.size)  # after a start, another device may have extended it
@@ -164,7 +168,7 @@ class Writes:
             self._quota.dirty_bytes -= pending.growth
 
     def spill_committed(self, ino: int, through: int) -> None:
-        """An entry is committed, after which these spill records are not needed."""
+        """Free the spill records of a file up to number ``through``, because a committed entry has replaced them."""
         self._entries.supersessions.add((ino,))
         for record in self.spills.committed(ino, through):
             self.content.free(record)
@@ -174,13 +178,15 @@ class Writes:
     ) -> bool:
         """Free spilled bytes that were deleted or overwritten, without waiting for a commit.
 
-        ``sync`` makes the spill and the journal durable: until then, a power cut can bring the old bytes back. It
-        does nothing for fewer than ``least`` bytes. Returns whether there may be more room now.
+        ``sync`` is called first, to make the spill file and the journal durable: until then, a replay after a power cut
+        could need the old bytes. Nothing is done for fewer than ``least`` bytes. Returns whether there may be more free
+        space.
         """
         if not self.spills.covering:
             return False
         async with self._freeing:
-            # A replay undoes a torn save as a whole, so the old bytes stay until all of it is spilled.
+            # If a power cut tears a save, the replay returns to the bytes before that save. So the old bytes of a file
+            # stay until all of its new bytes are spilled.
             due = {
                 ino: count
                 for ino, count in self.spills.covering.items()
@@ -227,7 +233,7 @@ class Writes:
     # --- lost files --------------------------------------------------------------------------------------
 
     def ended(self, ino: InodeId) -> None:
-        """An accepted operation deletes this file."""
+        """Drop the dirty bytes of a file that an accepted operation has deleted."""
         if ino in self.pendings or ino in self.spills:
             self._drop_pending(ino)
             self.content.drop(ino)

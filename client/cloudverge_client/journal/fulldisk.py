@@ -1,7 +1,8 @@
-"""The state of a mount whose batches are refused because the disk of the database is full.
+"""The state of a mount whose batches are refused because the disk of the metaserver's database is full.
 
-The refused entries stay in the outbox. They may precede a deletion only as far as the servers' reserve lasts (see
-``cloudverge_protocol.fulldisk``). So programs get ENOSPC for new files and attributes, which keeps their number small.
+The refused entries stay in the outbox. The user can free space by deleting files, but a deletion is sent only after
+these entries. The servers accept entries that precede a deletion only as long as a small reserve lasts (see
+``cloudverge_protocol.fulldisk``). So programs get ENOSPC for new files and attributes, which keeps such entries few.
 """
 
 from collections.abc import Set
@@ -21,12 +22,12 @@ def is_unsent(ledger: Ledger, inodes: Set[int]) -> bool:
 
 
 class FullDisk:
-    """Follows the answers to the batches of one outbox."""
+    """Tracks whether the batches of an outbox are refused for a full disk, and whether a deletion waits in it."""
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
-        self._searched = -1  # ``pushed`` at the last search for a deletion
-        self._deleted_at = 0  # the value of ``settled`` after the last deletion that it has found
+        self._searched = -1  # the value of ``Outbox.pushed`` at the last search for a deletion
+        self._deleted_at = 0  # the value that ``Outbox.settled`` will have after the last known deletion
         self.is_full = False
         self.refusals = 0  # since the start
 
@@ -42,12 +43,12 @@ class FullDisk:
             self._deleted_at = outbox.settled + through_last_deletion(entry_of(item).op for item in outbox)
 
     def refused(self) -> None:
-        """A batch was refused, and sending it again at once would not help."""
+        """Note that a batch was refused, and that sending it again at once would not help."""
         self.is_full = True
         self.refusals += 1
 
     def accepted(self) -> None:
-        """A batch was answered. If it passed only because of a later deletion, the disk may still be full."""
+        """Note that a batch was accepted. If a deletion still waits behind it, the disk goes on counting as full."""
         self.is_full = self.is_full and self.deletes_after(0)
 
     def error(self) -> NoRoom:

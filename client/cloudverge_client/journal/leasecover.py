@@ -1,8 +1,14 @@
-"""Whether leases cover the uncommitted operations of this mount, and the work that depends on that.
+"""Tracks whether leases cover the uncommitted operations of this mount.
 
-*Covered*: no other mount can have changed what they meet, so they may be sent.
-*Doubtful*: some were accepted without a lease, while the servers were away or in an earlier session. Nothing is sent
-until the leases are there and the operations are fitted to the changes of others (``otherdevices/securing``).
+The operations are in one of two states:
+
+- *Covered*: the mount has held their leases all along. No other mount can have changed their rows, so they may be sent.
+- *Doubtful*: some were accepted without a lease, while the servers were away or in an earlier session. They are not
+  sent until the mount has the leases again, and has reconciled them with the changes of other devices
+  (``otherdevices/securing``).
+
+Example: Ann edits report.odt on a train, and Bob changes it in the office. When her laptop is back online, its Write is
+doubtful. Sent at once, it would overwrite Bob's bytes.
 """
 
 from collections.abc import Awaitable, Callable, Iterator
@@ -14,11 +20,10 @@ from cloudverge_client.waiting import Signal
 
 
 class LeaseCover:
-    """Begins as covered."""
+    """The state, covered or doubtful, of one mount's uncommitted operations. It begins as covered."""
 
-    secure: Callable[
-        [], Awaitable[None]
-    ]  # ``Securing.secure``, which needs the sender, and which the sender needs
+    # ``Securing.secure``, which ends the doubtful state. It is set later, because it and the sender need each other.
+    secure: Callable[[], Awaitable[None]]
 
     def __init__(self) -> None:
         self.is_doubtful = False
@@ -27,26 +32,32 @@ class LeaseCover:
         self._prepared = Signal()
 
     def lose(self) -> None:
-        """Become doubtful. A commit for another mount ends, because each could wait for the other's leases."""
+        """Become doubtful, and cancel a commit that another mount is waiting for.
+
+        That commit would need leases first, and the two mounts could each wait for the leases of the other.
+        """
         self.is_doubtful = True
         self._commit.cancel()
 
     def follow_contact(self, is_away: bool) -> None:
-        """The servers have gone or returned. If operations are uncommitted, ``lose`` must follow."""
+        """Note that the servers have gone or returned.
+
+        If operations are uncommitted, the caller must then call ``lose``.
+        """
         self.is_doubtful = is_away
 
     def regain(self) -> None:
-        """The mount holds all leases that its operations need, and knows the changes of others."""
+        """Become covered: the mount holds all leases that its operations need, and knows the changes of others."""
         self.is_doubtful = False
 
     def committing(self) -> trio.CancelScope:
-        """The scope for a commit that another mount waits for. There is one at a time."""
+        """A new cancel scope for a commit that another mount waits for. Only one such commit runs at a time."""
         self._commit = trio.CancelScope()
         return self._commit
 
     @contextmanager
     def preparing(self) -> Iterator[None]:
-        """A lease has just arrived, and this block loads what is needed to use it. Recalls wait a little for it."""
+        """Wrap code that loads rows just after a lease has arrived. Recalls wait a little for such code."""
         self._preparing += 1
         try:
             yield
@@ -55,5 +66,8 @@ class LeaseCover:
             self._prepared.notify()
 
     async def prepared(self, within_s: float) -> None:
-        """Wait until no such block runs. Otherwise an operation could lose its lease each time before its use."""
+        """Wait until no ``preparing`` block runs.
+
+        Otherwise a system call could lose each lease before it can use it.
+        """
         await self._prepared.until(lambda: not self._preparing, within_s)

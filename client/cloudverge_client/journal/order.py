@@ -1,22 +1,31 @@
 """The order of operations: decides which ones must wait, and for what. Pure: no I/O, no clock.
 
-Most operations become journal entries at once. The exceptions:
+Names are committed at once, but bytes only after their upload, which can take minutes. If a rename were committed
+before the bytes of its file, a crash would leave an empty or partial file in place of a good one. But small work must
+not wait behind unrelated uploads either (I29).
+
+So an operation is *held* if it must wait, *ready* when nothing is left to wait for, and then it becomes an entry. Most
+operations become entries at once. The exceptions:
 
 - A rename or link of a dirty file waits for the bytes that the file has at that time (I9).
-- An operation that shares a row with a waiting operation waits for it (I1). Operations that change different names of
-  one folder only *share* the folder, and do not wait for each other (I29).
+- An operation that touches a row of a held operation waits for that operation (I1). Operations that change different
+  names of one folder only *share* the folder, and do not wait for each other (I29).
 - But a file is deleted, replaced or moved out of its folder only after the operations there that were accepted since
   its creation. It may be the only whole version of a file whose rename waits.
-- A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all
-  that wait for those, but no operation from before the first of them.
+- A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all that
+  wait for those, but no operation from before the first of them.
 
-So the waiting operations form a graph without cycles: each edge leads to a later operation, and a Write comes
-immediately before the first operation that waits for its file. The functions return operations that are *ready*. The
-caller makes them entries in that order and calls ``release`` for each, which can make others ready.
+Example: Ann's editor writes report.tmp, renames it to report.odt, and deletes the old backup report.bak. The rename
+waits for the upload. The deletion waits for the rename, so a crash cannot lose both versions. A new notes.txt in the
+same folder waits for nothing.
 
-Rows are identified by their inode (see ``touched``). A ChunkDone waits for the waiting Writes that name its chunk.
+The held operations form a graph without cycles: each edge leads to a later operation, and a Write comes immediately
+before the first operation that waits for its file. The functions return operations that are ready. The caller makes
+them entries in that order and calls ``release`` for each, which can make others ready.
 
-Terms: a *held* operation is a waiting one. It *meets* an inode if it touches a row of this inode.
+Rows are identified by their inode (see ``touched``), and an operation *meets* an inode if it touches one of its rows. A
+*spill number* numbers the bytes saved in the spill file (see ``retention``). A ChunkDone waits for the held Writes that
+name its chunk.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -37,13 +46,18 @@ from cloudverge_protocol.operations import (
 from cloudverge_protocol.touched import inodes_met, names_met
 
 HELD_MAX: Final = 20_000  # waiting operations at a time
-BIRTHS_MAX: Final = 20_000  # further files count as old
+# New files whose creation is remembered; the others count as older than all held operations.
+BIRTHS_MAX: Final = 20_000
 
 Key = int | tuple[int, bytes]  # an inode, or a name in a folder
 
 
 class Overlap(NamedTuple):
-    """The folders that an operation only shares. It still follows their operations with a number above ``after``."""
+    """The folders that an operation only shares with others, because they change different names there.
+
+    ``after`` is set if the operation must still wait for some held operations in these folders: for those with a number
+    above ``after``.
+    """
 
     folders: tuple[int, ...] = ()
     after: int | None = None
@@ -53,9 +67,11 @@ EXCLUSIVE: Final = Overlap()
 
 
 class Held:
-    """A waiting operation. ``preds``: the operations before it. ``sources``: the files whose bytes it waits for.
+    """A held operation with the number ``hold``.
 
-    ``keys``: the rows that it has to itself. ``is_lent``: another mount may have the folders that it shares.
+    It waits for the operations in ``preds``, and for the bytes of the files in ``sources``. ``keys`` are the inodes and
+    names that it touches and does not merely share. ``is_lent`` says that another mount may have the leases of the
+    folders that it shares.
     """
 
     __slots__ = (
@@ -76,7 +92,8 @@ class Held:
         self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN, overlap: Overlap = EXCLUSIVE
     ) -> None:
         self.overlap, self.keys, self.is_lent = overlap, _keys(op, met, overlap), False
-        self.locked: tuple[int, ...] = ()  # see ``LentFolders._keep_locked``
+        # Locked files whose leases the mount keeps while the folder is lent (``LentFolders._keep_locked``).
+        self.locked: tuple[int, ...] = ()
         self.hold = hold
         self.op = op
         self.met = met
@@ -96,11 +113,14 @@ class Holding:
 
     def __init__(self) -> None:
         self.held: dict[int, Held] = {}
-        self._last: dict[Key, Held] = {}  # the last waiting operation that has this row to itself
+        # Inode or name -> the last held operation that has it among its ``keys``.
+        self._last: dict[Key, Held] = {}
         self._inside: dict[int, dict[Held, None]] = {}  # folder -> the operations that share it, in order
-        self._births: dict[int, int] = {}  # new file -> the last of these in its folder then
+        # New file -> the number of the last held operation in its folder when it was created.
+        self._births: dict[int, int] = {}
         self._waiting: dict[int, list[Held]] = {}  # inode -> operations that wait for its bytes, in order
-        self._before: dict[int, Held | None] = {}  # inode -> the operation before the first of these
+        # Inode -> the held operation on it that precedes the first one in ``_waiting``.
+        self._before: dict[int, Held | None] = {}
         self._writes: dict[int, set[Held]] = {}  # chunk -> waiting Writes that name it
         self._setattrs: dict[int, int] = {}  # inode -> number of its waiting Setattrs
 
@@ -110,7 +130,7 @@ class Holding:
     # --- questions ------------------------------------------------------------------------------------------
 
     def overlap_of(self, op: Operation, met: tuple[int, ...]) -> Overlap:
-        """How far a new operation can ignore the others in its folders."""
+        """Which folders a new operation only shares, and which of the held operations in them it must still follow."""
         if type(op) is Setattr and op.ino in self._inside and (op.mode, op.uid, op.gid) == (None, None, None):
             return Overlap((op.ino,), 0)  # rsync sets the times of a folder after its renames
         if not isinstance(op, Create | Link | Unlink | Rmdir | Rename):
@@ -127,7 +147,7 @@ class Holding:
         return any(self._earlier(op, _keys(op, met, overlap), overlap))
 
     def _earlier(self, op: Operation, keys: tuple[Key, ...], overlap: Overlap) -> Iterator[Held]:
-        """The operations for which a new one waits, but not all for which these wait."""
+        """The held operations for which a new one waits directly. Those for which these wait may be left out."""
         yield from filter(None, map(self._last.get, (*keys, *overlap.folders)))
         for key in keys:
             if type(key) is int and key in self._inside:
@@ -142,7 +162,7 @@ class Holding:
                 return
             yield held
             if held.overlap.after is not None and held.overlap.after <= hold and folder in _losing(held.op):
-                return  # it waits for the rest
+                return  # this operation already waits for the remaining ones
 
     def blocks_write(self, ino: int) -> bool:
         """Whether a new Write of this file must wait."""
@@ -200,7 +220,10 @@ class Holding:
         return found
 
     def waiting_since(self, ino: int, number: int) -> list[Held]:
-        """The operations that wait for bytes of this file from a spill number on; 0: for any."""
+        """The operations that wait for bytes of this file with the spill number ``number`` or higher.
+
+        With 0, for any bytes.
+        """
         return [
             held for held in self.held.values() if ino in held.sources and not 0 < held.sources[ino] < number
         ]
@@ -231,16 +254,17 @@ class Holding:
             self._inside.setdefault(folder, {})[held] = None
         if type(held.op) is Setattr:
             self._setattrs[held.op.ino] = self._setattrs.get(held.op.ino, 0) + 1
-        self._name_chunks(held)  # a restored Write, if the operations before it were trimmed from the journal
+        # Needed for a replayed Write whose predecessors were trimmed from the journal.
+        self._name_chunks(held)
         self.held[held.hold] = held
 
     def created(self, folder: int, ino: int) -> None:
-        """This file is newer than the operations that wait now."""
+        """Note that the new file ``ino`` is younger than the operations that are held in ``folder`` at present."""
         if folder in self._inside and len(self._births) < BIRTHS_MAX:
             self._births[ino] = next(reversed(self._inside[folder])).hold
 
     def add_done(self, held: Held, chunk: int) -> None:
-        """Add a ChunkDone."""
+        """Add a ChunkDone, which waits for the held Writes that name its chunk."""
         for write in self._writes.get(chunk, ()):
             self._link(write, held)
         self.held[held.hold] = held
@@ -268,13 +292,16 @@ class Holding:
                 self._writes.setdefault(chunk, set()).add(held)
 
     def write_passed(self, ino: int, through: int) -> list[Held]:
-        """A Write of this file became an entry at once. Returns the operations that are ready now."""
+        """Note that a Write of this file has become an entry without waiting.
+
+        Returns the operations that are ready as a result.
+        """
         return self._satisfy(ino, through) if ino in self._waiting else []
 
     def spilled_over(self, ino: int, number: int) -> None:
-        """Spilled bytes of this file were overwritten, and spilled again as ``number``.
+        """Note that spilled bytes of this file were overwritten, and spilled again with the spill number ``number``.
 
-        Lower numbers no longer show which bytes are in the journal. So waiting operations must wait for the newer
+        The overwritten bytes will never be uploaded. So the operations that waited for them must wait for the newer
         bytes.
         """
         for waiter in self._waiting.get(ino, ()):
@@ -282,11 +309,16 @@ class Holding:
                 waiter.sources[ino] = max(number, waiter.sources[ino])
 
     def settled(self, ino: int) -> list[Held]:
-        """This file has no dirty bytes any more. Returns the operations that are ready now."""
+        """Note that this file has no dirty bytes left. Returns the operations that are ready as a result."""
         return self._satisfy(ino, None) if ino in self._waiting else []
 
     def _satisfy(self, ino: int, through: int | None) -> list[Held]:
-        """Bytes up to spill number ``through`` (None: all) are in the journal, or wait for ``_before``."""
+        """End the waits for this file's bytes up to the spill number ``through``, or for all of its bytes if that is
+        None.
+
+        If the Write with these bytes is itself held (``_before``), the operations wait for that Write instead. Returns
+        the operations that are ready.
+        """
         ready, rest = [], []
         before = self._before[ino]
         for waiter in self._waiting[ino]:
@@ -313,7 +345,11 @@ class Holding:
     # --- releasing --------------------------------------------------------------------------------------
 
     def release(self, held: Held) -> list[Held]:
-        """``held`` is an entry now, or was set aside (last ones first). Returns the operations that are ready now."""
+        """Remove ``held``, which has become an entry or was set aside. Returns the operations that are ready as a
+        result.
+
+        Operations that are set aside must be released in reverse order.
+        """
         del self.held[held.hold]
         self._unregister(held)
         ready = []
@@ -325,10 +361,11 @@ class Holding:
         return ready
 
     def replace(self, changed: Mapping[int, Operation]) -> None:
-        """Other operations, which can touch more rows, take the place of the waiting ones with these numbers.
+        """Replace the held operations with these numbers by new ones, which can touch more rows.
 
-        If one does, all that wait now keep their order, and share no folders any more. Writes have their place before
-        those that wait for their bytes.
+        If any of them touches other rows than before, the edges of the graph may be too few. Then all held operations
+        are chained in their present order, and none shares a folder. Writes and ChunkDones stay out of the chain: a
+        Write must be able to precede the operations that wait for its bytes.
         """
         has_other_rows = not all(has_same_rows(op, self.held[hold].op) for hold, op in changed.items())
         for hold, op in changed.items():
@@ -345,7 +382,7 @@ class Holding:
                 before = held
 
     def bypass(self, held: Held) -> None:
-        """``held`` will be given up alone: let the operations after it wait for those before it."""
+        """Prepare to give up ``held`` alone: let the operations after it wait for those before it."""
         for before in held.preds:
             for after in held.followers:
                 self._link(before, after)
@@ -421,7 +458,7 @@ def _keys(op: Operation, met: tuple[int, ...], overlap: Overlap) -> tuple[Key, .
 
 
 def _previous(held: Held, key: Key) -> Held | None:
-    """The operation directly before this one at a row. It can still wait only if this one is set aside."""
+    """The held operation directly before ``held`` on this row. There can be one only if ``held`` is being set aside."""
     if not held.preds:
         return None
     before = [pred for pred in held.preds if key in pred.keys]

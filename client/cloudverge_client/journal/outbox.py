@@ -1,8 +1,9 @@
 """The entries that must be sent to the metaserver, in order.
 
-Memory contains up to ``ITEMS_MAX`` encoded entries of ``BYTES_MAX`` bytes. Further entries, after a long time without a
-network, are only counted, and read back from the journal file later. The file does not contain their growth, so only
-its sum is exact: each entry that is read back gets an equal share.
+Memory holds up to ``ITEMS_MAX`` encoded entries, with up to ``BYTES_MAX`` bytes in all. Further entries, after a long
+time without a network, are only counted, and read back from the journal file later. That file does not record how much
+each entry adds to the used quota (its *growth*). So only the sum is kept, and each entry that is read back gets an
+equal share.
 
 ``pushed`` counts all entries since the start, and ``settled`` those that are committed or set aside. To wait for all
 current entries, a task remembers ``pushed`` and waits until ``settled`` has reached it.
@@ -25,10 +26,10 @@ BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """One entry, or a waiting operation, which does not have a number and an encoding yet.
+    """One entry, or a held operation, which has no entry number and no encoding yet.
 
-    ``settles``: (inode, spill number) of the spill records that are not needed after its commit. ``growth``: for the
-    quota.
+    ``settles`` is (inode, spill number): after the commit, the file's spill records up to this number are not needed.
+    ``growth_bytes`` and ``growth_inodes`` are what the operation adds to the used quota.
     """
 
     incarnation: int = 0
@@ -39,7 +40,7 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     settles: tuple[int, int] | None = None
     growth_bytes: int = 0
     growth_inodes: int = 0
-    ino: int = 0  # of the operation, if it has one
+    ino: int = 0  # the inode of the operation, or 0 if it has none
 
 
 PLAIN: Final = Item()
@@ -51,7 +52,10 @@ def entry_of(item: Item) -> Entry:
 
 
 def has_bytes(item: Item) -> bool:
-    """Whether this entry is a Write with extents. One that only reuses stored bytes has no receipts."""
+    """Whether this entry is a Write with extents.
+
+    Receipts prove that, but a Write that reuses stored bytes has none.
+    """
     return bool(item.receipts or (isinstance(op := entry_of(item).op, Write) and op.extents))
 
 
@@ -95,20 +99,21 @@ def _subject(op: Op) -> int:
 
 
 class Outbox:
-    """First in, first out. ``reread(position)`` returns the journal records from there on."""
+    """The queue of unsent entries. ``reread(position)`` returns the journal records from that position on."""
 
-    on_push: Callable[[], None]  # set by ``Shipper``: an entry has been added
+    on_push: Callable[[], None]  # set by ``Shipper``; called after an entry has been added
 
     def __init__(self, reread: Callable[[int], Iterator[Found]]) -> None:
         self._reread = reread
         self._items: deque[Item] = deque()
-        self._size_bytes = 0  # of these entries
+        self._size_bytes = 0  # the encoded size of ``_items``
         self._beyond = 0  # position in the journal of the first entry that is not in memory
         self._beyond_count = 0
-        self._aside: set[tuple[int, int]] = set()  # set aside, among those that are not in memory
-        self._replaced: dict[tuple[int, int], bytes] = {}  # changed, among those that are not in memory
-        self._settles: dict[tuple[int, int], tuple[int, int]] = {}  # of those that are not in memory
-        self._growth = (0, 0)  # bytes and inodes of those that are not in memory
+        # The next four attributes describe the entries that are not in memory. Keys are (incarnation, number).
+        self._aside: set[tuple[int, int]] = set()  # entries that were set aside
+        self._replaced: dict[tuple[int, int], bytes] = {}  # the new encodings of entries that were changed
+        self._settles: dict[tuple[int, int], tuple[int, int]] = {}  # their ``Item.settles``
+        self._growth = (0, 0)  # the sum of their growth, in bytes and inodes
         self.pushed = 0
         self.settled = 0
 
@@ -116,7 +121,7 @@ class Outbox:
         return len(self._items) + self._beyond_count
 
     def recall(self, aside: Iterable[tuple[int, int]], replaced: Mapping[tuple[int, int], bytes]) -> None:
-        """At a start: these entries of the journal were set aside or changed before it."""
+        """At a start, note which entries of the journal were set aside or changed in an earlier run."""
         self._aside.update(aside)
         self._replaced.update(replaced)
 
@@ -139,7 +144,7 @@ class Outbox:
         self._size_bytes += len(item.raw)
 
     def _fills(self, part: float) -> bool:
-        """Whether the entries in memory fill this part of the room for them."""
+        """Whether the entries in memory reach this fraction of ``ITEMS_MAX`` or ``BYTES_MAX``."""
         return len(self._items) >= part * ITEMS_MAX or self._size_bytes >= part * BYTES_MAX
 
     def first(self, count: int, size_bytes: int) -> list[Item]:
@@ -207,7 +212,7 @@ class Outbox:
             yield _changed(item, self._replaced), found.end
 
     def _with_growth(self, item: Item, count: int) -> Item:
-        """``item`` with the growth of ``count`` entries that were not in memory."""
+        """A copy of ``item`` that also carries the growth of ``count`` of the entries that are not in memory."""
         size, inodes = (growth * count // self._beyond_count for growth in self._growth)
         self._growth = self._growth[0] - size, self._growth[1] - inodes
         return msgspec.structs.replace(

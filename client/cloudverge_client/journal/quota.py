@@ -3,11 +3,14 @@
 The metaserver reports the used space at its last commit. The growth that this mount has accepted since then is added
 here. Overwrites and deletions are never refused.
 
-If several spaces share a quota, the metaserver *promises* each mount a part of it. The promise is a level that the
-used space may reach. The mount does not accept more, because another space could use the rest before the commit. Each
-renewal of the lease *claims* a new level, and the mount stays below it until the answer arrives. ``Spent`` means that
-the mount should ask for more. It is also raised at the limit of the quota while entries are not committed, because
-they can be deletions. A promise ends with the lease, so only the quota itself counts while the servers are away.
+If several spaces share a quota, another space could use up the rest before this mount commits. So the metaserver gives
+each mount a reservation (a *promise* in the code): a level that the used space may reach. The mount accepts nothing
+above it. With each renewal of its session, the mount *claims* a new level, and stays below that until the answer
+arrives. A reservation ends with the session's lease, so only the quota itself counts while the servers are away.
+
+Example: Ann's space uses 900 MB, and her laptop has a reservation up to 916 MB. A write of 20 MB raises ``Spent``. The
+mount claims more, and tries the write again. ``Spent`` is also raised at the limit of the quota while entries are
+uncommitted, because they can be deletions that free space.
 """
 
 from collections.abc import Callable
@@ -19,17 +22,18 @@ from cloudverge_protocol.errors import Code, NoRoom
 
 SPARE_BYTES: Final = 16 << 20  # claimed above the used bytes, for growth until the next renewal
 SPARE_INODES: Final = 1000
-AHEAD_BYTES: Final = 256 << 20  # claimed if more is needed
+AHEAD_BYTES: Final = 256 << 20  # claimed above the used bytes when a write needs a larger reservation
 AHEAD_INODES: Final = 4096
-LAST_BYTES: Final = 16 << 20  # of the chunkservers: they may be too few for another chunk
+# With less free space than this, the chunkservers may be unable to begin another chunk.
+LAST_BYTES: Final = 16 << 20
 
 
 class Spent(Exception):
-    """The promise is used up, but the metaserver may promise more. ``Runner.retry`` asks for it."""
+    """The reservation is used up, but the metaserver may give more. ``Runner.retry`` asks for that."""
 
 
 class Quota:
-    """Calculates with the session's numbers and the growth that is not committed."""
+    """The used and the free space: the numbers that the metaserver has reported, plus the uncommitted growth."""
 
     def __init__(
         self, rights: Rights, is_settled: Callable[[], bool], is_away: Callable[[], bool] = lambda: False
@@ -54,7 +58,8 @@ class Quota:
     def claims(self, wants: bool) -> tuple[int, int]:
         """The levels of bytes and inodes to claim: slightly above the used ones, or higher if ``wants``."""
         rights, used = self._rights, (self.used_bytes, self.used_inodes)
-        if self.attribute_bytes and self._is_settled():  # the answer to this renewal has them all
+        # If all is committed, the answer to this renewal counts all extended attributes.
+        if self.attribute_bytes and self._is_settled():
             self.attribute_bytes = 0
         if wants:
             return used[0] + AHEAD_BYTES, used[1] + AHEAD_INODES
@@ -76,7 +81,9 @@ class Quota:
             self._check(self.used_bytes + more, limit, promised, "bytes")
 
     def check_attributes(self, before: int, after: int) -> None:
-        """Raise NoRoom or Spent if the extended attributes of an inode may not get this weight."""
+        """Raise NoRoom or Spent if an inode's extended attributes may not grow from ``before`` to ``after`` counted
+        bytes.
+        """
         rights = self._rights
         if not rights.quota_bytes or not attributelimit.is_limited(before, after):
             return
@@ -110,7 +117,7 @@ class Quota:
 
     @property
     def are_servers_full(self) -> bool:
-        """Whether the chunkservers may have no room for the dirty bytes."""
+        """Whether the chunkservers may lack the free space for the dirty bytes."""
         return self._rights.free_bytes < max(0, self.dirty_bytes) + LAST_BYTES and not self._is_away()
 
     @property
@@ -120,5 +127,5 @@ class Quota:
 
 
 def _spare(left: int, most: int) -> int:
-    """A part of the rest of the promise. An idle mount keeps less with each renewal."""
+    """The spare amount to claim: a quarter of the unused reservation. So an idle mount keeps less with each renewal."""
     return min(most, max(0, left) // 4)

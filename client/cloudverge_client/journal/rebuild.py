@@ -1,17 +1,21 @@
-"""Rebuilding rows: the local view is the server's state with our own uncommitted operations applied to it.
+"""Rebuilds rows: the local view is the servers' state with our own uncommitted operations applied to it.
 
-``rebase`` forgets the rows that may be wrong: rows that other mounts changed, rows that committed entries touched
-without the local database, and rows of uncommitted operations. It then applies the uncommitted operations again, in
-their order, over rows loaded afresh. So it does not matter which of several changes a row contained.
+A local row can mix committed and uncommitted changes, so it cannot be patched when one of them turns out wrong.
+``rebase`` forgets the rows that may be wrong: rows that other mounts have changed, rows whose committed changes the
+local database lacks, and rows of uncommitted operations. It loads them afresh, and applies the uncommitted operations
+again, in their order.
 
-If the network goes meanwhile, ``Ledger.unbuilt`` names the rows that lack uncommitted operations. Until another
+Example: Ann's laptop has an uncommitted new file in docs/, and learns that Bob has changed the mode of docs/. It
+forgets the folder's row, loads Bob's version, and applies her Create again.
+
+If the network fails meanwhile, ``Ledger.unbuilt`` names the rows that lack uncommitted operations. Until another
 ``rebase`` has succeeded, no dirty bytes enter the journal, because their files may seem not to exist.
 
 Invariants: ``rebase`` runs while nothing is sent, and behind the closed ``Gate``. All other code that applies a rule or
 reads rows waits at the gate, immediately before its synchronous part. So it never sees rows that are half rebuilt.
 
-An uncommitted operation that the rules refuse now, because another device changed the space meanwhile, is left out of
-the view. If it is a journal entry, the metaserver will refuse it too, and it is set aside then.
+The rules may refuse an uncommitted operation, because another device has changed the space meanwhile. It is then left
+out of the view. If it is a journal entry, the metaserver will refuse it too, and it is set aside then.
 """
 
 from collections.abc import AsyncIterator, Callable, Collection, Iterable, Iterator
@@ -39,7 +43,10 @@ from cloudverge_protocol.touched import Touched, nothing_touched
 
 
 class Gate:
-    """``closed`` is None while the gate is open, which it nearly always is. Otherwise it is the event to wait for."""
+    """Keeps other tasks from using the rows while these are rebuilt.
+
+    ``closed`` is None while the gate is open, which it nearly always is. Otherwise it is the event to wait for.
+    """
 
     def __init__(self) -> None:
         self.closed: trio.Event | None = None
@@ -47,7 +54,7 @@ class Gate:
         self._lock = trio.Lock()
 
     def advance(self) -> None:
-        """The work behind the closed gate has made a step."""
+        """Note progress of the work behind the closed gate, so that waiting system calls do not time out."""
         self.progress += 1
 
     async def passed(self) -> None:
@@ -68,7 +75,9 @@ class Gate:
 
 
 SLICE = 500  # operations whose rows are loaded together
-KERNEL_WITHIN_S: Final = 1.0  # if it takes longer to drop a part, it may wait for a request at the gate
+# The longest wait for the kernel to drop its cached copies of some rows. If it takes longer, it may itself be waiting
+# for a request that is stopped at the gate.
+KERNEL_WITHIN_S: Final = 1.0
 
 DropInKernel = Callable[[set[int], set[tuple[int, bytes]]], trio.Event]
 
@@ -76,7 +85,7 @@ _log = structlog.get_logger()
 
 
 class Rebase:
-    """Rebuilds rows of the local view. ``drop_in_kernel``: see ``InodeView``."""
+    """Rebuilds rows of the local view. ``drop_in_kernel`` invalidates the kernel's caches: see ``InodeView``."""
 
     def __init__(
         self, ledger: Ledger, loader: Loader, writer: ReplicaWriter, gate: Gate, drop_in_kernel: DropInKernel
@@ -95,11 +104,13 @@ class Rebase:
         lacking: Iterable[Operation] = (),
         stale: StaleRows | None = None,
     ) -> list[Held]:
-        """Rebuild these rows, except those of ``kept`` inodes. Returns the waiting operations that are refused now.
+        """Rebuild the ``touched`` rows, except those of ``kept`` inodes. Returns the held operations that do not fit.
 
-        ``reconciler`` fits the operations to what others have done. The caller must then store its changes.
-        ``prepare`` can supply rows once the old ones are forgotten. ``lacking``: committed operations to apply first.
-        ``stale``: further rows to rebuild. This method drops them in the kernel, and the caller drops the others.
+        - ``reconciler`` fits the operations to what others have done. The caller must then store its changes.
+        - ``prepare`` is called once the old rows are forgotten, and can supply rows.
+        - ``lacking`` are committed operations that the rows lack. They are applied first.
+        - ``stale`` has further rows to rebuild. This method drops these from the kernel's caches; the caller drops the
+          ``touched`` ones.
         """
         all_touched = nothing_touched()
         all_touched.include(*touched)
@@ -131,7 +142,7 @@ class Rebase:
         return refused
 
     async def _forget_in_parts(self, stale: StaleRows, kept: Collection[int]) -> None:
-        """Each part waits for the kernel, or the queue of its notifications would hold all rows."""
+        """Forget the stale rows in parts. Wait for the kernel after each part, or its notifications pile up."""
         rows, dropped = self._ledger.rows, None
         for inodes, names in stale.parts(rows.replica):
             inodes.difference_update(kept)
@@ -141,7 +152,8 @@ class Rebase:
             self._ledger.subscribers.forgetting(known)
             try:
                 await self._writer.drop(inodes, names)
-            finally:  # after a cancellation, the database may not have these rows for the next attempt
+            # Also after a cancellation: the next attempt may not find these rows in the database any more.
+            finally:
                 self._loader.generation += 1
                 is_blocked = dropped is not None and not dropped.is_set()
                 dropped = self._drop_in_kernel(inodes, names)
@@ -163,7 +175,7 @@ class Rebase:
             await trio.lowlevel.checkpoint()
             for op, source in part:
                 if reconciler is not None and reconciler.is_committed(source):
-                    continue  # the loaded rows contain it
+                    continue  # the loaded rows already include this operation
                 try:
                     done = await self._do(op, reconciler)
                 except Refused as error:
@@ -192,7 +204,7 @@ class Rebase:
         await self._loader.names(names)
 
     async def _do(self, op: Operation, reconciler: Reconciler | None) -> Operation | None:
-        """Apply an operation, or what the reconciler makes of it. Returns the applied one."""
+        """Apply an operation, or the one that the reconciler puts in its place. Returns the applied operation."""
         local = LocalSet(self._ledger.rows)
         while True:
             local.begin(made(op))
@@ -209,7 +221,10 @@ class Rebase:
             return fitting
 
     def _know_orphan(self, ino: int) -> None:
-        """Register an unnamed file as our orphan. A new local database lacks this, and would refuse its link."""
+        """Register a file without a name as our orphan.
+
+        A new local database does not know that, and would refuse to link it.
+        """
         node = self._ledger.rows.node(ino)
         if node is not None and node.row is not None and not node.row.nlink:
             self._ledger.rows.add_orphan(ino)

@@ -1,7 +1,8 @@
-"""What other devices have done since this mount knew the space (``Others``), and conflict names. Pure.
+"""Collects what other devices have done since this mount last knew the space (``Others``); makes conflict names. Pure.
 
-``merging`` decides what becomes of offline work. A start that has nothing to reconcile uses ``Reconciler.fit``, which
-takes the uncommitted operations one by one, and returns the operation to do in place of each, or None.
+``merging`` decides what becomes of offline work. ``Reconciler`` is the simpler method for a start at which no merge is
+needed. Its ``fit`` takes the uncommitted operations one by one, and returns the operation to do in place of each, or
+None.
 """
 
 import stat
@@ -42,7 +43,10 @@ Place = tuple[int, bytes]  # folder and name
 
 
 class Others:
-    """What other devices have done. ``seq``: all changes up to it are included, if the oplog ``is_complete``."""
+    """What other devices have done, collected from the oplog up to ``seq``.
+
+    If ``is_complete`` is False, the oplog could not tell all changes, and the sets below lack some.
+    """
 
     def __init__(self, seq: int, *, is_complete: bool = True) -> None:
         self.seq, self.is_complete = seq, is_complete
@@ -52,16 +56,17 @@ class Others:
         self.written: set[int] = set()  # files whose bytes were changed
         self.attributed: set[int] = set()  # inodes whose attributes were set
         self.born: set[int] = set()
-        self.folders: set[int] = set()  # deleted ones
+        self.folders: set[int] = set()  # folders that others have deleted
         self.named: dict[int, Place] = {}  # inode -> the last name that it got
-        self.since: int | None = None  # without the oplog: rows with a higher version may have any change
+        # Set if the oplog is not available: a row with a higher version than this may have any change.
+        self.since: int | None = None
         self.placed: set[Place] = set()  # names that were made or replaced, and still exist
         self.removed: dict[int, Place] = {}  # inode -> a name that was deleted or replaced
         self.committed: dict[int, int] = {}  # incarnation -> highest number of this mount's committed entries
         self.has_purge = False
 
     def add(self, entry: LogEntry) -> None:
-        """Another device has done this."""
+        """Record an operation of another device."""
         self.touched.add(entry.op)
         self.contents.update(content_changed(entry.op))
         op = entry.op
@@ -94,7 +99,7 @@ class Others:
         return row.version > self.since
 
     def add_own(self, entry: LogEntry) -> None:
-        """This mount has done it, even if it has not got the reply."""
+        """Record that the oplog has this entry of our own: it is committed, even if the reply never arrived."""
         self.committed[entry.incarnation] = max(entry.number, self.committed.get(entry.incarnation, 0))
 
     def is_committed(self, source: Held | Item) -> bool:
@@ -115,7 +120,10 @@ def contents_met(op: Operation) -> tuple[int, ...]:
 
 
 def conflict_name(name: bytes, label: bytes, number: int, length: int = NAME_MAX) -> bytes:
-    """``notes (ann-laptop, 2026-12-01).txt`` for ``notes.txt``; from 2 on, the number follows."""
+    """Make a name like ``notes (ann-laptop, 2026-12-01).txt`` for ``notes.txt``.
+
+    A ``number`` above 1 follows the label.
+    """
     stem, dot, ending = name.rpartition(b".")
     if not stem or len(ending) > NAME_MAX // 4:
         stem, dot, ending = name, b"", b""
@@ -124,7 +132,10 @@ def conflict_name(name: bytes, label: bytes, number: int, length: int = NAME_MAX
 
 
 def _shortened(name: bytes, length: int) -> bytes:
-    """At most ``length`` bytes of a name, without half a letter of UTF-8. Other encodings keep their bytes."""
+    """Cut a name to at most ``length`` bytes, without splitting a UTF-8 character.
+
+    Invalid UTF-8 is cut byte by byte.
+    """
     letters = name.decode("utf-8", "surrogateescape")
     while len(name) > length:
         letters = letters[:-1]
@@ -133,9 +144,10 @@ def _shortened(name: bytes, length: int) -> bytes:
 
 
 class Reconciler:
-    """``label``: device and date. ``above``: the folder that contained each folder, as this mount knew it.
+    """Fits this mount's uncommitted operations to the changes of others, one by one.
 
-    ``again``: conflict copies of deleted files, with the name that they should get if it is free.
+    ``label`` is the device and date for conflict names. ``above`` maps each folder to its parent, as this mount knew
+    it. ``again`` maps the conflict copies of deleted files to the names that they should get if these are unused.
     """
 
     def __init__(
@@ -149,27 +161,30 @@ class Reconciler:
         self.is_committed = others.is_committed
         self._contents, self._placed = others.contents, others.placed
         self._label, self._above, self._again = label, above, again
-        self._moved: dict[Place, bytes] = {}  # the new names of what this mount put at a place
-        self._merged: dict[int, int] = {}  # own folder -> the one of another device with its name
+        # A name that this mount has used -> the conflict name that its file got instead.
+        self._moved: dict[Place, bytes] = {}
+        # Own new folder -> the folder of the same name that another device has made.
+        self._merged: dict[int, int] = {}
         self._staying, self._moving = _staying(own, others.contents)
-        self.entries: dict[tuple[int, int], Operation | None] = {}  # the changed ones; see ``amend``
+        # The entries that were changed or dropped; see ``amend``.
+        self.entries: dict[tuple[int, int], Operation | None] = {}
         self.held: dict[int, Operation | None] = {}
-        self.renamed: list[tuple[Place, Place]] = []  # wanted, and what it became
+        self.renamed: list[tuple[Place, Place]] = []  # pairs of the wanted name and the conflict name
         self.kept: list[Place] = []  # names that this mount has deleted, but others have changed
 
     def may_drop(self, op: Operation) -> bool:
-        """Whether no file and no bytes are lost without this refused operation."""
+        """Whether this refused operation can be dropped without losing a file or any bytes."""
         return isinstance(op, Rename | Unlink | Rmdir | Setattr | Setxattr | Removexattr | Reap)
 
     def changed(self, source: Held | Item, op: Operation | None) -> None:
-        """``op`` takes the place of this uncommitted operation."""
+        """Note that ``op`` replaces the uncommitted operation ``source``. None drops that operation."""
         if isinstance(source, Item):
             self.entries[source.incarnation, source.number] = op
         else:
             self.held[source.hold] = op
 
     def fit(self, op: Operation, ws: WorkingSet) -> Operation | None:
-        """The operation to do in place of ``op``. Exceptions of ``ws`` leave no trace."""
+        """The operation to do in place of ``op``, or None to drop it. If ``ws`` raises, nothing has changed."""
         if isinstance(op, Create | Link):
             return self._fit_new(op, ws)
         if isinstance(op, Rename):
@@ -179,7 +194,7 @@ class Reconciler:
         if isinstance(op, Setattr | Setxattr | Removexattr) and ws.inode(op.ino) is None:
             return None
         if isinstance(op, Reap) and not ws.is_orphan(op.ino):
-            return None  # it has its name again
+            return None  # the file has a name again, so it must not be deleted
         return op
 
     def _fit_new(self, op: Create | Link, ws: WorkingSet) -> Operation | None:
@@ -235,7 +250,7 @@ class Reconciler:
         return replace(op, parent=parent, name=name)
 
     def _has_changed(self, there: Dentry | None, ino: int) -> bool:
-        """Whether others have changed this file, or have moved it here: then this can be its only name."""
+        """Whether others have changed this file, or have moved it to this name, which may then be its only one."""
         return ino in self._contents or (there is not None and (there.parent, there.name) in self._placed)
 
     def _settle(self, wanted: Place, parent: InodeId, is_taken: bool, ws: WorkingSet) -> bytes:
@@ -251,7 +266,10 @@ class Reconciler:
         return name
 
     def _folder(self, ino: int, ws: WorkingSet) -> InodeId:
-        """The folder to use for an own folder. If others have deleted it, the one above."""
+        """The folder to use in place of one that this mount knew.
+
+        If others have deleted it, the nearest folder above it.
+        """
         ino = self._merged.get(ino, ino)
         while ino != ROOT_INODE and _is_gone(ino, ws):
             ino = self._above.get(ino, ROOT_INODE)
@@ -264,12 +282,14 @@ def _is_gone(ino: int, ws: WorkingSet) -> bool:
 
 
 def _staying(own: Iterable[Operation], changed: set[int]) -> tuple[set[int], set[int]]:
-    """The changed files that this mount must not move, and all inodes that it moves or deletes.
+    """Two sets: the files that others have changed and this mount must not move, and all inodes that it moves or
+    deletes.
 
-    Some editors save by renaming the old file, and writing a new one with its name. Then the old one has to stay.
+    Some editors save by renaming the old file, and writing a new one with its name. If others have changed the old
+    file, it must keep its name.
     """
     staying, moving = set[int](), set[int]()
-    left: dict[Place, int] = {}  # the changed file that was at a place
+    left: dict[Place, int] = {}  # name -> the changed file that this mount has moved away from it
     for op in own:
         if isinstance(op, Create | Link | Rename):
             place = (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)

@@ -40,13 +40,14 @@ Receipts = tuple[Receipt, ...]
 
 
 class Record(msgspec.Struct, frozen=True, array_like=True, gc=False):
-    """Base of all payloads but ENTRY."""
+    """The base class of all payloads, except that of ENTRY records."""
 
 
 class HeaderRecord(Record, frozen=True):
-    """The first record of every segment. ``valid_end``: the end of the valid data in the segments before it.
+    """The first record of every segment.
 
-    ``seen``: the mount knew all changes of the space up to this seq; -1: not recorded.
+    ``valid_end`` is the end of the valid data in the segments before it. The mount knew all changes of the space up to
+    the seq ``seen``, which is -1 if that was not recorded.
     """
 
     format: int
@@ -59,7 +60,10 @@ class HeaderRecord(Record, frozen=True):
 
 
 class WriteRecord(Record, frozen=True):
-    """An entry whose operation is a Write. ``spilled_through``: see ``Sink.enter_write``."""
+    """An entry whose operation is a Write.
+
+    It replaces the file's spill records up to the number ``spilled_through``.
+    """
 
     entry: msgspec.Raw
     receipts: Receipts
@@ -84,7 +88,7 @@ class HeldRecord(Record, frozen=True):
 
 
 class ReleasedRecord(Record, frozen=True):
-    """The waiting operation ``hold`` becomes this entry."""
+    """Says that the held operation with the number ``hold`` has become this entry."""
 
     hold: int
     entry: msgspec.Raw
@@ -93,14 +97,17 @@ class ReleasedRecord(Record, frozen=True):
 
 
 class SpillRecord(Record, frozen=True):
-    """Closed bytes in the spill files, and the future attributes of the file (None: as in the journal)."""
+    """Names dirty bytes in the spill files, with the file's future attributes (see ``unsavedattributes``).
+
+    An attribute that is None has the value that the earlier entries gave it.
+    """
 
     spilled: Spilled
     size: int = -1  # -1: no future attributes
     mtime_ns: int | None = None
     ctime_ns: int | None = None
     mode: int | None = None
-    row_mtime_ns: int | None = None  # only without ``mtime_ns``
+    row_mtime_ns: int | None = None  # the mtime in the file's row; set only if ``mtime_ns`` is None
 
     @property
     def written_ns(self) -> int | None:
@@ -109,7 +116,7 @@ class SpillRecord(Record, frozen=True):
 
 
 class ComingRecord(Record, frozen=True):
-    """The future attributes of a file with closed bytes; see SpillRecord."""
+    """New future attributes of a file that has spilled bytes, after a truncation. The fields are as in SpillRecord."""
 
     ino: InodeId
     size: int
@@ -119,9 +126,10 @@ class ComingRecord(Record, frozen=True):
 
 
 class ProposedRecord(Record, frozen=True):
-    """The servers may have a Write of ``ino`` with this number, even if no entry with the number follows.
+    """A proposal (see ``earlycommit``): the servers may have a Write of ``ino`` with this number, even if no entry has
+    it.
 
-    After a withdrawal, a second record with ``is_spilled`` follows the spill records of its bytes.
+    After a withdrawal, the bytes are spilled, and a second record with ``is_spilled`` follows their spill records.
     """
 
     incarnation: Incarnation
@@ -138,19 +146,19 @@ class AckedRecord(Record, frozen=True):
 
 
 class SettledRecord(Record, frozen=True):
-    """``ino`` has no dirty bytes any more, so no operation has to wait for them."""
+    """Says that ``ino`` has no dirty bytes any more, so no operation has to wait for them."""
 
     ino: InodeId
 
 
 class AsideRecord(Record, frozen=True):
-    """These entries and waiting operations were set aside. They are never sent.
+    """Says that these entries and held operations were set aside, and are never sent.
 
-    ``new_entries`` and ``new_held`` are sent in a changed form, because of what other devices have done. ``added``
-    follow all operations so far. The dirty bytes of the files in ``dropped`` are never sent either: without the
-    operations, they would be mixed with the bytes of another version.
+    ``new_entries`` and ``new_held`` replace the operations with their numbers, because of what other devices have done.
+    ``added`` are new operations, which follow all earlier ones. The dirty bytes of the files in ``dropped`` are never
+    sent either: without the operations that were set aside, they would be mixed with the bytes of another version.
 
-    This record must be durable before the mount acts on it. After a power cut, a start would otherwise count these
+    This record must be durable before the mount acts on it. If a power cut lost it, the next start would count these
     entries as committed because later ones are, would lack ``added``, and would look for spilled bytes that are freed.
     """
 

@@ -1,14 +1,20 @@
 """The steps of a start, from the files in the cache folder to a local state that can answer requests.
 
-1. Read the journal: uncommitted entries, waiting operations and spilled bytes (``replay``).
-2. Open the local database if it matches the history of the space and the journal. Otherwise create a new one: it is
-  only a cache, and the journal does not need it.
-3. Read the oplog since the seq of the database, and forget the rows that others have changed. Our own entries are in
-  the journal or the database. If the oplog ends in RESYNC, or contains unknown entries of ours, create a new
-  database.
+The mount may have crashed, and other devices may have changed the space since. The journal is the only copy of unsent
+work. The local database (``Replica``) is only a cache, and can be behind both the journal and the servers.
+
+1. Read the journal: uncommitted entries, held operations and spilled bytes (``replay``).
+2. Open the local database if it matches the servers' database history and the journal. Otherwise create a new one.
+3. Read the oplog since the seq of the local database, and forget the rows that others have changed. Our own entries are
+   in the journal or the local database. If the oplog has expired (RESYNC), or contains entries of ours that neither
+   has, create a new local database.
 4. Rebuild the rows (``rebase``), and verify the dirty bytes. Operations whose bytes are lost are set aside.
 
-Entries that were not sent keep their numbers. Entries up to the metaserver's high water are committed.
+Entries that were not sent keep their numbers. The metaserver tells the highest number that it has committed for each
+incarnation (its *high water*).
+
+Example: Ann's laptop crashes with entries 1 to 9 in its journal, and the high water is 7. Bob then renames report.odt.
+The next start forgets the rows of that rename, applies entries 8 and 9 to fresh rows, and sends only these two.
 """
 
 import sqlite3
@@ -36,7 +42,8 @@ from cloudverge_protocol.moments import PURGED
 from cloudverge_protocol.operations import LogEntry
 from cloudverge_protocol.touched import inodes_met
 
-FOREIGN_MAX: Final = 20_000  # operations of others; of more, only the touched rows are remembered
+# Operations of others that are collected; above this, only the touched rows are remembered.
+FOREIGN_MAX: Final = 20_000
 NO_ROOM: Final = ("SQLITE_FULL", "SQLITE_IOERR_SHMOPEN", "SQLITE_IOERR_SHMSIZE")
 
 _log = structlog.get_logger()
@@ -59,7 +66,8 @@ def open_replica(path: Path) -> Replica:
             return replica
         replica.close()
     except sqlite3.DatabaseError as error:
-        if getattr(error, "sqlite_errorname", "") in NO_ROOM:  # its rows may name last copies, so they stay
+        # On a full disk, do not replace the database: its rows may lead to the last copies of files (I34).
+        if getattr(error, "sqlite_errorname", "") in NO_ROOM:
             raise NoRoom(
                 Code.NO_SPACE,
                 f"{path} cannot be opened, because its disk is full: free some space, and mount again",
@@ -80,7 +88,10 @@ def _fallback_of(path: Path) -> Path:
 
 
 def keep_fallback(replica: Replica) -> None:
-    """Copy the database before a start rebuilds it. If the network goes meanwhile, the next start needs the copy."""
+    """Copy the local database before a start rebuilds it.
+
+    If the network fails meanwhile, the next start uses the copy.
+    """
     scratch = replica.path.with_name(replica.path.name + "-copying")
     try:
         scratch.unlink(missing_ok=True)
@@ -105,12 +116,12 @@ def move_replica(replica: Replica, path: Path) -> None:
 
 
 def drop_fallback(path: Path) -> None:
-    """The start has succeeded."""
+    """Delete the copy that ``keep_fallback`` has made, because the start has succeeded."""
     _fallback_of(path).unlink(missing_ok=True)
 
 
 def fall_back(path: Path) -> None:
-    """Use the copy of a start that did not end, if there is one."""
+    """Return to the copy that ``keep_fallback`` has made, if an unfinished start has left one."""
     if _fallback_of(path).exists():
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
@@ -118,7 +129,7 @@ def fall_back(path: Path) -> None:
 
 
 def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
-    """Whether a database belongs to this space and history, and the journal contains its position."""
+    """Whether a local database belongs to this space and database history, and the journal still has its position."""
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
         replica.state("history") if any_history else rights.history,
@@ -140,16 +151,21 @@ class CatchUp:
         self._has_lost_entries = False
         self._unseen: set[tuple[int, int]] = set()
         self._proposed_files: set[int] = set()
-        self._earlier_files: set[int] = set()  # of proposals before the newest incarnation
-        # Of unseen proposals with later entries. The database may have passed their place in the oplog.
+        self._earlier_files: set[int] = set()  # files with proposals from before the newest incarnation
+        # Files whose proposal programs have not seen, and was followed by later entries. The local database may be past
+        # that proposal's seq, so reading the oplog would not reveal it.
         self._withdrawn_files: set[int] = set()
-        self.first_seq: int | None = None  # from which this process has read the oplog
+        self.first_seq: int | None = None  # the seq at which this process began to read the oplog
 
     def note_proposals(self, known: dict[int, int], verdicts: Verdicts, newest: int) -> dict[int, int]:
-        """For each start. Returns ``known`` (see ``foreign``) with the numbers of the proposals.
+        """At each start, note the proposals (see ``earlycommit``) that never became entries, but may have been
+        committed.
 
-        Programs in the incarnation ``newest`` have worked without the bytes of earlier proposals that are not in the
-        spill. So these count as changes of others. The files of all other proposals are only loaded again.
+        If such a proposal is older than the incarnation ``newest``, and its bytes are not in the spill file, programs
+        have since worked on the file without these bytes. So the proposal counts as a change by another device. The
+        files of all other proposals are only loaded again.
+
+        Returns ``known`` (see ``foreign``), raised to the numbers of the proposals.
         """
         self._proposed_files = {ino for ino, _ in verdicts.proposed.values()}
         self._earlier_files = {ino for (each, _), (ino, _) in verdicts.proposed.items() if each < newest}
@@ -163,7 +179,7 @@ class CatchUp:
         }
 
     def note_torn(self, torn: Iterable[int]) -> None:
-        """A power cut has taken spilled bytes of these files, perhaps those of a withdrawn proposal."""
+        """Note that a power cut has lost spilled bytes of these files, perhaps those of a withdrawn proposal."""
         self._withdrawn_files |= self._earlier_files.intersection(torn)
 
     def add_withdrawn(self, others: Others) -> None:
@@ -172,24 +188,25 @@ class CatchUp:
         others.written.update(self._withdrawn_files)
 
     def resume(self, known: dict[int, int]) -> None:
-        """The mount has started without the servers, and knows these entries of its earlier incarnations.
+        """Note that the mount has started without the servers. ``known`` has the last entry of each earlier
+        incarnation.
 
-        After a power cut the servers can have later ones, which the rows lack.
+        If a power cut has cost the journal its end, the servers can have later entries, which the rows lack.
         """
         self._resumed = known, self._rights.incarnation
 
     @property
     def is_resumed(self) -> bool:
-        """Whether the rows have not been compared with the oplog since such a start."""
+        """Whether the mount has started without the servers, and has not compared its rows with the oplog yet."""
         return self._resumed is not None
 
     def caught_up(self) -> None:
-        """The rows contain all changes that were read."""
+        """Note that the rows include all changes that were read from the oplog."""
         self._resumed, self._has_lost_entries, self._unseen = None, False, set()
         self._withdrawn_files = set()
 
     def _is_lost(self, incarnation: int, number: int) -> bool:
-        """Whether the journal has lost this committed entry of an earlier start."""
+        """Whether the journal has lost this committed entry of an earlier start, or any that was checked before."""
         if self._resumed is not None:
             known, spare = self._resumed
             self._has_lost_entries |= incarnation < spare and number > known.get(incarnation, 0)
@@ -198,13 +215,14 @@ class CatchUp:
     async def foreign(
         self, since: int, known: dict[int, int] | None = None, seen: int = 0, *, may_be_long: bool = True
     ) -> Others | None:
-        """What others have changed since ``seq``. None: the oplog does not tell it, so any row may be outdated.
+        """What others have changed after the seq ``since``. Returns None if the oplog cannot tell, so any row may be
+        outdated.
 
-        ``known``: the highest entry number in the journal or the database for each of our incarnations. None for a
-        running mount, which knows all its entries. ``seen``: changes by others up to this seq are left out.
+        ``known`` has the highest entry number in the journal or the local database for each of our incarnations. It is
+        None for a running mount, which knows all its entries. Changes by others up to the seq ``seen`` are left out.
 
         After more than ``FOREIGN_MAX`` changes, the result is not complete: it has only the ``stale`` rows, and the
-        caller must ``compare``. Without ``may_be_long``, it is None then.
+        caller must ``compare``. If ``may_be_long`` is False, None is returned instead.
         """
         others, count = Others(since), 0
         if known is not None or self._resumed is not None:
@@ -241,7 +259,7 @@ class CatchUp:
                 others, count = self._packed(others), 0
 
     def _take_own(self, others: Others, entry: LogEntry, known: dict[int, int] | None) -> bool:
-        """Returns False if the rows lack this entry of this mount."""
+        """Note an oplog entry of this mount. Returns False if the local rows lack it."""
         others.add_own(entry)
         if (entry.incarnation, entry.number) in self._unseen:
             others.add(entry)
@@ -250,7 +268,10 @@ class CatchUp:
 
     @staticmethod
     def _packed(others: Others) -> Others:
-        """Keep only which rows were touched. A part of the other facts would mislead the reconciling."""
+        """Keep only which rows were touched.
+
+        The other facts are dropped: an incomplete set would mislead reconciling.
+        """
         packed = Others(others.seq, is_complete=False)
         packed.committed, packed.has_purge = others.committed, others.has_purge
         packed.stale = others.stale or StaleRows()
@@ -267,10 +288,11 @@ class CatchUp:
             return None
 
     async def compare(self, others: Others, ledger: Ledger, since: int) -> None:
-        """Find what others may have changed since ``seq``, without the oplog: files of this mount with newer rows.
+        """Without the oplog, find which files with uncommitted changes others may have changed after the seq ``since``.
 
-        Changes by this mount and changes of attributes look the same. They can lead to needless conflict copies. After
-        a restore of the servers, or a loss of own entries, all files may have changed.
+        A file counts as changed if its committed row is newer. Commits of this mount and changes of attributes also
+        make a row newer, so they can lead to needless conflict copies. After a restore of the servers, or a loss of own
+        entries, all files count as changed.
         """
         if not since <= self._rights.seq_now < since + RESTORE_JUMP or self._has_lost_entries:
             since = -1
@@ -311,9 +333,10 @@ def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position:
 
 
 def forget_clean(ledger: Ledger) -> None:
-    """After the replay: drop future attributes, except of files with closed bytes that are not in the journal.
+    """After the replay, drop the future attributes of files that have no dirty bytes.
 
-    Such a file can be clean, because a kill can come between a truncation and the Write with the new size.
+    Keep them if the file has a spill record that no entry replaces: a kill may have come between a truncation and the
+    Write with the new size.
     """
     for ino in list(ledger.pendings):
         if not ledger.writes.content.is_dirty(InodeId(ino)) and not ledger.writes.spills.has_fresh(ino):

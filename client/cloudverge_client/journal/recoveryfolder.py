@@ -1,6 +1,7 @@
-"""The folder ``recovery``. Each refusal has a list of its changes, and a folder of the same name with its files.
+"""The folder ``recovery``, in which changes that were set aside are saved for the user.
 
-If all unsent work is set aside, a ``.txt`` file of that name also lists the changes in words.
+Each refusal gets a ``.jsonl`` list of its changes, and a folder of the same name with copies of its files. If all
+unsent work is set aside, a ``.txt`` file of that name also lists the changes in words.
 """
 
 import base64
@@ -37,24 +38,27 @@ class UnsentWork(NamedTuple):
 
 
 class RecoveryFolder:
-    """Copies get their final place only when they are durable, so a kill leaves none that is cut short."""
+    """Writes the folder.
+
+    Copies get their final name only when they are durable, so a kill leaves no partial copy there.
+    """
 
     def __init__(self, path: Path) -> None:
         self.path, self._unfinished = path, path / "unfinished"
         shutil.rmtree(self._unfinished, ignore_errors=True)
 
     def lists(self) -> list[Path]:
-        """The oldest first."""
+        """The paths of all lists of changes, oldest first."""
         return sorted(self.path.glob("*.jsonl"))
 
     def new_list(self, first_number: int) -> Path:
-        """A name that no list and no folder has."""
+        """A path for a new list. Neither a list nor a folder of copies has its name yet."""
         now = time.strftime("%Y%m%d-%H%M%S")
         paths = (self.path / f"{now}-{number:04d}.jsonl" for number in itertools.count(first_number))
         return next(path for path in paths if not any(map(os.path.exists, (path, path.with_suffix("")))))
 
     def begin(self) -> Path:
-        """Returns the place for the copies, which does not exist yet. Raises OSError."""
+        """Return the temporary folder for the copies, which the caller must create. Raises OSError."""
         self.path.mkdir(parents=True, exist_ok=True, mode=0o700)
         shutil.rmtree(self._unfinished, ignore_errors=True)
         return self._unfinished
@@ -68,8 +72,11 @@ class RecoveryFolder:
         incomplete: Collection[int],
         lines: Sequence[str] = (),
     ) -> None:
-        """Give the copies their place, and durably write their list. Raises OSError."""
-        with suppress(FileNotFoundError):  # no file has bytes
+        """Give the folder of copies its final name, and durably write the list of changes at ``path``.
+
+        Raises OSError.
+        """
+        with suppress(FileNotFoundError):  # there is no folder if no file was copied
             self._unfinished.rename(path.with_suffix(""))
         if lines:
             path.with_suffix(".txt").write_text("".join(f"{line}\n" for line in lines), encoding="utf-8")
@@ -88,7 +95,10 @@ class RecoveryFolder:
 
 
 def incomplete_in(path: Path) -> list[int]:
-    """The files that these lines name as incomplete. Those of earlier releases name none."""
+    """The inodes that the list at ``path`` names as incomplete (see ``refused``).
+
+    Lists of earlier releases name none.
+    """
     try:
         with path.open("rb") as file:
             return [int(ino) for ino in json.loads(file.readline())["refused"]["incomplete"]]

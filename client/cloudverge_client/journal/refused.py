@@ -1,20 +1,23 @@
 """Sets refused changes aside, with all that depend on them, and saves them for the user.
 
-After a refused entry, all later entries and waiting operations that share a row with it, directly or through others,
-are invalid. They are removed together, written to the recovery folder as lines of JSON, and recorded in the journal,
-so that a start does not restore them. Their rows are forgotten and loaded from the server again. All other changes
-continue, because they share no row with these.
+The metaserver can refuse an entry long after its system call has succeeded. Then all later entries and held operations
+that share a row with it, directly or through others, are invalid too. They are written to the recovery folder as a list
+in JSON, recorded in the journal so that a start does not restore them, and removed together. Their rows are loaded from
+the server again. All other changes continue.
 
-The next fsync of each affected file returns EIO, and the next one through each descriptor that is open now. The bytes
-of files that were written or created are saved beside the lines, because those of a file that does not exist are
-dropped. Nothing is removed until all of this is durable: without space for it, the changes stay in the journal.
+The bytes of files that were written or created are copied beside the list, because the mount drops them afterwards.
+Nothing is removed until all of this is durable: without free space for it, the changes stay in the journal. The next
+fsync of each affected file returns EIO, and so does the next fsync on each descriptor that was open at the time.
 
 A file that has lost bytes in this way is *incomplete*. Its program may not know that yet, and must not finish its save:
 writes and closes of the open descriptors fail, and so do renames, links (I9), and writes that would leave a gap. This
-ends when the user deletes the lines. Emptying the file ends it until the next start.
+ends when the user deletes the list. Truncating the file to zero ends it until the next start.
 
-If reconciling finds no plan, ``Aside.everything`` does the same with all unsent work, also with bytes that no operation
-has yet.
+Example: Ann's editor writes report.tmp, and the metaserver refuses a Write because the quota was lowered. The bytes go
+to the recovery folder. The editor's rename of report.tmp fails, so the old report.odt stays whole.
+
+If reconciling finds no plan, ``Aside.everything`` does the same with all unsent work, including dirty bytes that no
+operation names yet.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
@@ -51,7 +54,9 @@ from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
-REST: Final = 5  # after a failed attempt, the gate stays open so many times as long as it was closed
+# After a failed attempt to save refused changes, the next one waits this many times as long as the attempt took.
+# Attempts close the gate, so they would otherwise block all system calls.
+REST: Final = 5
 
 ToSave = Collection[InodeId] | UnsentWork
 
@@ -71,10 +76,11 @@ def _operations(entries: Iterable[tuple[Item, Entry]], held: Iterable[Held]) -> 
 
 
 class Aside:
-    """``save_files`` durably saves bytes that only this device has, or raises.
+    """Sets changes aside, and remembers the errors for programs and the status.
 
-    It is None if each caller waits for its commit and gets the error. Then nothing has to be saved.
-    ``tell_open_files`` keeps the error for open files.
+    ``save_files`` durably copies the bytes that only this device has, or raises. It is None for clients whose callers
+    wait for each commit and get the error themselves; nothing has to be saved then. ``tell_open_files`` stores the
+    error in the open descriptors of the files.
     """
 
     def __init__(
@@ -93,8 +99,9 @@ class Aside:
         self._folder = RecoveryFolder(folder)
         self._failed: dict[int, CloudVergeError] = {}
         self._incomplete: dict[int, CloudVergeError] = {}
-        self._saved_in: dict[str, Path] = {}  # by reason
-        self._postponed: tuple[float, CloudVergeError] | None = None  # until when, and why
+        self._saved_in: dict[str, Path] = {}  # text of a reason -> the path of its list of changes
+        # After a failed attempt: the time of the next one, and the error.
+        self._postponed: tuple[float, CloudVergeError] | None = None
         self.reasons: list[str] = self._told_before()
         self.count = 0  # changes set aside since the start
         self.lost_all: WasSetAside | None = None  # the error of the last ``everything``
@@ -152,11 +159,11 @@ class Aside:
             del self._incomplete[ino]
 
     def emptied(self, ino: int) -> None:
-        """A program writes this file anew."""
+        """End the incomplete state of a file that a program has truncated to zero, to write it anew."""
         self._incomplete.pop(ino, None)
 
     def lost(self, ino: int, error: CloudVergeError) -> None:
-        """The local disk has lost bytes of this closed file."""
+        """Report that the local disk has lost bytes of this closed file: in the status, and to its next fsync."""
         self.fail([ino], error)
         self.reasons.append(f"bytes of a closed file were lost: {error.message}")
 
@@ -203,7 +210,8 @@ class Aside:
                 if self._save_files is not None:
                     await self._save_files(work, folder, error)
                 self._folder.finish(path, [each for _, each in entries], held, error, incomplete, work.lines)
-            if self._state() != before:  # a write that was waiting for room has passed the gate earlier
+            # A write that passed the gate earlier, and then waited for buffer space, can still change a file.
+            if self._state() != before:
                 raise Unavailable(Code.UNAVAILABLE, "a program has changed a file while it was copied")
         met = {*files, *(ino for op in _operations(entries, held) for ino in inodes_met(op))}
         ledger.entries.restate -= met
@@ -231,7 +239,7 @@ class Aside:
         return [each for each in entries if is_work(each[1].op)], [each for each in held if is_work(each.op)]
 
     def _state(self) -> object:
-        """Changes with each operation and each write."""
+        """A value that changes with each accepted operation and each write, to detect changes during a copy."""
         ledger = self._ledger
         dirty = {ino: (each.size, each.mtime_ns, each.ctime_ns) for ino, each in ledger.pendings.items()}
         return ledger.outbox.pushed, ledger.entries.last_hold, dirty
@@ -290,16 +298,16 @@ class Aside:
     def _recording(
         self, path: Path, entries: list[tuple[Item, Entry]], held: list[Held], dropped: Sequence[InodeId]
     ) -> Iterator[None]:
-        """The block makes the list and the copies durable. Only then does the journal give the changes up."""
+        """Give the changes up in the journal, after the ``with`` block has made their list and copies durable."""
         numbers = tuple((entry.incarnation, entry.number) for _, entry in entries)
         record = AsideRecord(numbers, tuple(each.hold for each in held), dropped=tuple(dropped))
         try:
             yield
             self._ledger.journal.append(ASIDE, encode(record))
-        except (Exception, trio.Cancelled):  # the next attempt saves them again
+        except (Exception, trio.Cancelled):  # remove the partial copies; the next attempt makes new ones
             self._folder.discard(path)
             raise
-        self._ledger.journal.sync()  # see ``AsideRecord``
+        self._ledger.journal.sync()  # ``AsideRecord`` explains why the record must be durable first
 
     def _tell(self, count: int, first: str, path: Path, error: CloudVergeError) -> WasSetAside:
         """Add a reason to the status. Returns the error for programs."""
@@ -316,9 +324,13 @@ class Aside:
         return f"{describe(op)}{where}: {error.message}"
 
     def _forget_bytes(self, files: Collection[InodeId]) -> None:
-        """The copies have the dirty bytes. Sent later, these would follow a gap of zeroes or of old bytes."""
+        """Drop the dirty bytes of these files, which are safe in the recovery folder.
+
+        If they were sent later, the file would have zeroes or old bytes in place of the writes that were set aside.
+        """
         for ino in files:
-            with suppress(CloudVergeError):  # the journal is full, and the rows must still be rebuilt
+            # Even with a full journal, the caller must go on to rebuild the rows.
+            with suppress(CloudVergeError):
                 self._ledger.writes.forget_content(ino)
 
     def _remove(self, entries: list[tuple[Item, Entry]], held: list[Held]) -> None:
@@ -349,7 +361,11 @@ class Aside:
         _log.error("the recovery folder cannot be written", path=str(self._folder.path), error=why)
 
     async def _save_bytes(self, ops: list[Operation], error: CloudVergeError) -> None:
-        """If not all files can be saved, those that the user has deleted are left out (I23)."""
+        """Copy the files that these operations write or create to the recovery folder.
+
+        If that fails, try again without the files that the user has deleted since, so that deleting helps on a full
+        disk (I23).
+        """
         folder = self._folder.begin()
         if self._save_files is None:
             return
@@ -362,7 +378,7 @@ class Aside:
             await self._save_files(files - deleted, self._folder.begin(), error)
 
     def _deleted_by(self, ops: Sequence[Operation]) -> set[InodeId]:
-        """The files that these operations delete or leave empty, and that they copy to no file that stays."""
+        """The files that these operations delete or leave empty, unless they are cloned into a file that stays."""
         removed = {
             op.ino if isinstance(op, Unlink) else op.target for op in ops if isinstance(op, Unlink | Rename)
         }

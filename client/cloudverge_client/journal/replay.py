@@ -1,14 +1,20 @@
-"""Reads the journal after a start: uncommitted entries, waiting operations, and closed bytes that are not durable.
+"""Reads the journal after a start: uncommitted entries, held operations, and spilled bytes that are not uploaded.
 
-There are two passes. The first finds out what later records say about earlier ones: committed, or set aside. The
-second reads the records in order, and restores the ledger, the outbox, the waiting operations and the dirty bytes.
-The rows are rebuilt afterwards (``rebase``). ``doubtful`` contains the rows of committed entries that the local
-database lacks, and of changes that were set aside. ``last`` contains the last attributes from Writes that overtook
-waiting operations (see ``entries``), because the rows are rebuilt in the order of the entries.
+A later record can say that an earlier one was committed, changed or set aside. So there are two passes. The first
+(``Verdicts``) collects these facts. The second (``Replay``) reads the records in order, and restores the ledger, the
+outbox, the held operations and the dirty bytes. The rows are rebuilt afterwards (``rebase``).
 
-After a power cut, the journal can contain records of spilled bytes that never reached the disk. Such a record is
-*torn*. Each sync of the local disk covers all earlier records, so no sync has succeeded since a torn one. The file
-returns to its state before that save, and keeps all synced data.
+``Replay.doubtful`` has the rows that must be loaded again: those of committed entries that the local database lacks,
+and those of changes that were set aside. ``Replay.last`` has the attributes of Writes that have overtaken held
+operations (see ``entries``). The rebuild applies these operations after the Writes, so the attributes must be set
+again.
+
+After a power cut, the journal can name spilled bytes that never reached the disk. Such a record is *torn*. Each sync of
+the local disk covers all earlier records, so no sync has succeeded since a torn one. The file returns to its state
+before that save, and keeps all synced data.
+
+Example: offline, Ann saves report.odt at 10:00 with an fsync, and at 10:05 without one. The power fails, and a record
+of the second save is torn. After the start, report.odt is as it was at 10:00, not a mix of both saves.
 """
 
 import stat
@@ -59,7 +65,10 @@ def _new_forms(aside: AsideRecord) -> list[tuple[tuple[int, int] | int, Operatio
 
 
 class Verdicts:
-    """The state of each entry, from the journal and the metaserver."""
+    """Which entries were committed, changed or set aside, according to the journal and the metaserver.
+
+    ``high_water`` is the highest entry number that the metaserver has committed for each incarnation.
+    """
 
     def __init__(self, high_water: Mapping[int, int]) -> None:
         self._acked = (0, 0)
@@ -68,7 +77,8 @@ class Verdicts:
         self.aside_holds: set[int] = set()
         self._new_entries: dict[tuple[int, int], Entry] = {}
         self._new_held: dict[int, Operation] = {}
-        self.amended_at: dict[tuple[int, int] | int, int] = {}  # entry or hold -> position of its last change
+        # Entry, or number of a held operation -> the journal position of its last change.
+        self.amended_at: dict[tuple[int, int] | int, int] = {}
         self.seen = -1  # the mount knew all changes of the space up to this seq; -1: unknown
         self.last_number: dict[int, int] = {}  # incarnation -> its highest entry number in the journal
         # The proposals that have not become entries: (incarnation, number) -> (inode, segment of the record)
@@ -107,7 +117,8 @@ class Verdicts:
             if not record.spilled.forgets:
                 self._spilled.setdefault(record.spilled.ino, []).append(record)
             elif record.spilled.offset == 0 and record.spilled.end >= FILE_BYTES_MAX:
-                self._spilled.pop(record.spilled.ino, None)  # the spill may have lost these bytes since
+                # All bytes of the file were dropped, so the spill file need not have them.
+                self._spilled.pop(record.spilled.ino, None)
         elif found.kind == PROPOSED:
             proposed = decode(ProposedRecord, found.payload)
             self.proposed[proposed.incarnation, proposed.number] = proposed.ino, segment_of(found.position)
@@ -128,7 +139,7 @@ class Verdicts:
         return (incarnation, number) <= self._acked
 
     def may_have_unsent(self) -> bool:
-        """After the first pass: whether the journal has uncommitted entries, or closed bytes that may be."""
+        """After the first pass: whether there are uncommitted entries, or spilled bytes that may be unsent."""
         return bool(self._spilled) or not all(self.is_committed(*last) for last in self.last_number.items())
 
     def torn(self, is_whole: Callable[[Spilled], bool]) -> dict[InodeId, int]:
@@ -176,7 +187,7 @@ class Verdicts:
 
 
 class Replay:
-    """``position``: the journal position that the local database includes."""
+    """The second pass over the journal. The local database includes all records before ``position``."""
 
     def __init__(
         self,
@@ -194,7 +205,8 @@ class Replay:
         self.unsaved: list[Operation] = []  # committed changes of contents that the local database lacks
         self.last: dict[int, Pending] = {}
         self.incarnations: set[int] = set()  # incarnations with uncommitted entries
-        self.torn = torn or {}  # see ``Verdicts.torn``; without files whose bytes are committed
+        # The result of ``Verdicts.torn``. A file is removed from it if an entry has replaced the torn bytes.
+        self.torn = torn or {}
 
     def take(self, found: Found) -> None:
         """Second pass: restore one record."""
@@ -208,7 +220,7 @@ class Replay:
             self._take_held(decode(HeldRecord, found.payload), found)
         elif found.kind == ASIDE:
             aside = decode(AsideRecord, found.payload)
-            # The record would apply to later operations with these numbers, too.
+            # Never reuse these numbers: at the next start, this record would also apply to the new operations.
             self._ledger.entries.skip_holds(max((0, *aside.held, *(hold for hold, _ in aside.new_held))))
             for record in aside.added:
                 self._take_held(record, found)
@@ -228,7 +240,11 @@ class Replay:
             self._ledger.holding.settled(decode(SettledRecord, found.payload).ino)
 
     def _doubt_replaced(self, key: tuple[int, int] | int, op: Operation) -> None:
-        """The local database can have the names of an earlier form of an operation, which the servers never get."""
+        """Have the rows of an operation that was changed later loaded again, if the local database predates that
+        change.
+
+        The database can contain the names of the earlier form, which the servers never get.
+        """
         if self._verdicts.amended_at[key] >= self._position:
             self.doubtful.add(op)
 
@@ -237,7 +253,8 @@ class Replay:
         if found.kind == RELEASED:
             self._unhold(decode(ReleasedRecord, found.payload).hold)
         else:
-            # An entry that only repeats the attributes of the row leaves the future ones as they are.
+            # A Write that only restates the row's attributes (see ``entries``) leaves the future attributes as they
+            # are.
             if found.kind == WRITE or not isinstance(op, Write) or op.extents:
                 self._shown(op)
             if isinstance(op, Write):
@@ -267,7 +284,7 @@ class Replay:
             self._said(ino)
 
     def _said(self, ino: int) -> None:
-        """The attributes of this file do not have to be sent again."""
+        """Note that the attributes of this file do not have to be sent again."""
         self._ledger.entries.restate.discard(ino)
         self.last.pop(ino, None)
 
@@ -281,16 +298,16 @@ class Replay:
     def _entered(self, op: Write, kind: int, through: int) -> None:
         """Restore a Write that did not wait. Separate records release the operations that waited for it."""
         if self.torn.get(op.ino, through + 1) <= through:
-            del self.torn[op.ino]  # the servers have those bytes
+            del self.torn[op.ino]  # the servers have the bytes of the torn record
         if kind == WRITE:
             self._ledger.writes.spills.entered(op.ino, through)
             self._passing(op)
             self._ledger.holding.write_passed(op.ino, through)
-        else:  # the entry sends the attributes again
+        else:  # this Write restates the attributes, so that is not due any more
             self._said(op.ino)
 
     def _passing(self, op: Write) -> None:
-        """Operations that wait for the file will change attributes of this later Write. Remember to send them again."""
+        """If this Write overtakes held operations, remember to send its attributes again: they will overwrite them."""
         holding = self._ledger.holding
         if holding.waits_for(op.ino):
             self._ledger.entries.restate.add(op.ino)
@@ -358,7 +375,7 @@ class Replay:
 
 
 def torn_save(ino: int) -> ChunkFault:
-    """The error for a file with a torn record."""
+    """The error for a file whose last save was undone, because a power cut has lost some of its spilled bytes."""
     return ChunkFault(
         Code.DAMAGED,
         f"inode {ino} is as before its last save, because the local disk lacks some of its bytes",

@@ -1,10 +1,17 @@
 """Tracks which journal segments and which spilled bytes are still needed.
 
-A segment is needed while it has unsettled entries, waiting operations or live spill records. A spill record is live
-until an entry that *replaces* it is committed. Such an entry contains its bytes and the size that the file had then.
-The size matters because extents do not include a hole at the end.
+A *spill record* is a journal record that names a range of a file whose dirty bytes are in the spill file. These records
+have rising *spill numbers*. Until the bytes are committed, the spill file may be their only copy on a disk.
 
-A live record is *covered* if later records have overwritten or forgotten all its bytes. No replay restores these.
+- A spill record is *live* until an entry that *replaces* it is committed. Such an entry contains its bytes, and the
+  size that the file had then. The size matters because extents do not show a hole at the end of a file.
+- A live record is *covered* if later records have overwritten or cut off all its bytes. No replay restores these bytes,
+  so their disk space can be freed.
+
+A segment is needed while it has uncommitted entries, held operations or live spill records.
+
+Example: offline, Ann overwrites report.odt twice, as records 1 and 2. Record 1 is then covered. Both stay live until
+her laptop has committed the Write of the second version.
 """
 
 from collections.abc import Iterator
@@ -25,7 +32,7 @@ class Needs:
         self._uses[segment] = self._uses.get(segment, 0) + 1
 
     def drop(self, *segments: int) -> None:
-        """Count one needed record less for each of these."""
+        """Count one needed record less for each of these segments."""
         for segment in segments:
             left = self._uses[segment] - 1
             if left:
@@ -34,12 +41,12 @@ class Needs:
                 del self._uses[segment]
 
     def first(self, otherwise: int) -> int:
-        """The oldest needed segment."""
+        """The oldest needed segment, or ``otherwise`` if none is needed."""
         return min(self._uses, default=otherwise)
 
 
 class Live(NamedTuple):
-    """A live spill record, its segment of the journal, and the size and the time that the file had."""
+    """A live spill record, its journal segment, and the size and mtime that the file had when it was made."""
 
     record: Spilled
     segment: int
@@ -55,8 +62,10 @@ class SpillBook:
         self._live: dict[int, list[Live]] = {}
         self._ends: dict[int, int] = {}  # inode -> highest file offset spilled while it had live records
         self._entered: dict[int, int] = {}  # inode -> highest number that an accepted entry replaces
-        self._cuts: dict[int, list[Spilled]] = {}  # inode -> the records that forget bytes of live ones
-        self.covering: dict[int, int] = {}  # inode -> at most so many bytes were covered since ``examined``
+        # Inode -> the later records that cut off bytes of its live records.
+        self._cuts: dict[int, list[Spilled]] = {}
+        # Inode -> an upper limit of the bytes that were covered since the last ``examined``.
+        self.covering: dict[int, int] = {}
 
     def __contains__(self, ino: int) -> bool:
         return ino in self._live
@@ -65,7 +74,10 @@ class SpillBook:
         return iter(self._live)
 
     def add(self, record: Spilled, segment: int, size: int, mtime_ns: int | None = None) -> bool:
-        """Add a record of a file of ``size`` in ``segment``. Returns whether it may cover earlier bytes."""
+        """Add a spill record from ``segment``, made when the file had ``size``.
+
+        Returns whether it may cover earlier bytes.
+        """
         ino, end = record.ino, self._ends.get(record.ino, 0)
         self._live.setdefault(ino, []).append(Live(record, segment, size, mtime_ns))
         self._needs.add(segment)
@@ -74,7 +86,7 @@ class SpillBook:
         return record.offset < end
 
     def cut(self, record: Spilled) -> None:
-        """Add a record that forgets bytes."""
+        """Add a record which says that a range of the file's spilled bytes was cut off or dropped."""
         if record.ino in self._live:
             self._cuts.setdefault(record.ino, []).append(record)
             self._note_cover(record, self._ends[record.ino])
@@ -90,12 +102,15 @@ class SpillBook:
         return covered([*(one.record for one in self._live.get(ino, ())), *self._cuts.get(ino, ())])
 
     def examined(self, ino: int, count: int) -> None:
-        """The bytes are freed that were covered when ``covering`` had this count."""
+        """Note that the file's covered bytes were freed.
+
+        ``count`` is the value that ``covering`` had when that began.
+        """
         if (left := self.covering.pop(ino, 0) - count) > 0:
             self.covering[ino] = left
 
     def resized(self, ino: int, size: int) -> None:
-        """The journal contains a new size of the file."""
+        """Adjust the sizes in the file's live records, because the journal has recorded a new size."""
         live = self._live.get(ino)
         if live is None:
             return
@@ -122,7 +137,7 @@ class SpillBook:
         return {InodeId(ino): [one.record for one in live] for ino, live in self._live.items()}
 
     def written_at(self, ino: int, mtime_ns: int) -> list[Spilled]:
-        """The live records that were made while the file had this time."""
+        """The live records that were made while the file had this modification time."""
         return [one.record for one in self._live.get(ino, ()) if one.mtime_ns == mtime_ns]
 
     def has_fresh(self, ino: int) -> bool:
@@ -130,12 +145,12 @@ class SpillBook:
         return self.last(ino) > self._entered.get(ino, 0)
 
     def entered(self, ino: int, through: int) -> None:
-        """An accepted entry replaces the records up to ``through``."""
+        """Note that an accepted entry replaces the file's records up to the number ``through``."""
         if ino in self._live:
             self._entered[ino] = max(through, self._entered.get(ino, 0))
 
     def committed(self, ino: int, through: int) -> list[Spilled]:
-        """The entry that replaces the records up to ``through`` is committed. Returns these records."""
+        """Remove and return the file's records up to ``through``: the entry that replaces them is committed."""
         live = self._live.pop(ino, [])
         gone = [one for one in live if one.record.number <= through]
         for one in gone:

@@ -1,11 +1,15 @@
-"""The journal file: append-only segments with checksums, and one write(2) for each record before the answer.
+"""The journal file: append-only segments with checksums. Each record takes one write(2), before its system call
+returns.
 
-A position is a growing number: segment << 32 | offset. Each start begins a new segment, whose header contains the end
-of the valid data before it. So a record that a crash has cut short can be distinguished from later damage. A replay
-stops at such damage, because the following records depend on the lost ones. Segments are removed only from the front,
-and only when the owner calls ``trim``: this module does not know which ones are needed.
+A position is a growing number: segment << 32 | offset. A crash can cut the last record short, which is harmless. Damage
+in the middle is not harmless: the following records depend on the lost ones, so a replay must stop there. To tell the
+two apart, each start begins a new segment, whose header contains the end of the valid data before it.
 
-A record that cannot be written completely, because the disk is full, leaves no trace and raises NoRoom.
+Example: the header of segment 8 says that segment 7 was valid up to byte 5,000. Half a record after that byte is
+ignored. But if the records of segment 7 end at byte 3,000, it is damaged, and segment 8 is renamed to ``.damaged``.
+
+Segments are removed only from the front, and only when the owner calls ``trim``: this module does not know which ones
+are needed. A record that cannot be written completely, because the disk is full, leaves no trace and raises NoRoom.
 """
 
 import os
@@ -23,7 +27,7 @@ from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Unavailable
 
 SEGMENT_BYTES: Final = 8 * 1024 * 1024
-SEGMENTS_MAX: Final = 128  # the limit while the servers are away
+SEGMENTS_MAX: Final = 128  # the most segments that the journal may have while the servers are away
 
 _log = structlog.get_logger()
 
@@ -62,7 +66,8 @@ class Journal:
         self._header = header
         self.trouble = DiskTrouble(folder)
         self.appended = Signal()
-        self.make_room: Callable[[int], bool] = lambda _: False  # for a record of this size; True: try again
+        # Called on a full disk, to free space for a record of this size. If it returns True, the write is tried again.
+        self.make_room: Callable[[int], bool] = lambda _: False
         self._fd, self._is_closed = -1, False
         self._bytes = {segment: self._path(segment).stat().st_size for segment in self._segments_on_disk()}
         self.segment = max(self._bytes, default=0)
@@ -130,9 +135,11 @@ class Journal:
         return segment
 
     def sync(self) -> None:
-        """Make all records durable, without suspending. For a rare decision that the caller acts on at once.
+        """Make all records durable, blocking the event loop. This is for rare decisions that the caller acts on at
+        once.
 
-        A failure is only kept in ``sync_fault``: on a failing disk, the changes must still reach the servers.
+        A failure is not raised, only stored in ``sync_fault``: on a failing disk, the changes must still reach the
+        servers.
         """
         if self._synced == self.end:
             return
@@ -159,7 +166,8 @@ class Journal:
     def _take_back(self) -> None:
         try:
             os.ftruncate(self._fd, self._offset)
-        except OSError as error:  # no record may follow an incomplete one
+        except OSError as error:
+            # No record may follow an incomplete one, so the next append begins a new segment.
             self._close()
             self.valid_end = self.segment << 32 | self._offset
             raise Unavailable(Code.INTERNAL, f"the journal in {self._folder} is broken: {error}") from error
@@ -185,7 +193,7 @@ class Journal:
         self._bytes[number] = len(header)
 
     def close(self) -> None:
-        """Close the file for good: the next session in this folder may have begun the next segment already."""
+        """Close the journal for good: the next mount in this folder may have begun the next segment already."""
         self._is_closed = True
         if self._fd >= 0:
             self.valid_end = self.end

@@ -1,17 +1,23 @@
 """Sends the outbox to the metaserver, in order, one batch at a time.
 
-- After the first entry, it waits ``GATHER_S`` for more, unless a barrier waits. While a batch is on its way, the next
-  one collects entries. While an fsync uploads its bytes, it waits longer, so that a save is one batch.
-- Contents of a file with very many extents wait longer. Each commit replaces the list of extents, however little has
-  changed, so the mount sends them less often.
+Few large batches are cheaper than many small ones, but an fsync must not wait for more entries. And a lost reply must
+neither lose an entry nor apply it twice. An entry is *settled* when it is committed or set aside. A *barrier* is a wait
+until all current entries are settled, as in an fsync.
+
+- After the first entry, the sender waits ``GATHER_S`` for more, unless a barrier waits. While a batch is on its way,
+  the next one collects entries. While an fsync uploads its bytes, the sender waits longer, so that a save is one batch.
+- Writes to a file with very many extents wait longer. Each commit replaces the whole list of extents, however little
+  has changed, so the mount sends such Writes less often.
 - If the metaserver is unavailable, or the lease is lost, the same batch is sent again later. Entries have numbers, so
   the metaserver skips those that it has applied.
-- The same holds while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
+- Batches are also repeated while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
 - ``set_aside`` removes a refused entry with all that depend on it, and the rest is sent. If it cannot save them, the
   entry stays first, and is sent again.
 - An incarnation is closed only when the journal file says that all its entries are committed. The metaserver then
   forgets the numbers of its entries, and refuses new ones.
-- ``barrier`` waits until all current entries are settled: committed, or set aside.
+
+Example: Ann's laptop sends entries 1 to 5, and the reply is lost. It sends them again, with the new entries 6 and 7.
+The metaserver skips the first five, and commits the other two.
 """
 
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterable, Iterator, Sequence
@@ -37,23 +43,26 @@ from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationCl
 from cloudverge_protocol.operations import ChunkDone, Entry, Reap, Write
 
 GATHER_S: Final = 0.1
-GATHERS_MAX: Final = 5  # for a barrier that is coming
-LONG_S: Final = 0.3  # contents that take longer are of a file with very many extents, or on a slow line
-REST: Final = 10  # times as long as they took
+GATHERS_MAX: Final = 5  # waits of GATHER_S in a row, while an fsync is still uploading its bytes
+LONG_S: Final = 0.3  # a slower batch of Writes points to a file with very many extents, or to a slow network
+REST: Final = 10  # after such a batch, further Writes wait this many times as long as it took
 REST_MAX_S: Final = 10.0
 BATCH_ENTRIES: Final = 2000
 BATCH_BYTES: Final = 1024 * 1024
-BEFORE_PROPOSAL_MAX: Final = 100  # entries
-RECEIPTS_WITHIN_S: Final = 0.5  # after the metaserver has got its own
+BEFORE_PROPOSAL_MAX: Final = 100  # with more entries in the outbox, no proposal is made (see ``earlycommit``)
+# How long to wait for our own receipts after the metaserver has committed a proposal.
+RECEIPTS_WITHIN_S: Final = 0.5
 RETRY: Final = RetryPolicy(0.1, 2.0)
 PATIENCE_S: Final = 25.0  # a barrier fails after this time without progress
-HICCUPS_MAX: Final = 20  # tries of one entry in about half a minute, before it counts as refused
-CONTENT_MAX: Final = 1800  # the same for contents, in about an hour: one of their storage servers may be away
-FAULTS_MAX: Final = 5  # the same if the server fails on it
+# How often an entry is retried after temporary errors (for about half a minute). Then it counts as refused.
+HICCUPS_MAX: Final = 20
+# The retries of a Write (about an hour), because one of its chunkservers may be away.
+CONTENT_MAX: Final = 1800
+FAULTS_MAX: Final = 5  # the retries of an entry that causes an internal error in the metaserver
 
 
 class RawBatch(Message, frozen=True):
-    """A ``Batch`` with encoded entries. Its encoding is the same."""
+    """A ``Batch`` whose entries are encoded already. On the wire it is identical to a ``Batch``."""
 
     session: SessionId
     incarnation: Incarnation
@@ -79,7 +88,10 @@ _log = structlog.get_logger()
 
 
 class Shipper:
-    """Sends the outbox of one ledger. ``marks`` is None if no other mount can use the space."""
+    """Sends the outbox of one ledger.
+
+    ``marks`` tracks the upload marks; it is None if no other mount can use the space.
+    """
 
     def __init__(
         self, ledger: Ledger, meta: BatchTarget, set_aside: SetAside, marks: UploadMarks | None
@@ -93,7 +105,7 @@ class Shipper:
         self._set_aside = set_aside
         self._work = trio.Event()
         self._urgent = trio.Event()
-        self.progress = Signal()  # entries were settled, or refused for lack of space
+        self.progress = Signal()  # notified when entries are settled, or refused for lack of free space
         self._hiccups = 0
         self._contents_due_at = 0.0
         self._busy = trio.Lock()
@@ -101,7 +113,8 @@ class Shipper:
         # The last acknowledgement, if the journal could not store it.
         self._unrecorded: tuple[Incarnation, EntryNumber] | None = None
         self.old: set[int] = set()  # incarnations to close after their entries are sent
-        self.old_orphans: set[int] = set()  # and after these unlinked inodes of theirs are not open any more
+        # The open orphans of the incarnations in ``old``, which are not closed while these exist.
+        self.old_orphans: set[int] = set()
         self.barriers_coming = 0  # tasks that will call ``barrier`` when their bytes are uploaded
         self.trouble = ""
 
@@ -141,7 +154,7 @@ class Shipper:
             left = left - 1 if settled == self._outbox.settled else GATHERS_MAX
 
     async def _collect_contents(self) -> None:
-        """After a long batch of contents, wait until there is something else to send, or a full batch."""
+        """After a slow batch of Writes, pause. The pause ends early if other entries or a full batch are waiting."""
         while trio.current_time() < self._contents_due_at and not self._urgent.is_set():
             items = self._next()
             if len(items) < len(self._outbox) or not _is_of_contents(items):
@@ -167,9 +180,8 @@ class Shipper:
                 began_at = trio.current_time()
                 reply = await self._send(items)
                 self._rest(trio.current_time() - began_at, items)
-                with trio.CancelScope(
-                    shield=True
-                ):  # a refusal that is processed only in part would leave wrong rows
+                # Shielded, because a refusal that is processed only in part would leave wrong rows.
+                with trio.CancelScope(shield=True):
                     await self._note(items, reply)
             self._disk.accepted()
             await self._close_old()
@@ -178,9 +190,10 @@ class Shipper:
             self._busy.release()
 
     async def ship_early(self, ino: int, propose: Callable[[], Proposal | None]) -> bool | None:
-        """Send the outbox with a proposal for this file, if nothing unusual is going on: see ``earlycommit``.
+        """Send the outbox together with a proposed Write for this file: see ``earlycommit``.
 
-        Returns whether the proposal is a committed entry now, or None if none was made. ``run`` handles all failures.
+        Returns whether the proposal has become a committed entry. Returns None if no proposal was made, for example
+        because a batch is on its way or the last one has failed. After a failure, ``run`` sends the entries again.
         """
         if self._busy.locked() or self.trouble or self.barriers_coming > 1 or self._ledger.cover.is_doubtful:
             return None
@@ -211,7 +224,7 @@ class Shipper:
         return len(seqs) > len(items)
 
     def closed(self, ino: int, *, is_log: bool) -> None:
-        """The last writer has closed a file with dirty bytes."""
+        """Note that the last writer has closed a file with dirty bytes, so that the file gets an upload mark."""
         if self._marks is not None:
             self._marks.closed(ino, is_log=is_log)
             self._work.set()
@@ -220,12 +233,15 @@ class Shipper:
         return self._marks is not None and self._marks.is_due and not self._ledger.cover.is_doubtful
 
     def _announce_uploads(self) -> None:
-        """No batch may be on its way, because its entries would count as still to be sent."""
+        """Add the entries that carry due upload marks.
+
+        No batch may be on its way. Its entries would be taken for unsent ones that can still carry an upload mark.
+        """
         if self._marks is not None and self._has_marks_due():
             self._marks.announce()
 
     async def send_marks(self) -> None:
-        """``barrier``, also for the marks of all files that are closed now."""
+        """Send the upload marks of all files that are closed by now, and wait like ``barrier``."""
         if self._has_marks_due():
             async with self._busy:
                 self._announce_uploads()
@@ -236,7 +252,7 @@ class Shipper:
         self._contents_due_at = trio.current_time() + rest_s
 
     def _needs_lease(self) -> bool:
-        """Whether other mounts may depend on rows that the next entries change, and may have changed them."""
+        """Whether the next batch must wait for leases, because other mounts may have used or changed its rows."""
         return self._ledger.cover.is_doubtful and not all(
             isinstance(entry_of(item).op, Reap | ChunkDone) for item in self._next()
         )
@@ -252,12 +268,12 @@ class Shipper:
             yield
 
     def check_room(self) -> None:
-        """Raise NoRoom if a program may add no file or attribute, because the servers refuse those that wait."""
+        """Raise NoRoom if programs may add no file or attribute, because the database's full disk blocks the outbox."""
         if self._disk.is_full and len(self._outbox) and not self._ledger.cover.is_doubtful:
             raise self._disk.error()
 
     def wake(self) -> None:
-        """There is something to do: a new entry, or an incarnation to close."""
+        """Wake the sender, because there is a new entry, or an incarnation to close."""
         self._work.set()
 
     def _batch_of(
@@ -323,7 +339,8 @@ class Shipper:
         try:
             self._ledger.journal.append(ACKED, encode(AckedRecord(incarnation, number)))
             self._unrecorded = None
-        except CloudVergeError as error:  # the metaserver also knows this until the incarnation is closed
+        except CloudVergeError as error:
+            # Not fatal: until the incarnation is closed, the metaserver also knows what is committed.
             self._unrecorded = incarnation, number
             _log.warning("the journal cannot store an acknowledgement", reason=error.message)
 
@@ -343,7 +360,7 @@ class Shipper:
             self._hiccups += 1
             raise error
         if type(op) is Reap or (type(op) is ChunkDone and error.code == Code.FENCED):
-            # closing the incarnation has done this already
+            # Drop the entry: closing its incarnation has already deleted the orphan or released the chunk.
             self._ledger.committed(self._outbox.done(1))
         else:
             await self._set_aside(item, error)
@@ -351,10 +368,10 @@ class Shipper:
         self.progress.notify()
 
     def retire(self, old: Iterable[int], orphans: Iterable[int]) -> None:
-        """These incarnations have ended. ``orphans``: their unlinked inodes that are still open."""
+        """Have the incarnations in ``old`` closed later. ``orphans`` are their unlinked inodes that are still open."""
         self.old.update(old)
         self.old_orphans = set(orphans)
-        self._close_after = None  # the incarnations that end now have more entries
+        self._close_after = None  # count again, because the newly ended incarnations have further entries
 
     async def _close_old(self) -> None:
         if not self.old or self._ledger.needs_old():
@@ -362,7 +379,8 @@ class Shipper:
         if not self.old_orphans.isdisjoint(self._ledger.rows.orphans):
             return
         if self._close_after is None:
-            self._close_after = self._outbox.pushed  # includes the deletion of these orphans
+            # The entries so far include the deletion of the old orphans.
+            self._close_after = self._outbox.pushed
         if self._outbox.settled < self._close_after or not self.has_recorded_all():
             return
         rights = self._ledger.rights

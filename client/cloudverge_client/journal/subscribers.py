@@ -1,4 +1,4 @@
-"""Tells all who are interested what changes in a space: the kernel, inotify events, the tags of folders for apps."""
+"""Tells subscribers what changes in a space: the kernel's caches, inotify, and the folder tags of sync apps."""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -9,7 +9,10 @@ Names = list[tuple[int, bytes]]
 
 
 class Subscriber:
-    """Overrides what it wants to hear of. No method may wait or raise: each is called in the middle of a change."""
+    """The base class of listeners, which override the events that they need.
+
+    No method may wait or raise, because each is called in the middle of a change.
+    """
 
     def accepted(self, op: Operation) -> None:
         """This device has changed names or attributes."""
@@ -18,40 +21,50 @@ class Subscriber:
         """Bytes that this device wrote to a file have become durable, and its extents name them."""
 
     def forgetting(self, inodes: Collection[int]) -> None:
-        """These rows are about to be rebuilt, without their listings and extents. The old ones are still there."""
+        """These inodes are about to be forgotten with their listings and extents, and rebuilt.
+
+        The old rows are still readable.
+        """
 
     def committed(self, seqs: Sequence[int], seq: int) -> None:
         """A batch of this device was committed with these seqs, and the space is at ``seq``."""
 
     def note(self, touched: Touched) -> None:
-        """Others have changed these rows. The old ones are still there."""
+        """Other devices have changed these rows. The local rows still show the old state."""
 
     def announce(self, touched: Touched) -> None:
-        """A restore on this device is about to change these rows, without the kernel. It counts as another device."""
+        """A restore on this device is about to change these rows, bypassing the kernel.
+
+        Treat it like another device.
+        """
         self.note(touched)
 
     def missed(self, known: Touched) -> None:
-        """The metaserver cannot tell what others have changed. ``note`` follows with ``known``.
+        """The metaserver cannot tell what others have changed, so any row may be outdated.
 
-        It has all rows, or only the cached ones if there are very many. Then ``outdated`` names the rest.
+        A call of ``note`` with ``known`` follows. ``known`` has all local rows. If there are very many, it has only
+        those in memory, and ``outdated`` names the rest later.
         """
 
     def taken_in(self) -> None:
-        """The rows are as new as all noted changes."""
+        """The local rows now include all changes that ``note`` has announced."""
 
     def outdated(self, inodes: list[int], names: Names, done: Callable[[], None]) -> None:
-        """Copies of these rows are wrong now. Call ``done`` once, when they are gone; that may be later."""
+        """Cached copies of these rows are outdated. Call ``done`` once, when they are dropped; that may be later."""
         done()
 
     def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
-        """Others have changed these names, and ``outdated`` leaves them out because a recall usually came first."""
+        """Others have changed these names. ``outdated`` leaves them out, because a recall usually came first."""
 
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
-        """An append was meant for this offset, and has got another. Call ``done`` once, when its write may return."""
+        """The kernel expected an append at ``offset``, but it was stored at another offset.
+
+        Call ``done`` once, when the write(2) may return.
+        """
         done()
 
     def succeeded(self, folders: Mapping[int, int]) -> None:
-        """Reconciling has given these folders new inodes."""
+        """These folders have got new inodes, as in reconciling. ``folders`` maps each old inode to the new one."""
 
 
 class Subscribers:
@@ -59,7 +72,8 @@ class Subscribers:
 
     def __init__(self) -> None:
         self._all: tuple[Subscriber, ...] = ()
-        self._accepting: list[Subscriber] = []  # few want the two most frequent events
+        # These two lists have only the subscribers of the two most frequent events.
+        self._accepting: list[Subscriber] = []
         self._writing: list[Subscriber] = []
 
     def add(self, subscriber: Subscriber) -> None:
@@ -106,7 +120,7 @@ class Subscribers:
             each.taken_in()
 
     def outdated(self, inodes: list[int], names: Names, done: Callable[[], None] = lambda: None) -> None:
-        """``done`` is called when all subscribers are done."""
+        """Tell all subscribers of outdated rows, and call ``done`` when all of them have dropped their copies."""
         self._tell_all(lambda each, one_done: each.outdated(inodes, names, one_done), done)
 
     def recalled(self, names: Collection[tuple[int, bytes]]) -> None:

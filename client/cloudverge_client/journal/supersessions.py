@@ -1,8 +1,13 @@
-"""The inodes whose changes a power cut could make the next start repeat. Pure.
+"""Tracks the inodes whose changes a power cut could make the next start repeat. Pure.
 
-Spilled bytes and waiting operations have no entry number, so only a later record of the journal tells that they were
-sent. If a power cut takes that record, a start sends them again, over newer contents. So an fsync of such an inode also
-syncs the local journal (I2). Files that are synced before they are closed or renamed never need this.
+Spilled bytes and held operations have no entry number, so the metaserver cannot recognise them a second time. Only a
+later record of the journal, which *supersedes* theirs, tells that they were sent. If a power cut loses that record, the
+next start sends them again, over newer contents. So an fsync of such an inode also syncs the local journal (I2).
+
+Example: Ann saves report.odt, and the bytes are spilled, uploaded and committed. She overwrites them and calls fsync.
+If the journal lost its end now, the next start would upload the first version over the synced one.
+
+Files that are synced before they are closed or renamed never need this.
 """
 
 from collections.abc import Iterable
@@ -12,16 +17,16 @@ INODES_MAX: Final = 10_000
 
 
 class Supersessions:
-    """``count`` grows with each such record."""
+    """Tells which inodes have a superseding record that may not be on the disk yet. ``count`` numbers these records."""
 
     def __init__(self) -> None:
         self.count = 0
-        self._last: dict[int, int] = {}  # by inode
-        self._forgotten = 0  # any inode may have a record up to this count
+        self._last: dict[int, int] = {}  # inode -> the ``count`` of its last superseding record
+        self._forgotten = 0  # an inode that ``_last`` lacks may still have a record up to this count
         self._synced = 0
 
     def add(self, inodes: Iterable[int]) -> None:
-        """The journal has a new record that supersedes earlier ones of these inodes."""
+        """Note a new journal record that supersedes earlier records of these inodes."""
         self.count += 1
         for ino in inodes:
             self._last[ino] = self.count
@@ -29,9 +34,12 @@ class Supersessions:
             self._last, self._forgotten = {}, self.count
 
     def needs_sync(self, ino: int | None) -> bool:
-        """Whether such a record of this inode (None: of any) may not be on the disk."""
+        """Whether a superseding record of this inode may not be on the disk. With None, of any inode."""
         return (self.count if ino is None else self._last.get(ino, self._forgotten)) > self._synced
 
     def synced(self, count: int) -> None:
-        """A sync has ended that began at this ``count``."""
+        """Note that a sync of the journal has succeeded.
+
+        ``count`` is the value that ``self.count`` had when it began.
+        """
         self._synced = max(self._synced, count)

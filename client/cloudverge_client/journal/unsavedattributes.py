@@ -1,8 +1,8 @@
-"""The future attributes of a dirty file: the size, times and mode that are not in a journal entry yet.
+"""The *future attributes* of a dirty file: the size, times and mode that are not in a journal entry yet.
 
-Programs see the file's row with these attributes over it. A write(2) sets size, mtime and ctime here. When the bytes
+Programs see the file's row, overlaid with these attributes. A write(2) sets size, mtime and ctime here. When the bytes
 are durable, the ``Write`` entry contains these attributes, and they become part of the row. Every other operation on
-the inode sets a later ctime, which replaces the one here.
+the inode sets a later ctime in the row, so the future ctime is dropped.
 
 ``growth`` counts the new bytes of the file for the quota, until an entry counts them.
 """
@@ -14,7 +14,7 @@ from cloudverge_protocol.operations import CloneRange, PunchHole, Setattr, Trunc
 
 
 class Pending:
-    """The future attributes of one file. None: as in the row."""
+    """The future attributes of one file. An attribute that is None has the value in the file's row."""
 
     __slots__ = (
         "closed_size",
@@ -35,12 +35,15 @@ class Pending:
         self.ctime_ns: int | None = None
         self.mode: int | None = None
         self.growth = 0
-        self.closed_size = 0  # when its last writer closed it
-        # The row still has the contents that its writer opened. None: the first write will tell.
+        self.closed_size = 0  # the size of the file when its last writer closed it
+        # Whether the row still has the whole contents from before the writer opened the file. None until the first
+        # write.
         self.is_stored_whole: bool | None = None
-        self.is_log = False  # that writer had opened it with O_APPEND
-        self.keeps_contents = False  # the dirty bytes are the stored ones (``defragment``)
-        self.writers = 0  # writes that wait for room, and need this object also if the file becomes clean
+        self.is_log = False  # the last writer had opened the file with O_APPEND
+        # The dirty bytes equal the stored ones, because ``defragment`` only rewrites them.
+        self.keeps_contents = False
+        # Writes that wait for buffer space. They need this object even if the file becomes clean meanwhile.
+        self.writers = 0
 
     def touch(self, now_ns: int) -> None:
         """Set the times after a change of the contents."""
@@ -48,7 +51,7 @@ class Pending:
         self.keeps_contents = False
 
     def overtaken(self, op: object) -> None:
-        """A newer operation on the inode replaces these attributes."""
+        """Drop the future attributes that the newer operation ``op`` on this inode replaces."""
         self.ctime_ns = None
         if type(op) is Setattr:
             if op.mtime_ns is not None:
@@ -69,7 +72,7 @@ class Pending:
         return Write(row.ino, extents, size, mtime_ns, ctime_ns, self.mode)
 
     def entered(self) -> None:
-        """Times and mode are in the row now, through a Write or Truncate."""
+        """Drop the future times and mode, because a Write or Truncate has put them into the row."""
         self.mtime_ns = self.ctime_ns = self.mode = None
         self.is_stored_whole = False
 

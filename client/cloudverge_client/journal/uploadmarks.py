@@ -1,7 +1,14 @@
 """Tells the servers which closed files they have only in part, so that no other device reads them (invariant I28).
 
-Marks are not in the journal. Each batch states them for the files of its entries (``Batch.uploads``), so most files
-need no further entry. A file that has none after its close gets one that changes nothing.
+A large file is committed piece by piece, long after its program has closed it. An upload mark on its inode says that
+more is to come.
+
+Example: Ann copies video.mp4 into the mount, and cp ends when a tenth is uploaded. Without an upload mark, Bob would
+read a video that is cut short. With it, his open waits for the rest.
+
+Upload marks are not in the journal. Each batch sets or clears them for the files of its entries (``Batch.uploads``), so
+most files need no further entry. If a file has no unsent entry after its close, it gets an entry that changes nothing.
+A file that is still open for writing gets no upload mark: other devices may read it while it grows.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -14,34 +21,40 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import Setattr, Write
 
-LOG_END_BYTES: Final = 1 << 20  # a busy log always lacks some lines; more is a download that was resumed
+# A file that is appended to stays readable for others if the servers lack at most this much of its end. A busy log
+# always lacks some lines. If more is missing, the file is probably a resumed download.
+LOG_END_BYTES: Final = 1 << 20
 
-Mark = tuple[int, int, bool]  # see ``Batch.uploads``
+# An upload mark: inode, final size (0 clears it), and whether the file is usable meanwhile.
+Mark = tuple[int, int, bool]
 
 
 class UploadMarks:
-    """``open_for_writing`` gives the files that other devices may read while they grow."""
+    """The upload marks of this session.
+
+    ``open_for_writing`` gives the files that other devices may read while they grow.
+    """
 
     def __init__(self, ledger: Ledger, open_for_writing: Callable[[], set[int]]) -> None:
         self._ledger, self._open_for_writing = ledger, open_for_writing
-        self._marked: set[int] = set()  # on the servers, perhaps
+        self._marked: set[int] = set()  # files that may have an upload mark on the servers
         self._due: set[int] = set()
 
     def begin(self, marked: Iterable[int]) -> None:
-        """The session was opened, and has these marks."""
+        """Begin after the session was opened. ``marked`` has the files that have its upload marks on the servers."""
         self._marked = set(marked)
         self._due = self._ledger.pendings.keys() - self._marked
         for ino in self._ledger.pendings.keys() - self._open_for_writing():
             self._ledger.pendings[ino].closed_size = self._ledger.pendings[ino].size
 
     def closed(self, ino: int, *, is_log: bool) -> None:
-        """The last writer has closed a file with dirty bytes."""
+        """Note that the last writer has closed a file with dirty bytes, so that an upload mark is due."""
         pending = self._ledger.pendings[ino]
         pending.closed_size, pending.is_log = pending.size, is_log
         self._due.add(ino)
 
     def _growing(self) -> set[int]:
-        """The open files, without those that still lack bytes of an earlier close."""
+        """The files that are open for writing, unless they still have dirty bytes from before an earlier close."""
         pendings, dirty = self._ledger.pendings, self._ledger.writes.content.dirty_ranges
         closed = {
             ino: pendings[ino].closed_size if ino in pendings else 0 for ino in self._open_for_writing()
@@ -54,18 +67,21 @@ class UploadMarks:
         return bool(self._due)
 
     def announce(self) -> None:
-        """Give each file that was closed an entry, unless it has one to be sent. The mount must hold their leases."""
+        """Add an entry for each newly closed file that has no unsent entry.
+
+        The mount must hold the leases of these files.
+        """
         ledger = self._ledger
         due, self._due = self._due & ledger.pendings.keys(), set()
         if due:
             due -= {item.ino for item in ledger.outbox.last(ITEMS_MAX)} | self._growing()
-        with suppress(CloudVergeError):  # the journal's disk is full; the next Write brings the mark
+        with suppress(CloudVergeError):  # the journal's disk is full; the next Write carries the upload mark
             for ino in due:
                 if not ledger.holding.blocks_write(ino):
                     self.restate(ino)
 
     def restate(self, ino: int) -> None:
-        """Add an entry that changes nothing, so that a batch states the mark of this file."""
+        """Add an entry that changes nothing, so that a batch sets or clears the upload mark of this file."""
         row = self._ledger.entries.row(ino)
         if row is not None and row.nlink:
             self._ledger.entries.enter(Setattr(row.ino, row.ctime_ns))
@@ -73,18 +89,18 @@ class UploadMarks:
             self.forget(ino)
 
     def forget(self, ino: int) -> None:
-        """This file has no mark of this session."""
+        """Note that this file has no upload mark of this session."""
         self._marked.discard(ino)
 
     def abandoned(self) -> set[int]:
-        """Marked files for which no more bytes will come, because those were lost or set aside."""
+        """Files with an upload mark for which no more bytes will come, because the bytes were lost or set aside."""
         ledger = self._ledger
         if len(ledger.outbox):
             return set()
         return {ino for ino in self._marked - ledger.pendings.keys() if not ledger.holding.meets(ino)}
 
     def of_batch(self, items: Sequence[Item]) -> tuple[Mark, ...]:
-        """``Batch.uploads`` for the first entries of the outbox."""
+        """The upload marks (``Batch.uploads``) to send with ``items``, the first entries of the outbox."""
         ledger, inos = self._ledger, {item.ino for item in items}
         unsent = [item for item in ledger.outbox.after(len(items)) if item.ino in inos and has_bytes(item)]
         later = {item.ino for item in unsent}
@@ -98,7 +114,12 @@ class UploadMarks:
         return tuple((ino, sizes.get(ino, 0), self._is_usable(ino, unsent)) for ino in inos & self._marked)
 
     def _is_usable(self, ino: int, unsent: Sequence[Item]) -> bool:
-        """See ``Upload``. The row includes the ``unsent`` writes, which the servers still lack after this batch."""
+        """Whether other devices may read what the servers have of this file, although it has an upload mark (see
+        ``Upload``).
+
+        They may if the servers have the whole earlier version, or a log that lacks only its last lines. The local row
+        includes the ``unsent`` Writes, which the servers still lack after this batch.
+        """
         pending = self._ledger.pendings.get(ino)
         if pending is None:
             return False
@@ -114,7 +135,10 @@ class UploadMarks:
         return pending.size - stored <= LOG_END_BYTES
 
     def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:
-        """The reply to a batch. The servers skip entries that they have already, and the marks with them."""
+        """Process the reply to a batch with the upload marks ``stated``.
+
+        The servers skip entries that they have already, and ignore their upload marks. These must be sent again.
+        """
         applied = {item.ino for item, seq in zip(items, seqs, strict=False) if seq}
         self._marked -= applied & {ino for ino, size, _ in stated if not size}
         self._due |= {ino for ino, _, _ in stated} - applied

@@ -1,7 +1,14 @@
-"""Follows the items of the committed names through the uncommitted operations. Pure.
+"""Works out which item each name has after the uncommitted operations. Pure.
 
-A merge reaches the result of these operations with other ones, from which the metaserver decides where shares and links
-go (I39). This module has the rules of its ``commit/items``, as far as a mount can know. In doubt, an item ends.
+Shares and links belong to items (I39), and the metaserver decides from the operations which file gets which item. A
+merge replaces the operations by others with the same result. These must move the items as the original ones would have
+done. Otherwise a share could end, or reach a file that was never shared.
+
+Example: offline, Ann's editor renames report.odt to report.odt~ and writes a new report.odt. That is a save, so the new
+file has the item of the old one. If she deletes report.odt, and creates another one an hour later, that is a new item.
+
+This module repeats the rules of the metaserver's ``commit/items``, as far as a mount has the facts. In doubt, an item
+ends. A ``Place`` is a folder and a name. The *origin* of an item is the place that it has on the servers.
 """
 
 from typing import NamedTuple
@@ -13,7 +20,10 @@ from cloudverge_protocol.operations import RENAME_EXCHANGE, RESTORE_NAME, Create
 
 
 class Left(NamedTuple):
-    """The last departure from a name. ``origin``: of the item that has left. ``to``: None if that is gone."""
+    """The last operation by which a file has left a name.
+
+    ``origin`` is the origin of the item that has left. ``to`` is the item's new place, or None if the item has ended.
+    """
 
     op: Unlink | Rename
     origin: Place | None
@@ -21,9 +31,11 @@ class Left(NamedTuple):
 
 
 class Lineage:
-    """``origins``: for the names after the operations, the committed name whose item each has. Others have a new one.
+    """The items of all names that the uncommitted operations touch.
 
-    ``restored``: the origins over whose file a restore has put a copy. Only the metaserver knows if these items end.
+    ``origins`` maps a name after the operations to the origin of its item. A name that is missing there has a new item.
+    ``restored`` has the origins whose file a restore has replaced by a copy. Only the metaserver knows if these items
+    end.
     """
 
     def __init__(self, survey: Survey) -> None:
@@ -32,7 +44,8 @@ class Lineage:
         self.origins: dict[Place, Place] = {place: place for place, ino in mine.before.items() if ino}
         self.restored: set[Place] = set()
         self._left: dict[Place, Left] = {}
-        self._backups: dict[Place, Rename] = {}  # the rename that has given each of these names
+        # Name -> the rename that has moved a file there, perhaps as the backup of a save.
+        self._backups: dict[Place, Rename] = {}
         for op in mine.name_changes:
             if isinstance(op, Rename):
                 self._rename(op)
@@ -76,9 +89,10 @@ class Lineage:
                 self._backups[new] = op
 
     def _arrive(self, op: Create | Link | Rename, place: Place, own: Place | None) -> bool:
-        """A file gets a free name. Returns whether it keeps its own item."""
+        """Assign an item to a file that gets an unused name. Returns whether the file keeps its own item."""
         left = self._left.get(place)
-        if left is not None and left.op.ino == op.ino and left.to is None:  # a move is taken back
+        # The first case is a file that returns to the name that it has left.
+        if left is not None and left.op.ino == op.ino and left.to is None:
             is_same = isinstance(left.op, Rename) and op.ino not in self._mine.written
             self._put(place, left.origin if is_same else None)
         elif left is not None and self._is_save(left, op, own):
@@ -98,7 +112,13 @@ class Lineage:
         return self._is_file(came.ino) and self._is_new(came, came.ino, own)
 
     def _ends_save(self, op: Unlink | Rename) -> bool:
-        """Earlier releases set only ``trashed``, which mounts also do when a program deletes a just saved file."""
+        """Whether a user has removed the name on purpose, so that the next file with this name does not continue a
+        save.
+
+        Operations from earlier releases lack ``by_user``, and have only ``trashed``. That flag alone is no proof:
+        mounts also set it when a program deletes a file that was just saved. So the file must also be old and
+        unchanged.
+        """
         if op.by_user or not (isinstance(op, Unlink) and op.trashed):
             return op.by_user
         if op.ino in self._mine.created or op.ino in self._mine.written or op.ino in self._mine.mtimes:
@@ -107,7 +127,7 @@ class Lineage:
         return row is None or op.now_ns - max(row.mtime_ns, row.btime_ns) >= YOUNG_NS
 
     def _is_new(self, op: Create | Link | Rename, ino: int, origin: Place | None) -> bool:
-        """Whether this can be the temporary file of a save. One that has taken over an item is as old as that."""
+        """Whether ``ino`` can be the temporary file of a save. A file that has taken over an older item cannot."""
         if isinstance(op, Create):
             return not op.like
         if op.by_user or (origin is not None and self._mine.before[origin] != ino):

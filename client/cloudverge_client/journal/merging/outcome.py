@@ -1,6 +1,7 @@
-"""What the uncommitted operations of this mount amount to. Pure.
+"""Sums up the uncommitted operations of this mount: the names before and after them, and the changed files. Pure.
 
-Each operation names the inodes that it expects. So the first one on a name tells what the name was before all of them.
+Each operation names the inodes that it expects to find. So the first operation on a name tells which inode had that
+name before all of them.
 """
 
 from collections import defaultdict
@@ -25,14 +26,17 @@ from cloudverge_protocol.operations import (
 from cloudverge_protocol.touched import inodes_met
 
 YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash, and can continue a save
-SAVE_GAP_NS: Final = 2 * 10**9  # between the steps of a save
+SAVE_GAP_NS: Final = 2 * 10**9  # the longest pause between two steps of one save
 
 NameChange = Create | Link | Rename | Unlink | Rmdir | Reap
 AttributeChange = Setattr | Setxattr | Removexattr
 
 
 def effects(op: Operation) -> tuple[tuple[Place, int, int], ...]:
-    """The names that ``op`` changes, each with its inode before and afterwards; 0: none."""
+    """The names that ``op`` changes, each with its inode before and afterwards.
+
+    Inode 0 means that the name is unused.
+    """
     if isinstance(op, Create | Link):
         return (((op.parent, op.name), 0, op.ino),) if op.name else ()
     if isinstance(op, Unlink | Rmdir):
@@ -44,18 +48,22 @@ def effects(op: Operation) -> tuple[tuple[Place, int, int], ...]:
 
 
 class Outcome:
-    """``before`` and ``after``: the inodes of all names that the operations meet. ``dirty``: files with new bytes."""
+    """The net effect of ``ops``, and of the unsent bytes of the files in ``dirty``.
+
+    ``before`` and ``after`` map each name that the operations touch to its inode, or to 0 if the name is unused.
+    """
 
     def __init__(self, ops: Iterable[Operation], dirty: Iterable[int]) -> None:
         self.before: dict[Place, int] = {}
         self.after: dict[Place, int] = {}
         self.created: dict[int, Create] = {}
         self.written = set(dirty)
-        self.inodes = set(self.written)  # all that the operations meet
+        self.inodes = set(self.written)  # all inodes that the operations touch
         self.name_changes: list[NameChange] = []
         self.attribute_changes = defaultdict[int, list[AttributeChange]](list)
         self.clones: list[CloneRange] = []
-        self.mtimes: dict[int, int] = {}  # that were set; of a folder, after the last change of a name in it
+        # Inode -> the mtime that a Setattr gave it; dropped for a folder if a name in it changes later.
+        self.mtimes: dict[int, int] = {}
         for op in ops:
             self._add(op)
         self.lost = defaultdict[int, list[Place]](list)  # the names that each inode does not have any more

@@ -1,7 +1,9 @@
 """The space as the programs of this device see it: with their uncommitted work, and without the changes of others.
 
-``OwnView`` reads it from the local rows. After a start, ``Insisting`` builds these rows again, so that a mount that was
-stopped reconciles like one that kept running. Nothing of this is written to the journal.
+``OwnView`` reads this view from the local rows. After a start, ``Insisting`` builds these rows again, so that a mount
+that was stopped reconciles like one that kept running. Nothing of this is written to the journal.
+
+A *stand-in* is a row that takes the place of one that this mount has lost. Its birth time is ``_UNBORN_NS``.
 """
 
 import stat
@@ -32,17 +34,17 @@ def stand_in(ino: int, kind: int) -> Inode:
 
 
 def as_stand_in(row: Inode) -> Inode:
-    """The servers' row of a file that others have written, if the local database lacks this mount's."""
+    """Turn the servers' row of a file that others have written into a stand-in for the row that this mount has lost."""
     return replace(row, btime_ns=_UNBORN_NS)
 
 
 def is_stand_in(row: Inode) -> bool:
-    """Whether this row replaces an unknown one. Its holes may have had bytes."""
+    """Whether this row is a stand-in. The real file may have had bytes where a stand-in has holes."""
     return row.btime_ns == _UNBORN_NS
 
 
 class OwnView:
-    """Valid until the rows change."""
+    """Answers questions about the names and inodes that this device's programs see. Valid until the rows change."""
 
     def __init__(self, rows: Rows, pendings: Mapping[int, Pending], mine: Outcome, others: Others) -> None:
         self._rows, self._pendings, self._mine, self._others = rows, pendings, mine, others
@@ -52,7 +54,10 @@ class OwnView:
             self._placed[ino].append(place)
 
     def learn(self, inos: Iterable[int]) -> None:
-        """Find the names of many inodes, and of the folders above them. Each search reads all stored names."""
+        """Find the names of these inodes, and of the folders above them.
+
+        Pass many at once: a search reads all names.
+        """
         while level := set(inos) - self._untouched.keys():
             found = set(self._rows.replica.all_names_of(level))
             for changes in (self._rows.being_written, self._rows.changes):
@@ -69,7 +74,8 @@ class OwnView:
         if ino not in self._untouched:
             self.learn((ino,))
         found = [*self._placed.get(ino, ()), *self._untouched[ino]]
-        last = self._others.removed.get(ino)  # if the local database lacks the name
+        # A name that others have deleted; used if no local name is known.
+        last = self._others.removed.get(ino)
         if found or last is None or last in self._mine.after or ino in self._mine.lost:
             return found
         return [last]
@@ -87,7 +93,7 @@ class OwnView:
         return bool(self.names(ino)) or (row is not None and row.nlink > 0)
 
     def at(self, place: Place) -> int | None:
-        """The inode with this name; 0: there is none; None: unknown."""
+        """The inode with this name. Returns 0 if the name is unused, and None if that is unknown."""
         if place in self._mine.after:
             return self._mine.after[place]
         entry = self._rows.name(*place)
@@ -96,14 +102,17 @@ class OwnView:
         return None if self._is_theirs(entry) else entry.ino
 
     def _is_theirs(self, entry: Dentry) -> bool:
-        """Whether this is a new file of others, which came with a listing that was loaded since."""
+        """Whether another device has made or changed this file, and its name came in with a later listing."""
         if entry.ino in self._mine.inodes or stat.S_ISDIR(entry.kind):
             return False
         row = self.row(entry.ino)
         return entry.ino in self._others.born or (row is not None and self._others.is_newer(row))
 
     def row(self, ino: int) -> Inode | None:
-        """The inode with its future attributes, if it is known and exists."""
+        """The inode as programs see it, with the size and times of its dirty bytes.
+
+        None if it is unknown or deleted.
+        """
         node, pending = self._rows.node(ino), self._pendings.get(ino)
         row = None if node is None else node.row
         return row if row is None or pending is None else pending.over(row, row.hole_bytes)
@@ -121,7 +130,7 @@ class OwnView:
 
 
 class Insisting(Reconciler):
-    """Changes no operation: it makes the rows what each operation expects."""
+    """A reconciler that changes no operation. Instead, it changes the rows to what each operation expects to find."""
 
     def __init__(self, others: Others, mine: Outcome, rows: Rows) -> None:
         super().__init__(others, (), b"", {}, {})
@@ -130,11 +139,11 @@ class Insisting(Reconciler):
         self._folders.update(op.ino for op in mine.name_changes if isinstance(op, Rmdir))
 
     def may_drop(self, op: Operation) -> bool:
-        """See ``Reconciler``."""
+        """Never drop an operation. See ``Reconciler``."""
         return False
 
     def fit(self, op: Operation, ws: WorkingSet) -> Operation | None:
-        """See ``Reconciler``."""
+        """Add or remove the rows and names that would make the rules refuse ``op``, and return ``op`` unchanged."""
         rows, changes = self._rows, effects(op)
         for ino in (op.ino,) if isinstance(op, Link) else contents_met(op):
             self._existing(ino, ws)

@@ -1,7 +1,11 @@
-"""Finds the branches that ``git gc`` on this device has packed, and that changes of others would hide. Pure.
+"""Finds the branches that ``git gc`` on this device has packed, and that changes of other devices would hide. Pure.
 
-Git ignores a line of ``packed-refs`` if the branch also has a file, and it reads only one ``packed-refs``. The commits
-of such a branch would be deleted some weeks later. So it gets its file again, which is then placed like any other.
+``git gc`` moves each branch from its own file, such as refs/heads/topic, to a line of ``packed-refs``. Git ignores that
+line if the branch also has a file, and it reads only one ``packed-refs``.
+
+Example: offline, Ann commits to topic and runs ``git gc``. Bob's desktop also replaces ``packed-refs``, so hers becomes
+a conflict copy, which git does not read. Git would delete her commits some weeks later. So her branch gets its own file
+again, which ``placing`` then treats like any other file.
 """
 
 from collections.abc import Iterator
@@ -17,7 +21,10 @@ DEPTH_MAX: Final = 32
 
 
 class PackedRef(NamedTuple):
-    """The file ``packed`` of this device may list the branch ``name``, whose file belongs at ``place``."""
+    """A branch ``name`` that this device's ``packed-refs``, the inode ``packed``, may list.
+
+    Its file belongs at ``place``.
+    """
 
     packed: int
     name: bytes
@@ -25,7 +32,7 @@ class PackedRef(NamedTuple):
 
 
 def hidden_refs(survey: Survey) -> Iterator[PackedRef]:
-    """All such branches."""
+    """The branches that this device may have packed, and that a merge would hide from git."""
     mine, view = survey.mine, survey.view
     packed = {folder: ino for (folder, name), ino in mine.after.items() if name == PACKED and ino}
     if not packed:
@@ -55,6 +62,6 @@ def hidden_refs(survey: Survey) -> Iterator[PackedRef]:
 
 
 def loose_refs(text: bytes) -> dict[bytes, bytes]:
-    """The contents that the file of each branch in a ``packed-refs`` would have."""
+    """For each branch in the text of a ``packed-refs``, the contents that its own file would have."""
     lines = (line.partition(b" ") for line in text.splitlines())
     return {name: commit + b"\n" for commit, _, name in lines if name.startswith(b"refs/")}

@@ -1,8 +1,21 @@
 """Makes the operations that take files from their committed names to those that this device has given them. Pure.
 
-The other device's version keeps a name that both want. Equal files become one, and so do new folders. What others have
-changed is not deleted, and a deleted folder exists again if work of this device is in it. A file that is in the way, or
-whose place is not decided yet, is *parked* under a temporary name.
+While this device was offline, other devices may have used the same names. ``plan`` drops the operations on such
+*contested* names, and this module reaches their result anew, without destroying work of either side:
+
+- If both sides want a name, the other device's file keeps it, and this device's file gets a conflict name.
+- Files with equal contents become one (they are *united*), and so do new folders with the same name.
+- What others have changed is not deleted.
+- A folder that others have deleted is made again (*revived*) if work of this device is in it.
+- A database and its logs get their names together (I13).
+
+Example: offline, Ann creates drafts/report.odt and deletes notes.txt. Meanwhile Bob creates drafts/report.odt, too, and
+edits notes.txt. Afterwards there is one folder drafts, with Bob's report.odt and "report (ann-laptop, 2026-12-01).odt",
+and notes.txt is still there.
+
+A file that is in the way, or whose place is not decided yet, is *parked* under a temporary name. A ``Place`` is a
+folder and a name. "Own" means as this device's programs have seen it. Each new operation is tried on a ``Draft`` of the
+committed rows.
 """
 
 import itertools
@@ -37,7 +50,7 @@ PARKED: Final = b".cloudverge-merge-%d"
 
 
 class Facts(Protocol):
-    """What the rows do not tell. ``label``: device and date."""
+    """What a merge needs to know beyond the rows. ``label`` is the device and date for conflict names."""
 
     label: bytes
     now_ns: int
@@ -50,7 +63,10 @@ class Facts(Protocol):
 
 
 class Placing:
-    """Decides the ``contested`` names. ``parked``: the new files of this device that belong to these names."""
+    """Decides the ``contested`` names.
+
+    ``parked`` gives the temporary names of this device's files that belong there.
+    """
 
     def __init__(
         self,
@@ -64,21 +80,23 @@ class Placing:
         self._survey, self._mine, self._view = survey, survey.mine, survey.view
         self._lineage, self._draft, self._facts = lineage, draft, facts
         self._wanted = defaultdict[int, list[Place]](list)  # names that an inode has yet to get
-        # The names that each inode has to leave, each with the name that it had before it was parked.
+        # inode -> the names that it has to leave. Each maps to itself, or for a parked file to its name before parking.
         self._leaving = defaultdict[int, dict[Place, Place]](dict)
-        self._databases: dict[
-            Place, bytes | None
-        ] = {}  # the names of those with a conflict; None: not needed
-        self._folders: dict[int, int] = {ROOT_INODE: ROOT_INODE}  # own folder -> the one to use
-        self._parents: set[int] = set()  # own folders for certain, even if no row tells that any more
+        # Database -> the name for this device's version of it, or None if that version is not needed.
+        self._databases: dict[Place, bytes | None] = {}
+        # Own folder -> the folder that takes its files in the result.
+        self._folders: dict[int, int] = {ROOT_INODE: ROOT_INODE}
+        # Inodes that are known to be own folders, even if their rows are gone.
+        self._parents: set[int] = set()
         self._places: dict[int, Place] = {}  # where inodes were put
         self.ops: list[Operation] = []
-        self.united: dict[int, int] = {}  # own inode -> that of others which stands for it
+        # Own inode -> the equal file or folder of another device that replaces it.
+        self.united: dict[int, int] = {}
         self.revived: dict[int, int] = {}
         self.renamed: list[tuple[int, Place, Place]] = []  # inode, wanted name, conflict name
         self.kept: list[Place] = []  # deleted here, but changed by others
-        self.unmoved: list[Place] = []  # names that nothing could be moved to
-        self.split: set[int] = set()  # files of databases that do not have their names any more
+        self.unmoved: list[Place] = []  # the targets of this device's moves that could not be done
+        self.split: set[int] = set()  # files of databases that get a conflict name or are dropped
         for ino, place in parked.items():
             self._leaving[ino][place] = place
         for place, ino in survey.rescued.items():
@@ -94,7 +112,7 @@ class Placing:
                     self.kept.append(place)
 
     def run(self) -> Iterator[None]:
-        """Fill ``ops``, in small steps."""
+        """Fill ``ops``. Yields after each small step, so that the caller can let other tasks run."""
         self._spare()
         for ino in list(self._wanted):
             if ino in self._wanted:
@@ -138,14 +156,17 @@ class Placing:
     # --- folders -----------------------------------------------------------------------------------------
 
     def _folder(self, ino: int) -> int:
-        """The folder to use for an own one. Those above it get their places first, so that none gets into itself."""
+        """The folder in the result that takes the files of the own folder ``ino``.
+
+        The folders above it are placed first, so that no folder is moved into itself.
+        """
         way: dict[int, list[Place]] = {}
         above = ino
         while above not in self._folders and above not in way:
             way[above] = names = self._view.names(above)[:1]
             above = names[0][0] if names else ROOT_INODE
         self._parents.update(way)
-        is_needed = True  # a deleted folder is, if something is to be put there
+        is_needed = True  # a deleted folder is revived only if something is to be put into it
         for each, names in way.items():
             is_done = each in self.revived or each in self.united
             if is_needed and not is_done and not self._draft.is_folder(each):
@@ -188,7 +209,7 @@ class Placing:
                 self._put(ino, own, chosen)
 
     def _cannot_move(self, ino: int, own: Place, place: Place) -> bool:
-        """Whether the file is lost, or the move of another device wins."""
+        """Whether this device's move is dropped: others have deleted the file, or their own move of it wins."""
         if self._survey.is_gone(ino):
             row = self._view.row(ino)
             return not self._was_folder(ino) and (row is None or row.is_file)
@@ -206,7 +227,7 @@ class Placing:
         return 0 if place in self._leaving.get(there, ()) else there
 
     def _choose(self, ino: int, own: Place, place: Place) -> Place | None:
-        """The name for this device's version; None: it needs none."""
+        """The name for this device's version of a file, or None if that version is not needed."""
         there, database = self._staying(place), database_of(own)
         if not self._is_folder(ino) and (name := self._database_name(database, place[0])) != database[1]:
             self.split.add(ino)
@@ -229,7 +250,10 @@ class Placing:
         return ino in self._survey.others.folders or ino in self._parents
 
     def _is_damaged(self, ino: int) -> bool:
-        """Whether this is a new copy that lacks bytes. It must not pass for the file."""
+        """Whether this is a new copy that lacks bytes.
+
+        It gets a conflict name, so that nobody takes it for the whole file.
+        """
         return ino in self._survey.damaged
 
     def _is_same(self, ino: int, there: int) -> bool:
@@ -244,13 +268,16 @@ class Placing:
             return False
         committed = self._survey.theirs.inode(ino)
         if committed is not None and committed.nlink > len(self._mine.lost.get(ino, ())):
-            return False  # a new hard link to a file that stays is more than its contents
+            return False  # the file has another hard link that stays, and uniting would break that link
         if len({(stat.S_IFMT(row.mode), row.size, row.target, row.rdev) for row in (own, other)}) > 1:
             return False
         return not (own.is_file and own.size) or self._facts.has_same_bytes(ino, there)
 
     def _database_name(self, database: Place, folder: int) -> bytes | None:
-        """The name for a database and its logs, which are decided together."""
+        """The name for this device's version of a database, which its logs follow.
+
+        None if that version is not needed.
+        """
         if database not in self._databases:
             is_contested = database in self._survey.databases or folder != database[0]
             self._databases[database] = self._decide(database, folder) if is_contested else database[1]
@@ -289,7 +316,10 @@ class Placing:
         return self.renamed[-1][2]
 
     def _free(self, place: Place) -> Place:
-        """A conflict name that no file has or gets, and that no log of a database belongs to."""
+        """A conflict name that no file has or will get.
+
+        The names of a database's logs beside it must be unused, too.
+        """
         folder, path = place[0], self.path(place[0])
         for number in itertools.count(1):
             found = folder, copy_name(path, place[1], self._facts.label, number)
@@ -307,7 +337,11 @@ class Placing:
         self.ops.append(op)
 
     def _put(self, ino: int, own: Place, place: Place) -> None:
-        """Only a save may look like one. Another file would get the shares and links of its predecessor (I39)."""
+        """Add the operations that give ``ino`` the name ``place``. On this device, it has the name ``own``.
+
+        The operations may look like a save only if the original ones were a save. Otherwise the metaserver would give
+        an unrelated file the shares and links of the file that had this name before (I39).
+        """
         origin, there = self._lineage.origins.get(own), self._draft.at(place)
         carrier = self._carrier(ino, origin)
         source = carrier or next(iter(self._leaving[ino]), None)
@@ -323,18 +357,22 @@ class Placing:
             self._move(ino, source, place, by_user=by_user)
         elif source is None and self._survey.is_gone(ino):
             self._revive(ino, place)
-        else:  # a rename would take along the item of a name that was deleted, or whose file has replaced another
+        else:
+            # Link the file, because a rename would bring along the item of its old name, which must not follow.
             self._link(ino, place, by_user=by_user)
 
     def _carrier(self, ino: int, origin: Place | None) -> Place | None:
-        """The present name of ``ino`` that has the item of ``origin``. A program may have parked it."""
+        """The name of ``ino`` in the draft that has the item of ``origin``, if any. It can be a temporary name."""
         if origin is None or self._mine.before[origin] != ino:
             return None
         names = self._leaving[ino].items()
         return next((at for at, was in names if was == origin or self._mine.before.get(was) == 0), None)
 
     def _replace(self, ino: int, source: Place, place: Place) -> bool:
-        """Rename over a file whose item stays with its name. Returns False if that is not possible."""
+        """Rename ``ino`` over the file at ``place``, so that it takes over that file's item.
+
+        Returns False if impossible.
+        """
         there = self._draft.at(place)
         marked = place[0], RESTORE_NAME % there
         is_marked = place in self._lineage.restored and source != marked
@@ -343,10 +381,12 @@ class Placing:
         if is_marked and self._draft.at(marked):
             return False
         was = self._leaving[there].pop(place)
-        if there in self._wanted:  # the backup of a save
+        if there in self._wanted:  # the replaced file stays under another name, as the backup of a save
             self._link(there, parked := (place[0], PARKED % self._facts.new_id()))
             self._leaving[there][parked] = was
-        if is_marked:  # not by a rename, because the item of a file that counts as restored follows it
+        # For a restore, give the copy the temporary name that restores use. Do so by a link, because a rename would
+        # bring along the copy's own item.
+        if is_marked:
             self._link(ino, marked)
         else:
             del self._leaving[ino][source]
@@ -354,7 +394,10 @@ class Placing:
         return True
 
     def _vacate(self, place: Place, moved: int) -> None:
-        """Free a name, unless the rename of ``moved`` can do that: only a regular file inherits from another one."""
+        """Remove the file at ``place``, unless the coming rename of ``moved`` can safely replace it.
+
+        That is unsafe for two regular files: the moved file would inherit the item of the replaced one.
+        """
         there = self._draft.at(place)
         was = self._leaving[there].pop(place)
         if not moved or there in self._wanted or any(map(self._draft.is_folder, (there, moved))):
@@ -362,7 +405,8 @@ class Placing:
             self._move(there, place, parked)
             self._leaving[there][parked] = was
         elif self._survey.is_file(there) and self._survey.is_file(moved):
-            # With the time of the arrival, the metaserver would take the two for an undo, which keeps links.
+            # Date the deletion more than the gap of a save before the rename. With equal times, the metaserver would
+            # take the two operations for an undo, which keeps the links of the old file.
             is_open, at_ns = self._facts.is_open(there), self._facts.now_ns - SAVE_GAP_NS - 1
             self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
 
@@ -381,7 +425,7 @@ class Placing:
         self._places[ino] = place
 
     def _revive(self, ino: int, place: Place) -> None:
-        """Make a deleted inode without contents again: a folder, a symlink or a special file."""
+        """Recreate a folder, symlink or special file that others have deleted, as a new inode."""
         facts, row, folder = self._facts, self._view.row(ino), InodeId(place[0])
         is_known = row is not None and not is_stand_in(row)
         if row is None or not is_known:

@@ -1,8 +1,16 @@
 """Decides which uncommitted operations are sent as they are, and what is sent in place of the others. Pure.
 
+Operations that were accepted offline may not fit what other devices have committed meanwhile. Repairing them one by one
+would make conflicts of temporary files that are long gone. So only their result counts (I13).
+
 A name or inode is *contested* if an operation on it does not fit the committed rows, or would harm the work of others,
-or if it shares an operation with a contested one. Its operations on names are dropped, and ``Placing`` reaches their
-result in another way. So a temporary file leaves no trace, whatever others have done with its name.
+or if it shares an operation with a contested name or inode. Its renames, links and deletions are dropped, and
+``Placing`` reaches their result in another way. A contested new file is still created, but *parked* under a temporary
+name. An inode is *void* if nothing about it is sent.
+
+Example: offline, Ann's editor writes report.tmp and renames it to report.odt, which Bob has changed meanwhile. The
+rename would destroy his work, so both names and both files are contested. Her file is created under a parked name, and
+then renamed to a conflict name. The servers never see the name report.tmp.
 """
 
 from collections import defaultdict
@@ -32,22 +40,23 @@ def _keys(op: NameChange) -> list[Key]:
 
 
 class Plan:
-    """``fit`` gives the new form of each operation, and ``added`` follows them. No file may need a fork any more.
+    """The result of a merge: ``fit`` gives the new form of each operation, and the operations in ``added`` follow them.
 
-    ``decide`` sets the attributes below.
+    The caller must have made all forks (see ``survey``) before. ``decide`` sets the attributes below.
     """
 
     placing: Placing
     added: list[Operation]
     void: set[int]  # inodes of which nothing is sent
-    moved_folders: tuple[int, ...]  # by the old operations, to another folder
+    moved_folders: tuple[int, ...]  # the folders that the original operations move into another folder
     _draft: Draft
 
     def __init__(self, survey: Survey, facts: Facts) -> None:
         self._survey, self._mine, self._facts = survey, survey.mine, facts
         self._contested: set[Key] = set()
         self._parked: dict[int, Create] = {}
-        self._steps: set[Rename] = set()  # see ``_parks``
+        # Renames to a temporary name that are sent unchanged; see ``_parks``.
+        self._steps: set[Rename] = set()
         self._ops_at = defaultdict[Key, list[NameChange]](list)
         self._deleted = {op.ino for op in self._mine.name_changes if isinstance(op, Rmdir)}
         for op in self._mine.name_changes:
@@ -58,7 +67,7 @@ class Plan:
         self._overridden: set[int] = set()  # inodes whose attributes both sides have changed
 
     def decide(self) -> Iterator[None]:
-        """Work in small steps. Raises Refused if the rules do not allow the result."""
+        """Make the plan, yielding after each small step. Raises Refused if the rules do not allow the result."""
         self._contest(self._endangered())
         yield from self._place()
         self.void = self._void()
@@ -83,7 +92,7 @@ class Plan:
     # --- names -------------------------------------------------------------------------------------------
 
     def _endangered(self) -> Iterable[Key]:
-        """What needs a decision even if the rules accept its operations."""
+        """The names and inodes that are contested even if the rules accept their operations."""
         survey = self._survey
         yield from survey.members
         yield from survey.originals
@@ -94,7 +103,10 @@ class Plan:
             yield from (place for place in self._mine.after if place[0] in refs)
 
     def _contest(self, keys: Iterable[Key]) -> bool:
-        """Returns whether any of them was not contested yet."""
+        """Add these keys, and all that share operations with them, to the contested ones.
+
+        Returns whether any is new.
+        """
         todo, count = list(keys), len(self._contested)
         while todo:
             key = todo.pop()
@@ -127,7 +139,7 @@ class Plan:
                 return
 
     def _try(self, op: NameChange, draft: Draft) -> bool:
-        """Apply an operation as it will be sent. Returns False if it is refused."""
+        """Apply an operation to the draft, in the form in which it will be sent. Returns False if it is refused."""
         if op.ino in self._contested:
             if isinstance(op, Rename) and self._parks(op):
                 with suppress(Refused):
@@ -140,9 +152,8 @@ class Plan:
         try:
             apply(replace(op, like=InodeId(0)) if isinstance(op, Create) and op.like else op, draft)
         except Refused:
-            if (
-                isinstance(op, Create) and op.ino not in self._contested
-            ):  # so that what is in a folder still fits
+            # Create a refused inode under a parked name. If it is a folder, the operations inside it then still fit.
+            if isinstance(op, Create) and op.ino not in self._contested:
                 apply(
                     replace(op, parent=ROOT_INODE, name=op.name and PARKED % op.ino, like=InodeId(0)), draft
                 )
@@ -150,7 +161,10 @@ class Plan:
         return True
 
     def _parks(self, op: Rename) -> bool:
-        """Whether a program has parked a file on its way to a new name. That step can stay as it is."""
+        """Whether ``op`` moves a file to a temporary name, on its way to a new one.
+
+        Such a rename can be sent unchanged.
+        """
         mine, survey = self._mine, self._survey
         old, new = (op.parent, op.name), (op.new_parent, op.new_name)
         is_first = self._ops_at[op.ino][0] is op and mine.lost.get(op.ino) == [old] and op.ino in mine.gained
@@ -176,7 +190,11 @@ class Plan:
         return row is not None and (ino in others.attributed or others.is_newer(row))
 
     def _settle_attributes(self) -> None:
-        """Attributes go with this device's version. Where there is only one version, the last change wins."""
+        """Decide the changes of attributes.
+
+        If this device has its own version of a file, they apply to that version. If both sides share one version, the
+        change that is committed last wins.
+        """
         mine, placing = self._mine, self.placing
         for ino, ops in mine.attribute_changes.items():
             if ino in self._contested and ino in mine.lost and not self._survey.view.names(ino):
@@ -193,9 +211,9 @@ class Plan:
                 placing.do(Setattr(folder, self._facts.now_ns, mtime_ns=mtime_ns))
 
     def _repeat(self, ops: list[AttributeChange], ino: int) -> None:
-        """Make these changes to the version of others, which the history keeps."""
+        """Apply these changes of attributes to the other device's version, after saving its state in the history."""
         now_ns = self._facts.now_ns
         for op in (Setattr(InodeId(ino), now_ns, preserve=True), *ops) if ops else ():
             again = replace(op, ino=InodeId(ino), now_ns=now_ns)
-            with suppress(Refused):  # others have removed the attribute, too
+            with suppress(Refused):  # for example, others have already removed the same attribute
                 self.placing.do(replace(again, flags=0) if isinstance(again, Setxattr) else again)

@@ -9,16 +9,16 @@ from cloudverge_client.journal.reconcile import Place, conflict_name
 from cloudverge_protocol.ids import NAME_MAX
 
 JOURNAL: Final = b"-journal"
-INDEX: Final = b"-shm"  # sqlite builds it again from the log
+INDEX: Final = b"-shm"  # sqlite rebuilds this file from the write-ahead log
 LOGS: Final = (b"-wal", JOURNAL, INDEX, b".wal")  # the last one is that of DuckDB
-PAGE_BYTES_MIN: Final = 512  # of sqlite
+PAGE_BYTES_MIN: Final = 512  # the smallest page size of sqlite
 _LOCK: Final = b".lock"
 _WITH_REFS: Final = (b"logs", b"worktrees", b"modules")
 _REF_KINDS: Final = (b"heads", b"tags", b"remotes", b"notes")
 
 
 def database_of(place: Place) -> Place:
-    """The database whose log could have this name. For other names, the name itself."""
+    """The name of the database if ``place`` is named like one of its logs. Otherwise ``place`` itself."""
     folder, name = place
     return folder, next((name.removesuffix(end) for end in LOGS if name.endswith(end) and name != end), name)
 
@@ -49,11 +49,15 @@ def _has_ref_names(folders: Sequence[bytes]) -> bool:
 
 
 def copy_name(folders: Sequence[bytes], name: bytes, label: bytes, number: int) -> bytes:
-    """The conflict name for ``name``, which the program that owns the folder with this path accepts."""
+    """A conflict name for ``name`` in the folder with the path ``folders``.
+
+    In a git repository, one that git accepts.
+    """
     end = b"-conflict-" + b"-".join(re.findall(rb"\w+", label)) + (b"-%d" % number if number > 1 else b"")
-    if _has_ref_names(folders):  # git must also be able to lock it
+    if _has_ref_names(folders):  # leave space in the name for the ".lock" that git appends
         stem = name.removesuffix(_LOCK)
         return stem[: NAME_MAX - len(end + _LOCK)] + end + name[len(stem) :]
     if re.fullmatch(rb"objects/[0-9a-f]{2}/[0-9a-f]{38,62}", b"/".join((*folders[-2:], name))):
-        return b"tmp_obj_" + name + end  # the same object, compressed differently: git fsck skips this name
+        # Both files hold the same git object, compressed differently; git fsck skips this prefix.
+        return b"tmp_obj_" + name + end
     return conflict_name(name, label, number, NAME_MAX - len(JOURNAL))

@@ -1,7 +1,16 @@
-"""Finds where the two results differ in ways that names alone cannot settle. Pure.
+"""Finds where this device's result and that of other devices differ in ways that renaming cannot settle. Pure.
 
-A file needs a *fork* if this device's version of it cannot have its inode: a new file with the bytes that programs see
-here (``ConflictCopies``). After that, the device has replaced the file, and only names are left to decide.
+If both sides have written into the same file, one inode cannot hold both versions. This device's version then needs a
+*fork*: a new file with the bytes that programs see here, which ``ConflictCopies`` makes. Afterwards it looks as if this
+device had replaced the file by the fork, and only names are left to decide (``plan``).
+
+Example: offline, Ann changes a page of data.db in place, and Bob changes another page of it. Sending her Write would
+mix the two versions. So her whole version is copied into a fork, which then gets a conflict name.
+
+A file also needs a fork if others have deleted it while this device wrote or moved it. A database and its logs count as
+one file (I13): Ann's data.db-wal must never be applied to Bob's data.db.
+
+In names and comments, "here" and "mine" mean this device, and "there" and "theirs" the committed state.
 """
 
 import stat
@@ -23,12 +32,17 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.operations import Rename
 
-MISSING: Final = b"user.cloudverge.missing_bytes"  # of a fork with zeroes for bytes that could not be read
-FORKED: Final = b".cloudverge-fork-%d"  # its name until it replaces the file
+# An extended attribute of a fork: the number of bytes that could not be read, and are zeroes in the fork.
+MISSING: Final = b"user.cloudverge.missing_bytes"
+FORKED: Final = b".cloudverge-fork-%d"  # the name of a fork until it replaces the original file
 
 
 def is_database(files: Iterable[tuple[Place, Inode | None]]) -> bool:
-    """Whether these files, named like one database and its logs, can be that. "travel-journal" is usually a text."""
+    """Whether these files, which are named like a database and its logs, can really be a database.
+
+    The ending "-journal" alone is no proof: "travel-journal" is usually a text. The main file must then consist of
+    whole pages.
+    """
     found = [(place, row) for place, row in files if row is not None and row.is_file]
     logs = [place[1] for place, _ in found if database_of(place) != place]
     sizes = [row.size for place, row in found if database_of(place) == place]
@@ -37,13 +51,16 @@ def is_database(files: Iterable[tuple[Place, Inode | None]]) -> bool:
 
 
 class Survey:
-    """``locked``: files on which programs of this device had locks that other devices did not see."""
+    """Compares this device's result (``mine``, ``view``) with the committed state (``theirs``, ``others``).
+
+    ``locked`` has the files on which programs of this device had locks that other devices did not see.
+    """
 
     def __init__(
         self, mine: Outcome, view: OwnView, theirs: TheirRows, others: Others, locked: Collection[int]
     ) -> None:
         self.mine, self.view, self.theirs, self.others = mine, view, theirs, others
-        self.originals: dict[int, int] = {  # of the forks that have no place yet
+        self.originals: dict[int, int] = {  # fork that has no final name yet -> its original file
             op.ino: op.target
             for op in mine.name_changes
             if isinstance(op, Rename) and op.name == FORKED % op.ino
@@ -73,7 +90,7 @@ class Survey:
         return row is not None and row.is_file and (ino in self.others.written or self.others.is_newer(row))
 
     def is_taken(self, ino: int) -> bool:
-        """Whether the file of this device's programs is not the committed one any more."""
+        """Whether others have deleted or changed the file that this device's programs have worked on."""
         return self.is_gone(ino) or self.is_changed(ino)
 
     def is_file(self, ino: int) -> bool:
@@ -121,7 +138,11 @@ class Survey:
         return ino != self._before(place) or self.is_changed(ino)
 
     def _differs_here(self, place: Place) -> bool:
-        """A program that only reads a database makes and deletes an index and an empty log, too."""
+        """Whether this device has changed this file of a database.
+
+        The index and an empty log do not count, because a program that only reads the database also makes and deletes
+        these.
+        """
         ino = self.view.at(place)
         if ino is None or (ino == self._before(place) and ino not in self.mine.written):
             return False
@@ -137,7 +158,10 @@ class Survey:
     # --- forks -------------------------------------------------------------------------------------------
 
     def forks(self) -> set[int]:
-        """The files that need a fork. For one without a name here, that only drops what was written to it."""
+        """The files that need a fork.
+
+        If such a file has no name on this device, forking only drops its unsent writes.
+        """
         mine = self.mine
         found = {ino for ino in mine.written - mine.created.keys() if self._is_not_writable(ino)}
         found.update(self.rescued.values())
@@ -151,7 +175,8 @@ class Survey:
             if ino and (ino in mine.written or (is_needed and self.view.names(ino))):
                 found.add(ino)
         while more := {op.dst for op in mine.clones if op.src in found or self.is_taken(op.src)} - found:
-            found |= more  # the metaserver would copy other bytes
+            # The source of these clones has other bytes on the servers, so the clones need forks, too.
+            found |= more
         return {ino for ino in found if (row := self.view.row(ino)) is None or row.is_file}
 
     def _is_not_writable(self, ino: int) -> bool:

@@ -1,7 +1,8 @@
-"""Committed rows, apart from the local ones, and a draft on which operations can be tried. Pure.
+"""The committed rows, kept separate from the local ones, and a draft on which operations can be tried. Pure.
 
-A row that is not loaded counts as absent, and is noted in ``missing``. The caller loads these and decides again, until
-nothing was missing. So the number of requests depends on the depth of the folders, not on the number of files.
+A row that is not loaded counts as absent, and is noted in ``missing``. The caller loads the missing rows and repeats
+its decision, until no row is missing. So the number of requests depends on the depth of the folders, not on the number
+of files.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -15,7 +16,10 @@ from cloudverge_protocol.touched import nothing_touched
 
 
 class TheirRows:
-    """``unsent``: inodes that the servers cannot know."""
+    """The rows that were loaded from the metaserver.
+
+    The inodes in ``unsent`` exist only here, and are never requested.
+    """
 
     def __init__(self, unsent: Container[int]) -> None:
         self._unsent = unsent
@@ -57,7 +61,10 @@ class TheirRows:
 
 
 class Draft(MemorySet):
-    """The committed names and attributes, with changes. ``new``: inodes that are made in it."""
+    """The committed names and attributes, with a merge's operations applied.
+
+    ``new`` has the inodes that these create.
+    """
 
     def __init__(self, theirs: TheirRows, is_gone: Callable[[int], bool]) -> None:
         super().__init__()

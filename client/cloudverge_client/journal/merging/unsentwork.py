@@ -1,6 +1,7 @@
-"""Says what the recovery folder must get if no plan is possible: this device's view of all that it has changed. Pure.
+"""Lists what the recovery folder must get if no merge is possible: this device's view of all it has changed. Pure.
 
-Names come from a server, so none of them may lead out of the folder that a path is joined to.
+The names come from a server, and are joined to the path of a local folder. So a name such as ".." is replaced, or a
+copy could be written outside that folder.
 """
 
 import os
@@ -29,7 +30,7 @@ FIELDS: Final = {"uid": "owner", "gid": "group", "mtime_ns": "modification time"
 
 
 def to_copy(survey: Survey) -> set[int]:
-    """The inodes with new bytes or a new name. A database and its logs are useless without each other."""
+    """The inodes with new bytes or a new name. A database comes with its logs, which are useless without each other."""
     mine, view = survey.mine, survey.view
     found = {*mine.written, *mine.gained, *survey.rescued.values()}
     databases = {database_of(place) for ino in found for place in view.names(ino)}
@@ -54,7 +55,7 @@ class _Words:
         self._survey, self._mine, self._view = survey, survey.mine, survey.view
 
     def _place(self, ino: int) -> Place | None:
-        """A name of the inode, or else the one that was deleted here."""
+        """A name of the inode. If it has none, a name that this device has deleted."""
         return next(iter(self._view.names(ino) or self._mine.lost.get(ino, [])), None)
 
     def path(self, ino: int, place: Place | None) -> Path:
