@@ -2,7 +2,7 @@
 
 Reading order:
 
-- filesystem (the interface that the kernel room calls), context;
+- filesystem (the interface that the kernel side of the mount calls), context;
 - what every call uses: runner, inodeview, leaseguard, barriers, contentport, openfiles;
 - the families of calls: names, nameless, attributes, files (open, read, write, fsync; close is flush and release),
   listing, holes, copyrange, xattrs;

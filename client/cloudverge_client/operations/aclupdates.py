@@ -1,18 +1,22 @@
-"""Stores access control lists (acl(5)) as extended attributes, consistent with modes, and inherits them to new files.
+"""Stores access control lists (acl(5)) as extended attributes, keeps them consistent with modes, and passes them on.
 
-The kernel checks permissions by them where it has agreed to (FUSE_POSIX_ACL); then ``is_enforced`` is set, and
-umasks are left to us (FUSE_DONT_MASK). Other mounts neither show nor take lists (see ``xattrs``). A chmod keeps stored
-lists in step on these mounts too, or it would take nothing away on mounts that enforce them.
+If the kernel has agreed to check permissions by these lists (FUSE_POSIX_ACL), ``is_enforced`` is set, and the kernel
+leaves umasks to us (FUSE_DONT_MASK). Other mounts neither show nor accept lists (see ``xattrs``). A chmod there still
+updates the stored list. Otherwise it would take no permission away on the mounts that enforce lists.
 
-No operation sets the attribute and the mode together. So after a crash, or after a chmod on a device that was offline,
-they can disagree. Then the mode counts (``shown_list``). The order of the operations guarantees that no user but the
-owner ever has a permission that this user has neither before nor after the change. For the owner, the kernel uses
-the mode. For all others it uses the list, if there is one and the group bits of the mode are not 0, and otherwise the
-mode. Therefore:
+No operation sets the list and the mode together. So after a crash, or after a chmod on a device that was offline, they
+can disagree. Then the mode counts (``shown_list``). The order of the operations guarantees that no user but the owner
+ever has a permission that this user has neither before nor after the change. For the owner, the kernel uses the mode.
+For all others it uses the list, if there is one and the group bits of the mode are not 0, and otherwise the mode.
+Therefore:
 
 - If a list is set or removed together with a change of the mode, only the owner has permissions in between.
-- A new file with a list has only the owner's permissions until the list is set. This takes three operations instead
-  of one if the default list of the folder names a user or a group.
+- A new file with a list has only the owner's permissions until the list is set. This takes three operations instead of
+  one if the default list of the folder names a user or a group.
+
+Example: Ann lets Bob write report.odt, which has the mode 640. The mode becomes 660, because its group bits show the
+list's mask. Without the list, that mode would let the whole group write. So the mount sets the mode 600, then the list,
+and then 660.
 
 A folder without a default list must not slow down the creation of files. Its attributes are read only if its row says
 that it may have some. This is known without a request for all listed folders.
@@ -45,21 +49,21 @@ SPECIAL: Final = stat.S_ISUID | stat.S_ISGID | stat.S_ISVTX
 
 
 class Inherited(NamedTuple):
-    """The attributes of a new file or folder, and then its permission bits (None: already set)."""
+    """The extended attributes that a new inode inherits, and the permission bits to set after them, if any."""
 
     attributes: tuple[tuple[bytes, bytes], ...]
     permissions: int | None
 
 
 class AccessLists:
-    """The methods are parts of attempts (see ``runner``)."""
+    """Reads and changes access control lists. The methods run inside attempts: see ``runner``."""
 
     def __init__(self, ledger: Ledger, view: InodeView) -> None:
         self._ledger, self._view = ledger, view
         self.is_enforced = False
 
     def _list(self, ino: int, name: bytes) -> Acl | None:
-        """A list of an inode, or None. An invalid one counts as None."""
+        """The access list or default list of an inode. None if it has none, or an invalid one."""
         node = self._ledger.rows.node(ino)
         if node is not None and node.known & (XATTRS | HAS_XATTRS) == XATTRS:
             return None
@@ -108,8 +112,8 @@ class AccessLists:
     def set_list(self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool) -> None:
         """Set a list. An access list also sets the mode, and is not stored if the mode expresses all of it.
 
-        Raises Refused(INVALID) for an invalid value, Refused(NOT_SUPPORTED) for a symlink, Denied(FORBIDDEN) for
-        a default list of anything but a folder.
+        Raises Refused(INVALID) for an invalid value, Refused(NOT_SUPPORTED) for a symlink, Denied(FORBIDDEN) for a
+        default list of anything but a folder.
         """
         row = self._view.shown(self._view.row(ino))
         if stat.S_ISLNK(row.mode):
@@ -137,7 +141,7 @@ class AccessLists:
     def remove_list(self, ino: int, name: bytes) -> None:
         """Remove a list, if there is one. The mode stays the same, so the group gets the permissions of the mask.
 
-        setfacl(1) -b does not use this. It sets a list without names instead.
+        ``setfacl -b`` does not come here. It sets a list without named users and groups instead.
         """
         if name in self._ledger.local.xattrs(InodeId(ino)):
             self._ledger.accept(Removexattr(InodeId(ino), name, self._ledger.clock_ns()))

@@ -1,10 +1,11 @@
 """Keeps an append in one piece, although the kernel may send it in several requests.
 
 The kernel ends a request at the end of a page that it has not cached, and at the largest size of a request. It does not
-say that more will follow. If another device got the file between two such requests, its line would land inside ours.
-So a file stays here for a moment after a request that looks like the beginning of a longer append.
+say that more will follow. If another device got the file's lease between two such requests, its line would land inside
+ours. So after a request that looks like the beginning of a longer append, a recall of the file waits a moment.
 
-A busy log is never without dirty bytes, so no other device could get it. For that, its writers can be paused here.
+A busy log always has dirty bytes, so the mount could never hand it to another device. To hand it over, the mount can
+pause its writers.
 """
 
 import mmap
@@ -16,8 +17,10 @@ import trio
 from cloudverge_client.waiting import Signal
 
 REST_WITHIN_S: Final = 0.5  # the kernel sends the next request at once, unless the machine is very busy
-PAUSE_S: Final = 10.0  # on a full network, the last bytes of a log follow seconds of other uploads
-SMALLEST_LIMIT_BYTES: Final = 128 << 10  # no kernel cuts a request for its size below this
+# The longest pause; on a busy network, the last bytes of a log queue for seconds behind other uploads.
+PAUSE_S: Final = 10.0
+# No kernel splits a write because of its size if it is smaller than this.
+SMALLEST_LIMIT_BYTES: Final = 128 << 10
 
 
 def may_continue(offset: int, length: int) -> bool:
@@ -44,39 +47,45 @@ class Appends:
         self.paused = dict.fromkeys(logs, now + PAUSE_S) | running
 
     def resume(self, is_done: Callable[[int], bool]) -> None:
-        """End the pause of these files."""
+        """End the pause of the files for which ``is_done`` is true."""
         self.paused = {ino: until for ino, until in self.paused.items() if not is_done(ino)}
         self._resumed.notify()
 
     async def pause_ended(self, ino: int) -> None:
-        """Wait before a write to a file in ``paused``. The rest of an append passes."""
+        """Wait until the pause of this file has ended.
+
+        A request that may continue an incomplete append does not wait.
+        """
         if ino not in self._expected():
             with trio.move_on_at(self.paused[ino]):
                 await self._resumed.until(lambda: ino not in self.paused)
 
     async def admit(self, ino: int) -> None:
-        """Hold back a new append while ``finish`` waits for others. The rest of an append passes."""
+        """Delay a new append while its file is paused or ``finish`` runs.
+
+        The rest of an incomplete append is not delayed.
+        """
         if ino in self.paused:
             await self.pause_ended(ino)
         if self._finishing is not None and ino not in self._incomplete:
             await self._finishing.wait()
 
     def stored(self, ino: int, offset: int, length: int) -> None:
-        """One request of an append has been stored."""
+        """Note that one request of an append has been stored, and whether another may follow."""
         if may_continue(offset, length):
             self._incomplete[ino] = trio.current_time() + REST_WITHIN_S
         elif self._incomplete.pop(ino, None):
             self._completed.notify()
 
     def closed(self, ino: int) -> None:
-        """No program has this file open any more."""
+        """Stop waiting for the rest of an append, because no program has this file open any more."""
         if self._incomplete.pop(ino, None):
             self._completed.notify()
 
     async def finish(self, is_leaving: Callable[[int], bool]) -> None:
-        """Wait for the rest of the appends to these files, for at most REST_WITHIN_S.
+        """Wait at most REST_WITHIN_S for the rest of the appends to the files for which ``is_leaving`` is true.
 
-        The caller must stop changes of the files before it suspends again.
+        The caller must block changes of these files before its next await, or a new append could begin.
         """
         self._finishing = finishing = trio.Event()
         try:

@@ -32,9 +32,9 @@ ANY_X: Final = stat.S_IXUSR | stat.S_IXGRP | stat.S_IXOTH
 
 
 def without_setid(mode: int, keeps_setgid: bool) -> int | None:
-    """The permission bits after a write by a user other than root, without setuid and setgid; None: no change.
+    """The permission bits after a write by a user other than root, which clears setuid and setgid. None if unchanged.
 
-    ``keeps_setgid``: see ``may_keep_setgid``.
+    ``keeps_setgid`` is the result of ``may_keep_setgid``.
     """
     kept = mode & 0o7777 & ~stat.S_ISUID
     if mode & stat.S_IXGRP or not keeps_setgid:
@@ -131,13 +131,13 @@ class Attributes:
         return self.set_attributes(ino, changes)
 
     def _may_be_setid(self, ino: int, changes: SetattrRequest) -> bool:
-        """Whether the stored, the future or the requested mode has a bit that a chown clears."""
+        """Whether setuid or setgid is set in the stored mode, the unsent mode of a dirty file, or the new mode."""
         pending = self._ledger.pendings.get(ino)
         future = None if pending is None else pending.mode
         return bool((self._view.row(ino).mode | (future or 0) | (changes.mode or 0)) & SETID)
 
     def _mode_after(self, ino: int, changes: SetattrRequest, ctx: Caller) -> int | None:
-        """The file's mode after a chown, or after a truncation by a user other than root; None: no change.
+        """The file's mode after a chown, or after a truncation by a user other than root. None if it does not change.
 
         Some kernels send a mode, too, from which they have removed setuid but not always setgid.
         """
@@ -150,7 +150,7 @@ class Attributes:
         return changes.mode if kept is None else kept
 
     def set_attributes(self, ino: int, changes: SetattrRequest) -> Inode:
-        """An attempt to change attributes, all but the size. See ``Runner.change``."""
+        """Change any attributes but the size. This is an attempt: see ``Runner.change``."""
         self._guard.check_writable(*self._view.with_folder(ino))
         now_ns = self._ledger.clock_ns()
         if changes.mode is not None:
@@ -168,7 +168,10 @@ class Attributes:
         return self._view.shown(self._view.row(ino))
 
     def truncate(self, ino: int, size: int, mode: int | None) -> None:
-        """An attempt to set the size. See ``Ledger.wants_stored`` for bytes that a waiting rename or link needs."""
+        """Set the size. This is an attempt (see ``runner``).
+
+        Raises NotStored if it would cut off bytes that a held rename or link needs: see ``Ledger.wants_stored``.
+        """
         self._guard.check_writable(ino)
         row, pending = self._view.row(ino), self._ledger.pendings.get(ino)
         if not row.is_file:
@@ -186,7 +189,10 @@ class Attributes:
             self._aside.emptied(ino)
 
     def _cut_pending(self, row: Inode, pending: Pending, size: int, mode: int | None) -> None:
-        """Set the size of a dirty file. A Truncate has been accepted already if it removes bytes in the journal."""
+        """Set the size of a dirty file.
+
+        If that is below the size in its row, the caller has accepted a Truncate already.
+        """
         shrunk = size < pending.size
         if size < row.size:
             self._ledger.writes.spills.resized(row.ino, size)

@@ -25,13 +25,16 @@ T = TypeVar("T")
 
 LEASE_WITHIN_S: Final = 25.0
 ROUNDS_MAX: Final = 20
-# A user connects the network and syncs at once. The pauses of the link and the session can delay the next connection
-# by three seconds, and its first answer takes time, too.
+# How long a sync waits for servers that are away. Users connect the network and sync at once. The pauses between
+# attempts to reconnect can delay the connection by three seconds, and its first answer takes time, too.
 SYNC_GRACE_S: Final = 4.5
 
 
 class Barriers:
-    """All methods raise CloudVergeError."""
+    """Waits until the changes of a file, a folder or the whole mount are safe.
+
+    All methods can raise CloudVergeError.
+    """
 
     def __init__(
         self,
@@ -55,10 +58,11 @@ class Barriers:
         """
         copy, lost = self._ledger.copies.get(ino), self._aside.lost_all
         await self._through_merges(self._fsync, ino)
-        # Only the first caller gets the error of an inode, but several can wait for changes in one folder.
+        # If all unsent work was set aside meanwhile, fail here. The error of an inode reaches only its first caller,
+        # but several callers can wait for changes in one folder.
         if (failure := self._aside.lost_all) is not None and failure is not lost:
             raise failure.with_traceback(None)
-        if self._ledger.copies.get(ino, copy) != copy:  # a conflict has moved the changes there
+        if self._ledger.copies.get(ino, copy) != copy:  # reconciling has moved the changes to a conflict copy
             await self.fsync(self._ledger.copies[ino])
 
     async def _fsync(self, ino: int) -> None:
@@ -76,7 +80,7 @@ class Barriers:
             await store(what)
 
     async def fsync_folder(self, ino: int) -> None:
-        """``fsync`` for the names in a folder, with the bytes for which its renames and links wait (I9)."""
+        """Sync the names in a folder, with the bytes for which its renames and links wait (I9)."""
         told = self._aside.reasons
         await self.fsync(ino)
         if self._aside.reasons is not told:
@@ -103,7 +107,7 @@ class Barriers:
         await self._prevent_replay(ino)
 
     async def _prevent_replay(self, ino: int | None) -> None:
-        """See ``supersessions``."""
+        """Sync the local journal if the next start could otherwise send old bytes again: see ``supersessions``."""
         supersessions = self._ledger.entries.supersessions
         if supersessions.needs_sync(ino) or (ino is not None and ino in self._ledger.writes.spills):
             count = supersessions.count
@@ -164,7 +168,7 @@ class Barriers:
     async def entered(self, held: Sequence[Held], *, waits_for_leases: bool = True) -> None:
         """Upload the bytes that these operations wait for, until all of them are entries or were set aside.
 
-        Without ``waits_for_leases``, it returns when one of them needs a folder that another mount has.
+        If ``waits_for_leases`` is False, return early when one of them needs a folder that is lent to another mount.
         """
         for _ in range(ROUNDS_MAX):
             waiting = [one for one in held if self._ledger.holding.holds(one)]

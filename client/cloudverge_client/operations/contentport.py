@@ -1,6 +1,7 @@
-"""The names, attributes and the journal, as the file contents use them (``Sink``).
+"""Gives the code for file contents (``filedata``) its access to the metadata and the journal: it implements ``Sink``.
 
-It also notes which regions of files consist of many extents, for ``defragment``.
+It also notes which regions of files consist of many extents, for ``defragment``. A *region* is a fixed range of a file
+whose extents are stored together.
 """
 
 from typing import Final
@@ -23,7 +24,7 @@ Fragments = dict[tuple[InodeId, int], float]  # regions with many extents, and w
 
 
 class ContentPort:
-    """The ``Sink`` of the file contents, over the ledger, the loader and the gate.
+    """The ``Sink`` of the file contents, built on the ledger.
 
     While rows are being rebuilt, no Write can be made: the bytes stay dirty and are offered again.
     """
@@ -66,7 +67,7 @@ class ContentPort:
                 self._fragments[ino, region] = trio.current_time()
 
     def content_settled(self, ino: InodeId) -> None:
-        """See ``Sink``. After a rebuild, ``retry`` does this."""
+        """See ``Sink``. While rows are being rebuilt, this is skipped, and ``Writes.retry`` makes up for it later."""
         if self._are_rows_whole():
             self._ledger.writes.content_settled(ino)
 

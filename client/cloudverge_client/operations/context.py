@@ -9,7 +9,7 @@ from cloudverge_protocol.errors import Code, Denied
 
 
 class OwnerPolicy(NamedTuple):
-    """The shown owner of the files: the stored one (``preserve``), or this user for all of them."""
+    """Which owner files show: the stored one if ``preserve`` is set, otherwise ``uid`` and ``gid`` for all files."""
 
     preserve: bool
     uid: int
@@ -29,9 +29,10 @@ class Behaviour(NamedTuple):
     """The choices of the user for one open space."""
 
     device_name: str = ""  # in the names of conflict copies; the host name by default
-    is_strict: bool = False  # an fsync always needs the servers
+    is_strict: bool = False  # an fsync fails while the servers are away, instead of syncing the local disk
     shows_past: bool = False  # each folder has a folder .snapshots
-    is_resumable: bool = False  # the next start may have no servers, also after a power cut
+    # Keep the cache folder fit for a start without servers, even after a power cut.
+    is_resumable: bool = False
 
 
 def past_is_fixed() -> Denied:
@@ -42,7 +43,7 @@ def past_is_fixed() -> Denied:
 
 
 class NotFresh(Exception):
-    """Not an error: ``Runner.retry`` waits for this event and tries again."""
+    """Not an error: the kernel still has outdated pages. ``Runner.retry`` waits for ``event``, and tries again."""
 
     def __init__(self, event: trio.Event) -> None:
         super().__init__()

@@ -1,15 +1,17 @@
 """copy_file_range(2) without moving bytes: the two files share their extents afterwards.
 
-The metaserver resolves such a *clone* at commit, from the extents that the source has then. So the clone must keep
-its place in the order, and the journal must contain the bytes before it:
+The metaserver resolves such a *clone* at commit, from the extents that the source has then. So the clone must keep its
+place in the order, and the Writes of all earlier bytes must be in the journal before it:
 
-- Dirty bytes of both ranges are uploaded first. A rename waits for such bytes instead, and later Writes overtake it,
-  because it does not touch bytes. If Writes overtook a clone, it would copy bytes written after it, or overwrite
-  them.
-- If a rename or link waits for bytes of either file, Writes overtake it, and would also overtake a clone behind it.
-  So these bytes are uploaded first, too.
-- A clone that extends its target comes after all dirty bytes of the target, because a committed size must never be
-  above a byte that is not durable.
+- Dirty bytes of both ranges are uploaded first. The clone cannot be held for them like a rename, because later Writes
+  overtake held operations. It would then copy bytes that were written after it, or overwrite them.
+- If a rename or link waits for bytes of either file, Writes overtake it, and would also overtake a clone behind it. So
+  these bytes are uploaded first, too.
+- A clone that extends its target comes after all dirty bytes of the target, because a committed size must never include
+  a byte that is not durable.
+
+Example: Ann saves report.odt, copies it to backup.odt with cp, and edits it again. The cp waits for the upload of the
+first save. So backup.odt gets that version, and nothing of the later edit.
 
 One call clones a limited number of extents, so that one operation does not block this process or the metaserver for
 long. The caller continues with the rest, as copy_file_range(2) allows.
@@ -34,11 +36,11 @@ from cloudverge_protocol.inodes import Extent, Inode
 from cloudverge_protocol.moments import PRESENT_END
 from cloudverge_protocol.operations import CloneRange
 
-EXTENTS_AT_ONCE: Final = 10_000  # of the source or the target
+EXTENTS_AT_ONCE: Final = 10_000  # the most extents of the source, or of the target, that one call handles
 
 
 class Copying:
-    """copy_file_range(2)."""
+    """Serves copy_file_range(2)."""
 
     def __init__(
         self,

@@ -1,16 +1,16 @@
-"""Rewrites regions of files in order that consist of very many extents.
+"""Rewrites those regions of files that consist of very many extents, so that they have few.
 
 Random writes scatter a file over many chunks. Disk images and databases are such files. Reading them in order is slow,
-and each change handles long lists of extents. So when such a region has been idle for a while, the mount reads it and
-stores the same bytes again, one after the other. Times and contents of the file do not change.
+and each change handles long lists of extents. So when such a region (a fixed range of the file) has been idle for a
+while, the mount reads it and stores the same bytes again, one after the other. Times and contents do not change.
 
-The bytes are read and written in pieces. A piece is dropped if a program has changed it meanwhile. Only the mount that
-holds the lease does this, and it asks for none. On a slow line, nothing is rewritten: there, the line is the limit, not
-the number of extents.
+The bytes are read and written in pieces. A piece is skipped if a program has changed it meanwhile. Only the mount that
+holds the file's lease does this, and it never asks for a lease. On a slow network, nothing is rewritten: there, the
+network limits the speed, not the number of extents.
 
-The metaserver refuses changes after which a region would have too many extents. So before that, the next write to the
-region waits until it is rewritten, on any line. If that fails, does not help or takes too long, the write goes on, and
-programs do not wait for this region again for a while.
+The metaserver refuses changes after which a region would have too many extents. So well before that limit, the next
+write to the region waits until it is rewritten, on any network. If that fails, does not help or takes too long, the
+write goes on, and programs do not wait for this region again for a while.
 """
 
 from collections.abc import Iterator
@@ -35,9 +35,9 @@ IDLE_S: Final = 60.0
 LOOK_EVERY_S: Final = 5.0
 PIECE_BYTES: Final = 1024 * 1024
 FAST_BYTES_PER_S: Final = 20e6
-PAUSE_FACTOR: Final = 2  # pauses are longer than the work between them
+PAUSE_FACTOR: Final = 2  # after a rewrite, pause this many times as long as it took
 WORTH: Final = 4  # a rewritten region must have fewer extents by this factor
-PATIENCE_S: Final = 15.0  # of a write that waits
+PATIENCE_S: Final = 15.0  # the longest time that a write waits for a rewrite
 REST_S: Final = 60.0
 CROWDED: Final = 50_000  # extents of a region; the metaserver refuses more than 131,072
 
@@ -45,7 +45,7 @@ _log = structlog.get_logger()
 
 
 class Defragment:
-    """Works on ``fragments``."""
+    """Rewrites the regions in ``fragments``, which ``ContentPort`` has noted."""
 
     def __init__(
         self,
@@ -73,7 +73,7 @@ class Defragment:
                     await self._rewrite(ino, region)
                 except CloudVergeError as error:
                     _log.info("a region keeps its extents", inode=ino, region=region, reason=error.message)
-                except Exception:  # must not end the other background work
+                except Exception:  # a bug here must not end the mount's other background tasks
                     _log.exception("a region could not be rewritten", inode=ino, region=region)
                 await trio.sleep(PAUSE_FACTOR * (trio.current_time() - began_at))
 

@@ -41,13 +41,14 @@ from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
 
-TO_RESIZE: Final = os.O_WRONLY | os.O_NONBLOCK  # as truncate(1) opens a file; it need not be complete
+# truncate(1) opens a file with these flags. Such an open does not wait for the upload of another device.
+TO_RESIZE: Final = os.O_WRONLY | os.O_NONBLOCK
 CREATE_TRIES: Final = 10
 DROP_WAIT_S: Final = 5.0
 
 
 class _Forked(Exception):
-    """Not an error: the handle has got another file while a write waited."""
+    """Not an error: while a write waited, reconciling has moved its handle to a conflict copy."""
 
 
 class Files:
@@ -90,8 +91,8 @@ class Files:
     ) -> tuple[int, Inode]:
         """Create a file and open it. Without O_EXCL, an existing file is opened.
 
-        The kernel calls this only for names that it did not find. So another device has just created the existing file,
-        and may delete it again before it is opened.
+        The kernel calls this only for names that it did not find. So if the file exists, another device has just
+        created it, and may delete it again before it is opened. Then this method tries again, up to ``tries`` times.
         """
         try:
             row = await self._names.make(parent, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
@@ -111,7 +112,8 @@ class Files:
         ino = (await self._names.lookup(parent, name)).ino
         fh = (await self.open(ino, flags, ctx)).fh
         try:
-            row = await self._runner.retry(self._view.fresh_row, ino)  # O_TRUNC has changed it
+            # Read the row again, because O_TRUNC may have changed it.
+            row = await self._runner.retry(self._view.fresh_row, ino)
         except BaseException:
             await self.release(fh)
             raise
@@ -162,13 +164,17 @@ class Files:
         return Opened(fh, keep_cache=not self._handles.take_bypassed(ino))
 
     async def _report_open(self, ino: int) -> None:
-        """Another mount may delete the file at any time. The servers keep it only if they have heard of us before."""
+        """Tell the metaserver that this file is open here, and check that it still exists.
+
+        Without a lease, another mount may delete it at any time. The servers then keep its contents only if they
+        already know that it is open.
+        """
         with self._ledger.rights.contact.limited(0):
             await self._leases.release(())
         await self._runner.retry(self._row_to_open, ino)
 
     async def _prepare_writes(self, ino: int) -> None:
-        """Load the extents now: the servers may be away at the first write. That write reports any error."""
+        """Load the extents at open, because the servers may be away at the first write. That write reports errors."""
         if (node := self._ledger.rows.node(ino)) is not None and not node.known & EXTENTS:
             with self._ledger.rights.contact.limited(0), suppress(CloudVergeError):
                 await self._loader.load(NotLoaded(extents=ino))
@@ -179,7 +185,7 @@ class Files:
         return self._view.fresh_row(ino)
 
     async def release(self, fh: int, flock_owner: int = 0) -> None:
-        """Close a handle. Its locks end, also that of ``flock_owner``."""
+        """Close a handle, and end all its locks, including the flock(2) lock of ``flock_owner``."""
         if fh in self._locking.lockers:
             await self._locking.unlock_released(fh)
         handle, ino = self._handles.find(fh), InodeId(self._handles.close_file(fh))
@@ -190,7 +196,8 @@ class Files:
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)
-            if not self._content.is_spilled(ino):  # written through a memory map after the last close(2)
+            # Bytes can come through a memory map after the last close(2).
+            if not self._content.is_spilled(ino):
                 self._content.save_locally(ino)
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
@@ -231,7 +238,7 @@ class Files:
         return b"".join(await self.views(fh, offset, size))
 
     async def views(self, fh: int, offset: int, size: int) -> Sequence[Buffer]:
-        """The same in pieces, which the caller must use at once."""
+        """Like ``read``, but returns the bytes in pieces, which the caller must use at once."""
         ino = InodeId(self._handles.file(fh).ino)
         if ino >= VIRTUAL_START:
             return (self._loader.virtual.texts.get(ino, b"")[offset : offset + size],)
@@ -247,7 +254,9 @@ class Files:
                 handle = self._handles.file(fh)
                 if not (handle.is_fenced and handle.is_wal_index):
                     raise
-                return (bytes(size),)  # an error in a memory map would kill the program; its next lock fails
+                # Return zeroes, because a read error in sqlite's memory map would kill the program. Its next lock fails
+                # instead.
+                return (bytes(size),)
         length = min(size, end - offset)
         if length <= 0:
             return ()
@@ -267,7 +276,11 @@ class Files:
         return len(data)
 
     async def _append(self, handle: FileHandle, offset: int, data: bytes) -> int:
-        """With O_DIRECT, the kernel sends all requests of a large append at once. They must keep their order."""
+        """Write at the end of the file, and return the offset that the bytes have got.
+
+        The requests of one handle take turns. With O_DIRECT, the kernel sends all requests of a large append at once,
+        and they must keep their order.
+        """
         turn = handle.append_turn = handle.append_turn or trio.Semaphore(1)
         try:
             turn.acquire_nowait()
@@ -282,9 +295,10 @@ class Files:
         return at
 
     async def _drop_misplaced(self, ino: int, offset: int) -> None:
-        """Another device has moved the end, so the kernel has put an append into the wrong place of its pages.
+        """Make the kernel drop the pages of an append that it has cached at the wrong offset.
 
-        Readers get there only after the answer to the write, because the kernel's size of the file grows then.
+        That happens if another device has moved the end of the file. The write waits for the drop: with its reply, the
+        kernel raises the file's size, and readers could then see the wrong pages.
         """
         self._handles.bypass(ino)
         if self._handles.has_reader(ino):
@@ -294,7 +308,7 @@ class Files:
                 await dropped.wait()
 
     async def _write(self, handle: FileHandle, offset: int, data: bytes, *, appends: bool) -> int:
-        """Returns the offset that the bytes have got."""
+        """Write the bytes, and update the file's size and times. Returns the offset that the bytes have got."""
         if self._fragments:
             await self._defragment.before_write(InodeId(handle.ino), offset)
         try:
@@ -317,7 +331,7 @@ class Files:
         """Make these bytes dirty. Returns their offset.
 
         After each wait, the file may have another size, and the mount may need the lease again. If another device has
-        changed the file, the handle may be fenced, or belong to a copy.
+        changed the file, the handle may be fenced (see ``Handles.fence``), or may have moved to a conflict copy.
         """
         while True:
             pending = self._ledger.pendings.get(handle.ino)
@@ -335,8 +349,9 @@ class Files:
                     await self._runner.change(check)
             except (NotHeld, _Forked):
                 pass
-            except BaseException:  # includes an interrupted wait for room
-                self._ledger.writes.settle_if_clean(ino)  # a failed write leaves no pending attributes
+            except BaseException:  # includes the cancellation of a wait for buffer space
+                # A failed write must leave no unsent attributes behind.
+                self._ledger.writes.settle_if_clean(ino)
                 raise
             self._ledger.writes.settle_if_clean(ino)
 
@@ -352,9 +367,9 @@ class Files:
     def _begin_writing(self, handle: FileHandle) -> Pending:
         handle.check_unfenced()
         pending = self._guard.begin_dirty(handle.ino)
-        if (
-            self._handles.is_exposed and not self._ledger.cover.is_doubtful
-        ):  # then all changes of others are known
+        # Once all changes of other devices are known, a lock that they could not see is safe again if we hold the
+        # lease of its file.
+        if self._handles.is_exposed and not self._ledger.cover.is_doubtful:
             self._handles.cover(
                 lambda fh, ino: all(map(self._leases.may_change, self._guard.unit_known(ino)))
             )
@@ -374,7 +389,7 @@ class Files:
             self._ledger.quota.check_bytes(min(length, end - size))
 
     def _written(self, handle: FileHandle, end: int, length: int) -> None:
-        """Update the future size, times and mode after a write."""
+        """Update the size, times and mode that programs see after a write (see ``unsavedattributes``)."""
         ino, handle.is_written = handle.ino, True
         pending = self._ledger.pendings[ino]
         if end > pending.size:

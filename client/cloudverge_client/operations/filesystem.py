@@ -1,7 +1,7 @@
-"""The interface between the kernel room and the operations: one protocol and its small structs.
+"""The interface between the kernel side of the mount and the operations: one protocol and its small structs.
 
 It does not depend on FUSE. All methods raise only ``CloudVergeError``, and do not suspend if they can answer at once.
-They return inodes as programs see them, with the owner already replaced by the owner policy.
+They return inodes as programs see them, with the owner already replaced according to the ``OwnerPolicy``.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,7 @@ class Caller(NamedTuple):
 
 
 class SetattrRequest(NamedTuple):
-    """The changes of chmod, chown, truncate and utimensat. None: no change."""
+    """The changes of chmod, chown, truncate and utimensat. A field that is None stays unchanged."""
 
     mode: int | None = None
     uid: int | None = None
@@ -38,7 +38,7 @@ class SetattrRequest(NamedTuple):
 
 
 class Opened(NamedTuple):
-    """An open file. ``keep_cache``: the kernel's cached pages of it are still valid."""
+    """The result of an open. ``keep_cache`` says that the kernel's cached pages of the file are still valid."""
 
     fh: int
     keep_cache: bool = True
@@ -106,13 +106,14 @@ class FileSystem(Protocol):
         """As ``read``, in pieces that can be parts of caches. The caller must use them at once, and not change them."""
 
     async def write(self, fh: int, offset: int, data: bytes, appends: bool | None = None) -> int:
-        """With ``appends``, the bytes go to the end of the file, which the caller believes to be at ``offset``.
+        """Write ``data`` at ``offset``, and return the number of bytes written.
 
-        None: it appends if the file was opened with O_APPEND.
+        If ``appends`` is True, the bytes go to the real end of the file, and ``offset`` is only where the caller
+        believes that end to be. If it is None, the O_APPEND flag of the open decides.
         """
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
-        """``lock_owner`` (0: none) has closed a descriptor, and so loses all its POSIX locks of the file."""
+        """Handle close(2) of a descriptor. ``lock_owner``, unless it is 0, loses all its POSIX locks of the file."""
 
     async def release(self, fh: int, flock_owner: int = 0) -> None:
         """Close a handle. The flock(2) lock of ``flock_owner`` ends, too, unless that is 0."""
@@ -141,14 +142,14 @@ class FileSystem(Protocol):
 
     async def releasedir(self, fh: int) -> None: ...
     async def fsyncdir(self, fh: int, ino: int = 0) -> None:
-        """With ``fh`` 0, the folder ``ino`` was not opened."""
+        """Sync the open folder ``fh``. If ``fh`` is 0, sync the folder ``ino``, which was not opened."""
 
     async def statfs(self) -> Statfs: ...
     async def getxattr(self, ino: int, name: bytes) -> bytes: ...
     async def setxattr(
         self, ino: int, name: bytes, value: bytes, flags: int, kill_sgid: bool = False
     ) -> None:
-        """``kill_sgid``: an access control list also clears setgid (FUSE_SETXATTR_ACL_KILL_SGID)."""
+        """Set an extended attribute. With ``kill_sgid``, an ACL also clears setgid (FUSE_SETXATTR_ACL_KILL_SGID)."""
 
     async def listxattr(self, ino: int) -> Sequence[bytes]: ...
     async def removexattr(self, ino: int, name: bytes) -> None: ...
@@ -164,7 +165,7 @@ class FileSystem(Protocol):
 
 
 class Layer:
-    """A ``FileSystem`` over another one. A subclass assigns the calls that it changes; the others cost nothing."""
+    """A ``FileSystem`` that wraps another one. A subclass replaces some calls; the others go directly to ``below``."""
 
     def __init__(self, below: FileSystem) -> None:
         self.lookup = below.lookup

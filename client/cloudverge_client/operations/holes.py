@@ -1,15 +1,16 @@
 """Holes in open files: fallocate(2) makes them, and lseek(2) finds them.
 
-Extents and dirty bytes are data. All other bytes below the size are holes, and read as zeroes. *Preallocation does
-not reserve space*: the new part of the file is a hole, too. Chunks are allocated only when there are bytes to append,
-on servers that have space then. fallocate checks only the largest size of a file and the free part of the quota.
+Extents and dirty bytes are data. All other bytes below the size are holes, and read as zeroes. *Preallocation does not
+reserve space*: the new part of the file is a hole, too. Chunks are allocated only when there are bytes to append, on
+servers that have space then. fallocate checks only the largest size of a file and the free part of the quota.
 
-Punching a hole keeps the order. The hole becomes a journal entry after all earlier changes of the file. Dirty bytes
-in it are dropped at once, and later bytes become entries later. If a rename or link waits for bytes in the hole,
-these are uploaded first.
+A punched hole keeps its place in the order of operations. It becomes a journal entry after all earlier changes of the
+file. Dirty bytes in it are dropped at once, and bytes that are written later become entries later. If a rename or link
+waits for bytes in the hole, these are uploaded first.
 
-The kernel asks for holes before it writes back changes through memory maps. So while another descriptor can have such
-a map, the whole file counts as data. A program that copies the file then reads all of it, with those changes.
+The kernel passes on an lseek without first writing back changes that were made through memory maps. So while another
+descriptor can have such a map, the whole file counts as data. Otherwise a program that copies the file could skip those
+changes as holes.
 """
 
 import os
@@ -63,7 +64,7 @@ def hole_from(ranges: Iterable[Range], offset: int) -> int:
 
 
 def next_data(ledger: Ledger, content: FileData, ino: int, offset: int, size: int) -> int:
-    """An attempt for ``Runner.retry``: the first offset with data, from ``offset`` on, or else ``size``."""
+    """The first offset with data from ``offset`` on, or else ``size``. Run it through ``Runner.retry``."""
     found = data_from(_data_ranges(ledger, content, ino, offset, size), offset) if offset < size else None
     return size if found is None else min(found, size)
 
@@ -137,7 +138,7 @@ class Holes:
         await self._runner.change(self._allocate, handle, mode, offset, offset + length)
 
     def _allocate(self, handle: FileHandle, mode: int, offset: int, end: int) -> None:
-        """All checks come before the first change."""
+        """Do the fallocate, as an attempt (see ``runner``). All checks come before the first change."""
         ino = handle.ino
         handle.check_unfenced()
         self._guard.check_writable(ino)
@@ -159,9 +160,8 @@ class Holes:
         ino = row.ino
         if self._ledger.wants_stored(ino):
             raise NotStored(ino)
-        if (
-            self._ledger.holding.waits_for(ino) and offset >= self._view.row(ino).size
-        ):  # only dirty bytes are there
+        # If the range has only dirty bytes, for which a held rename or link waits, cut them without a PunchHole.
+        if self._ledger.holding.waits_for(ino) and offset >= self._view.row(ino).size:
             pending, now_ns = self._guard.begin_dirty(ino), self._ledger.clock_ns()
             mode = pending.mode if permissions is None else permissions
             self._ledger.writes.log_coming(ino, pending.size, now_ns, mode)

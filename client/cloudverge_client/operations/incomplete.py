@@ -1,7 +1,11 @@
-"""Closed files that the servers have only in part (invariant I28). ``journal/uploadmarks`` tells the servers of them.
+"""Waits for closed files that the servers have only in part (invariant I28).
 
-A program waits for such a file when it opens it. The kernel holds no lock then, whereas a waiting read would hold pages
-that the mount must drop with each part that arrives.
+The device that uploads such a file gives it an upload mark (``journal/uploadmarks``). A program on another device must
+not take the part for the whole file. So it waits, and it does so in open(2). The kernel holds no lock then, whereas a
+waiting read would lock pages that the mount must drop whenever another part arrives.
+
+Example: Ann copies video.mp4 into her mount, and Bob opens it a second later. His open waits as long as her laptop
+sends bytes. If she shuts the lid, it fails after ``PATIENCE_S``, and the status names her laptop.
 """
 
 from collections.abc import Callable
@@ -29,24 +33,27 @@ from cloudverge_protocol.inodes import Inode, Upload
 from cloudverge_protocol.moments import moment_of
 from cloudverge_protocol.operations import Write
 
-PATIENCE_S: Final = 20.0  # without new bytes from that device
-ASK_EVERY_S: Final = 4.0  # the other device then sends this file first
-ENTRIES_READ: Final = 1000  # the newest of the oplog, to see whether that device is sending other files
-STALLED_FOR_S: Final = 30.0  # further files of such a device fail at once
+PATIENCE_S: Final = 20.0  # an open fails after this long without new bytes from the uploading device
+ASK_EVERY_S: Final = 4.0  # how often a waiting open asks for the file; the other device then sends it first
+# How many of the newest oplog entries are read, to see whether that device sends other files.
+ENTRIES_READ: Final = 1000
+# After a wait has failed, opens of other files of that device fail at once for this long.
+STALLED_FOR_S: Final = 30.0
 REPORTED_MAX: Final = 64
-NAME_WITHIN_S: Final = 5.0  # the kernel locks the folder against changes during a lookup
+# A lookup waits only briefly, because the kernel locks the folder against changes meanwhile.
+NAME_WITHIN_S: Final = 5.0
 NAME_REPORTED_S: Final = 60.0
 
 
 class CutShort(Refused):
-    """An earlier state has only a part of a save."""
+    """The error for an earlier state of a file that was recorded in the middle of an upload."""
 
     def __init__(self, consequence: str) -> None:
         super().__init__(Code.DAMAGED, f"the upload of the file had not ended at that time, so {consequence}")
 
 
 class IncompleteFiles(Subscriber):
-    """``progress`` grows whenever bytes have arrived from a device for which a program waits."""
+    """Makes opens and lookups wait for uploads of other devices. ``progress`` grows whenever these send bytes."""
 
     def __init__(
         self,
@@ -60,10 +67,9 @@ class IncompleteFiles(Subscriber):
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._changed = Signal()
         self._wanted: LRUCache[int, None] = LRUCache(REPORTED_MAX)
-        self._stalled: LRUCache[int, tuple[float, int]] = LRUCache(
-            REPORTED_MAX
-        )  # session: until when, and the seq
-        # When each name was wanted, and its entry then.
+        # Session of a stalled device -> until when it counts as stalled, and the seq of the space when it stalled.
+        self._stalled: LRUCache[int, tuple[float, int]] = LRUCache(REPORTED_MAX)
+        # Names for which a lookup has waited in vain -> the time of the failure, and the name's dentry then.
         self._names: LRUCache[tuple[int, bytes], tuple[float, object]] = LRUCache(REPORTED_MAX)
         self.progress = 0
 
@@ -80,7 +86,7 @@ class IncompleteFiles(Subscriber):
         first, first_size = self._view.upload_of(row), row.size
         while first is not None and (upload := self._view.upload_of(row)) is not None:
             if first.size <= row.size < upload.size and row.size > first_size:
-                break  # programs keep appending and closing, and all that this one could expect is there
+                break  # the file keeps growing, but all that it had when this open began has arrived
             if not row.nlink:
                 raise Refused(Code.NOT_FOUND, "the file was deleted before it was complete")
             self._wanted[row.ino] = None
@@ -99,7 +105,10 @@ class IncompleteFiles(Subscriber):
         return row
 
     async def _has_sent_bytes(self, session: int, since: int) -> bool:
-        """Whether a device is working through other files. A mount for reading cannot ask it to send one first."""
+        """Whether the device of ``session`` has committed any Write after the seq ``since``, also to other files.
+
+        That counts as progress, because a read-only mount cannot ask the device to send one file first.
+        """
         page = None
         if self._ledger.seq > since:
             with self._ledger.rights.contact.limited(0), suppress(Unavailable):
@@ -109,7 +118,10 @@ class IncompleteFiles(Subscriber):
         )
 
     async def wait_for_name(self, lookup: Callable[[int, bytes], Inode], folder: int, name: bytes) -> Inode:
-        """Repeat an attempt that has raised NameComing. Raises Refused(BUSY) if the name does not come soon."""
+        """Repeat a lookup that has raised NameComing, because another device's rename waits for an upload.
+
+        Raises Refused(BUSY) if the rename is not committed soon.
+        """
         with trio.move_on_after(NAME_WITHIN_S):
             while True:
                 with trio.move_on_after(NAME_WITHIN_S / 5):
@@ -138,7 +150,7 @@ class IncompleteFiles(Subscriber):
         return row is None or not row.nlink or not row.upload
 
     def reasons(self) -> dict[InodeId, str]:
-        """The files that programs have wanted, and that are still incomplete."""
+        """For each file that a program has tried to open and that is still incomplete, the reason in words."""
         rows = filter(None, map(self._ledger.entries.row, list(self._wanted)))
         return {
             row.ino: lack_in_words(row, upload)
@@ -147,7 +159,10 @@ class IncompleteFiles(Subscriber):
         }
 
     async def end_abandoned(self, marks: UploadMarks) -> None:
-        """Remove the marks of this device for which it has no bytes. The files stay as the servers have them."""
+        """Remove this device's upload marks from files for which it has no bytes left to send.
+
+        The files stay as the servers have them.
+        """
 
         def attempt(ino: int) -> None:
             upload = self._view.row(ino).upload

@@ -16,7 +16,7 @@ CAPABILITY: Final = b"security.capability"
 
 
 class Traits(NamedTuple):
-    """The inherited attributes of one inode. ``mode``: the permission bits."""
+    """The attributes that one inode can pass on. ``mode`` has only the permission bits."""
 
     mode: int
     uid: int
@@ -24,14 +24,14 @@ class Traits(NamedTuple):
     xattrs: Mapping[bytes, bytes]
 
     def unprivileged(self) -> "Traits":
-        """Without what a write removes from a file: setuid, setgid and capabilities."""
+        """These traits without setuid, setgid and capabilities, which a write removes from a file."""
         cleared = stat.S_ISUID | (stat.S_ISGID if self.mode & stat.S_IXGRP else 0)
         xattrs = {name: value for name, value in self.xattrs.items() if name != CAPABILITY}
         return Traits(self.mode & ~cleared, self.uid, self.gid, xattrs)
 
 
 def traits_of(ledger: Ledger, view: InodeView, ino: int) -> Traits:
-    """An attempt (see ``Runner.retry``) to read the attributes of an inode."""
+    """Read the attributes of an inode. Run it through ``Runner.retry``, because rows may be missing."""
     row = view.row(ino)
     xattrs = dict(ledger.local.xattrs(InodeId(ino)))
     return Traits(stat.S_IMODE(view.shown(row).mode), row.uid, row.gid, xattrs)
@@ -51,9 +51,10 @@ def changes_to(ino: InodeId, had: Traits, wanted: Traits, now_ns: int) -> Iterat
 def inherit_attributes(
     ledger: Ledger, view: InodeView, old: int, new: int, *, has_new_contents: bool = False
 ) -> None:
-    """An attempt (see ``Runner.change``) to give ``new`` exactly the attributes of ``old``, but for its times.
+    """Give ``new`` exactly the attributes of ``old``, except its times. Run it through ``Runner.change``.
 
-    ``new`` has no name yet, or the caller holds its lease. ``has_new_contents``: see ``Traits.unprivileged``.
+    ``new`` has no name yet, or the caller holds its lease. With ``has_new_contents``, setuid, setgid and capabilities
+    are left out, as after a write.
     """
     had, wanted = traits_of(ledger, view, new), traits_of(ledger, view, old)
     if has_new_contents:

@@ -18,11 +18,11 @@ from cloudverge_protocol.ids import region_of
 from cloudverge_protocol.inodes import Inode, Upload
 from cloudverge_protocol.moments import DELETED, VIRTUAL_START, moment_of
 
-PIECES_COMPARED: Final = 50  # dirty pieces of a file that are compared with its stored bytes
+PIECES_COMPARED: Final = 50  # a file with more dirty ranges than this is not compared with its extents
 
 
 class InodeView:
-    """A method that needs an unknown row raises NotLoaded, so it is a part of an attempt (see ``runner``)."""
+    """Reads inodes. A method raises NotLoaded for an unknown row, so call it inside an attempt (see ``runner``)."""
 
     def __init__(
         self, ledger: Ledger, content: FileData, loader: Loader, handles: Handles, owners: OwnerPolicy
@@ -30,10 +30,10 @@ class InodeView:
         self._handles = handles
         self._ledger, self._content, self._loader = ledger, content, loader
         self.owners = owners
-        self._dropping: dict[int, trio.Event] = {}  # inodes that the kernel is about to forget
+        self._dropping: dict[int, trio.Event] = {}  # inodes whose cached pages the kernel is still dropping
 
     def row(self, ino: int) -> Inode:
-        """The inode without the future attributes of a dirty file."""
+        """The stored row of an inode, without the size and times of its dirty bytes."""
         node = self._ledger.rows.node(ino)
         if node is None:
             raise NotLoaded(inode=ino)
@@ -42,14 +42,15 @@ class InodeView:
         return node.row
 
     def above(self, row: Inode) -> Inode:
-        """The row of ".." in a folder. In a deleted one, it is the folder itself.
+        """The row of ".." in a folder. For a folder in the trash, it is the folder itself.
 
-        The folder above it may still exist. Then it is not in the trash, and the cache would remember that.
+        The parent of a deleted folder may still exist. Asking for it in the trash would then find nothing, and the
+        cache would remember it as absent there.
         """
         return row if not row.parent or moment_of(row.parent) == DELETED else self.row(row.parent)
 
     def fresh_row(self, ino: int) -> Inode:
-        """``row`` for a reply with attributes. Raises NotFresh while the kernel has outdated pages of the file."""
+        """The row for a reply to the kernel. Raises NotFresh while the kernel has outdated pages of the file."""
         if ino >= VIRTUAL_START and not self._loader.virtual.is_fresh(ino):
             raise NotLoaded(inode=ino)
         if self._dropping and ino in self._dropping:
@@ -57,17 +58,18 @@ class InodeView:
         return self.row(ino)
 
     def upload_of(self, row: Inode) -> Upload | None:
-        """The mark of a file whose rest another device has."""
+        """The upload mark of a file, if another device still has to upload a part of it."""
         upload = Upload.unpack(row.upload) if row.upload and row.ino not in self._ledger.pendings else None
         return None if upload is None or upload.session == self._ledger.rights.session else upload
 
     def shown(self, row: Inode) -> Inode:
-        """The inode as programs see it: with its future attributes, and the owner by the ``OwnerPolicy``."""
+        """The inode as programs see it: with its unsent size and times, and the owner of the ``OwnerPolicy``."""
         pending = self._ledger.pendings.get(row.ino)
         if pending is not None:
             row = pending.over(row, self._hole_bytes(row, pending.size))
         elif row.upload and (upload := self.upload_of(row)) and not self._handles.keeps(row.ino):
-            # tar does not open a file that looks empty. Those who have it open already see it grow.
+            # Show the final size, because tar does not open a file that looks empty, and so would not wait for it.
+            # Programs that have the file open already see it grow instead.
             row = replace(row, size=upload.size, hole_bytes=0)
         owners = self.owners
         if owners.preserve or (row.uid == owners.uid and row.gid == owners.gid):
@@ -95,7 +97,7 @@ class InodeView:
         """The number of bytes below ``size`` that are neither stored nor dirty.
 
         Dirty bytes over stored bytes must not count twice, because the kernel caches the result. But programs can ask
-        after every write, so files with many dirty pieces are not compared.
+        after every write, so this overlap is not computed for files with many dirty ranges.
         """
         if size == row.size and not row.hole_bytes:
             return 0
@@ -114,7 +116,7 @@ class InodeView:
         return sum(bytes_within(self._ledger.rows.extents(row.ino, region), start, end) for region in regions)
 
     def drop_in_kernel(self, inodes: Collection[int], names: Collection[tuple[int, bytes]]) -> trio.Event:
-        """Make the kernel forget what others have changed. Until the returned event, ``fresh_row`` waits."""
+        """Make the kernel drop its cached copies of these rows. ``fresh_row`` waits until the returned event is set."""
         event = trio.Event()
         self._dropping.update(dict.fromkeys(inodes, event))
 
@@ -133,6 +135,9 @@ class InodeView:
             await self._dropping[ino].wait()
 
     def with_folder(self, ino: int) -> tuple[int, ...]:
-        """An inode and, if it is a folder, the one above, in which other mounts look up its attributes."""
+        """The inodes whose leases a change of attributes needs.
+
+        For a folder this includes its parent, because other mounts learn a folder's attributes by a lookup there.
+        """
         row = self.row(ino)
         return (ino, row.parent) if row.is_dir else (ino,)

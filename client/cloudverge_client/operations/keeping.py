@@ -1,4 +1,15 @@
-"""Makes the history keep a state that is about to be replaced, however young. Attempts for ``Runner.change``."""
+"""Makes the history keep a state that is about to be replaced or deleted, however young it is (I11).
+
+The trash normally ignores files that are younger than a minute (``YOUNG_NS``), because most are temporary. But editors
+save by putting a new file in the place of the old one, so an old document can be a young inode. And the trash can only
+keep bytes that were uploaded before the deletion.
+
+Example: Ann saves report.odt, which she began last year, and deletes it five seconds later. The mount remembers that an
+old file had this name. So it uploads the save first, and flags the deletion for the trash.
+
+Here a file is *old* if it is not young, or if a rename has lately moved or replaced an old file of its name. A *log* is
+a file like data.db-wal, beside a database. ``keep_state`` and ``check_stored`` run inside attempts (see ``runner``).
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -20,18 +31,19 @@ from cloudverge_protocol.ids import BATCH_ENTRIES_MAX, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import Setattr
 
-WAITS_MAX: Final = (
-    2  # for one name; a program that makes and deletes a lock file in a loop must not wait each time
-)
+# The most deletions of one name in a row that wait for the servers. A program that makes and deletes a lock file in a
+# loop must not wait each time.
+WAITS_MAX: Final = 2
 UPLOAD_WITHIN_S: Final = 5.0
 SKIP_FOR_S: Final = 60.0
 NAMES_MAX: Final = 10_000
 
 
 class Preserver:
-    """It also gets the last save of a file into the trash, if a program deletes the file soon after it.
+    """Gets states into the history, and the last save of a file into the trash if the file is deleted soon after it.
 
-    So it does with a log that the user deletes: however young that is, an old database can be damaged without it.
+    A database's log that the user deletes also goes to the trash, however young: the database can be damaged without
+    it.
     """
 
     def __init__(
@@ -44,18 +56,19 @@ class Preserver:
         shipper: Shipper,
     ) -> None:
         self._handles, self._shipper = handles, shipper
-        self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(
-            NAMES_MAX
-        )  # old files that were deleted
+        # The names of deleted old files that may have been databases.
+        self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(NAMES_MAX)
         self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
         self._skip_until = float("-inf")
-        self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)  # and when a rename met them
-        self._had_old_files: LRUCache[int, None] = LRUCache(NAMES_MAX)  # folders from which such were deleted
-        # when a file that may be old left a name, and how often a deletion there may still wait for the servers
+        # Names whose old file a rename has moved or replaced -> the time of that rename.
+        self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)
+        # Folders in which old files were deleted.
+        self._had_old_files: LRUCache[int, None] = LRUCache(NAMES_MAX)
+        # Names that a possibly old file has left -> when, and how many more deletions there may wait for the servers.
         self._vacated: LRUCache[tuple[int, bytes], tuple[int, int]] = LRUCache(NAMES_MAX)
 
     def renaming(self, parent: int, name: bytes) -> None:
-        """A rename is about to change this name. Editors save in this way: the next file there is as old as this."""
+        """Note that a rename is about to change this name. If it has an old file, the next one there counts as old."""
         if self._old_file(parent, name) is not None:
             self._old_names[parent, name] = self._ledger.clock_ns()
             self._vacated[parent, name] = self._ledger.clock_ns(), WAITS_MAX
@@ -63,16 +76,20 @@ class Preserver:
             self._vacated[parent, name] = self._ledger.clock_ns(), waits
 
     def _waits_for(self, parent: int, name: bytes, row: Inode) -> int:
-        """0 unless this young file may be a save of an old one: it is from another device, or has followed one."""
+        """How many more deletions of this name may wait for the servers.
+
+        The result is 0 unless this young file may be a save of an old one: it comes from another device, or it has just
+        taken over the name of a file that may be old.
+        """
         if name.endswith(LOGS):
             return 0
-        if row.version:  # the rows of this mount's own files have none
+        if row.version:  # the row came from the servers: files that this mount has made have version 0
             return WAITS_MAX
         vacated_ns, waits = self._vacated.get((parent, name), (0, 0))
         return waits if -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS else 0
 
     def keeps_folder(self, parent: int, folder: int) -> bool:
-        """Whether a young folder must go to the trash: an old file that was deleted in it is listed only there."""
+        """Whether a young folder must go to the trash, because old files deleted in it could not be found otherwise."""
         if folder not in self._had_old_files:
             return False
         self._had_old_files[parent] = None
@@ -92,21 +109,26 @@ class Preserver:
         return row if is_old else None
 
     def _is_by_program(self, parent: int, log: bytes) -> bool | None:
-        """Whether a log is deleted by its program, which has the database open then. None: there is no database."""
+        """Whether the database's own program deletes this log, which is assumed if the database is open for writing.
+
+        Returns None if no database belongs to the log.
+        """
         place = database_of((parent, log))
         if (database := self._file(*place)) is not None:
             return self._handles.has_writer(database.ino)
         return False if place in self._databases else None
 
     async def store_last_save(self, parent: int, name: bytes) -> bool:
-        """Upload the save. Returns whether there is one to keep.
+        """Before a deletion, upload the file's last save. Returns whether the deletion must be flagged for the trash.
 
-        Deleting must work on full disks and slow lines, so one failure ends the waiting for a while.
+        Deleting must work on full disks and slow networks, so after one failed upload, none is awaited for a while.
         """
         is_log = name.endswith(LOGS) and not name.endswith(INDEX)
         by_program = self._is_by_program(parent, name) if is_log else None
         if by_program and name.endswith(JOURNAL):
-            return False  # its transaction has ended, and a restore must know that
+            # Keep this rollback journal out of the trash: its transaction has ended, and a restore must not bring it
+            # back.
+            return False
         row = self._file(parent, name) if by_program is False else self._old_file(parent, name)
         if row is None:
             await self._commit_if_old(parent, name)
@@ -128,7 +150,10 @@ class Preserver:
         return False
 
     async def _commit_if_old(self, parent: int, name: bytes) -> None:
-        """Only the metaserver knows the age of the file's item. It can keep the last save only if it has that save."""
+        """Before a young file is deleted, commit its bytes if it may be a save of an old file.
+
+        Only the metaserver knows the age of the file's item, and it can keep the last save only if that is committed.
+        """
         if (row := self._file(parent, name)) is None or not (waits := self._waits_for(parent, name, row)):
             return
         may_wait = not self._ledger.rights.contact.is_away and trio.current_time() >= self._skip_until
@@ -142,18 +167,21 @@ class Preserver:
         self._vacated[parent, name] = self._ledger.clock_ns(), waits
 
     def _is_unsent(self, ino: InodeId) -> bool:
-        """Older entries than the last ones are in an earlier batch than the deletion, which is all that matters."""
+        """Whether changes of this file could be sent in the same batch as its deletion, or not at all.
+
+        Only the newest entries are searched: older ones go into an earlier batch anyway.
+        """
         return self._content.is_dirty(ino) or any(
             each.ino == ino for each in self._ledger.outbox.last(BATCH_ENTRIES_MAX)
         )
 
     def keep_state(self, ino: int) -> None:
-        """Keep this file as it is now. For a folder, keep all that is committed in the space."""
+        """Make the history keep this file as it is now. For a folder, it keeps all that is committed in the space."""
         self._guard.check_writable(ino)
         self.check_stored(ino)
         self._ledger.accept(Setattr(InodeId(ino), self._view.row(ino).ctime_ns, preserve=True))
 
     def check_stored(self, ino: int) -> None:
-        """The history has only committed bytes, so dirty bytes are uploaded first, unless the servers are away."""
+        """Raise NotStored if the file has dirty bytes, which the history would lack, unless the servers are away."""
         if self._content.is_dirty(InodeId(ino)) and not self._ledger.rights.contact.is_away:
             raise NotStored(ino)

@@ -1,4 +1,18 @@
-"""Finds the units that an operation needs, and checks that this mount may use them."""
+"""Finds the units that an operation needs, and checks that this mount may use them.
+
+A mount changes and reads its local rows without asking the servers. That is only right while no other mount changes the
+same rows. So each attempt (see ``runner``) checks its leases here first. If one is missing, NotHeld names the units,
+and the runner gets them and repeats the attempt. While ``is_free()`` is true, no unit has to be checked.
+
+The unit of a file is normally its home folder. But a mount can release a folder while a rename in it waits for an
+upload. It then keeps the leases of single files and names (``otherdevices/lentfolders``). Members learn of these as
+*foreign* units. Guests are not told, so once others may hold such parts, a guest works *by parts*: it asks for each
+file and name that it changes, besides the folder.
+
+Example: Ann's laptop holds docs/, where her rename of report.tmp to report.odt waits for an upload. Bob creates
+docs/notes.txt, so the folder is recalled and he gets it. If he renames another file to report.odt, he must wait,
+because her laptop has kept that name.
+"""
 
 import hashlib
 from collections.abc import Iterable
@@ -23,16 +37,16 @@ from cloudverge_protocol.touched import inodes_met
 
 
 class LeaseGuard:
-    """The checks are parts of attempts (see ``runner``). ``root``: the number of this mount's root for the members."""
+    """The checks of leases. ``root`` is the inode number that this mount's root folder has in the whole space."""
 
     def __init__(self, ledger: Ledger, view: InodeView, leases: SoleUse, root: int) -> None:
         self._ledger, self._view, self._leases, self._root = ledger, view, leases, root
-        self.folder_moves = 0  # to another folder
+        self.folder_moves = 0  # counts the moves of folders into another folder
 
     def check_writable(self, *inos: int) -> None:
-        """Every attempt to change something calls this, before it reads their rows, with all inodes that it meets.
+        """Raise NotHeld if another mount may be using one of these inodes.
 
-        Raises NotHeld if another mount may be using one of them.
+        Every attempt to change something calls this with all inodes that it touches, before it reads their rows.
         """
         for ino in inos:
             if ino >= PRESENT_END:
@@ -42,9 +56,9 @@ class LeaseGuard:
             raise NotHeld(self.units_of(inos))
 
     def check_parts(self, *places: tuple[int, bytes]) -> None:
-        """For a guest beside an upload: raise NotHeld unless it may change these names and their folders.
+        """For a guest that works by parts: raise NotHeld unless it may change these names and their folders.
 
-        It asks for all at once, because it may lose one of them while it waits for the next.
+        The guest asks for all of them at once, because it could lose one while it waits for the next.
         """
         names = [self.name_unit(folder, name) for folder, name in places if name]
         folders = [folder for folder, _ in places]
@@ -68,16 +82,20 @@ class LeaseGuard:
             if not all(map(self._leases.may_read, units)):
                 raise NotHeld(read=units)
         elif self._ledger.rights.contact.is_failing_over and self._leases.has_new_lock():
-            units = self.units_to_read(ino)  # the last owner of the lock may have changed them
+            # The previous owner of the lock that a program has just got may have changed this inode.
+            units = self.units_to_read(ino)
             if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
                 raise NotHeld(read=units)
 
     def check_unmoved(self, folder: int) -> None:
-        """Raise NotHeld if another mount may be moving this folder. Beside an upload, a guest reads without a lease."""
+        """Raise NotHeld if another mount may be moving this folder.
+
+        A guest that works by parts can read a folder without its lease. So it must ask for the right to change it.
+        """
         (self.check_writable if self._leases.known.is_by_parts else self.check_readable)(folder)
 
     def name_unit(self, folder: int, name: bytes) -> int:
-        """The unit of one name, which a mount keeps while a rename waits (``otherdevices/lentfolders``)."""
+        """The unit number of one name. A mount keeps it while a rename waits (``otherdevices/lentfolders``)."""
         place = b"%d/%s" % (self._root if folder == ROOT_INODE else folder, name)
         return NAME_UNITS | int.from_bytes(hashlib.blake2b(place, digest_size=7).digest())
 
@@ -97,18 +115,24 @@ class LeaseGuard:
                 raise NotHeld(read=(unit,))
 
     def _may_miss_rename(self) -> bool:
-        """Guests are not told which names others keep, and the last owner of their lock may have changed one."""
+        """Whether this is a guest that has just got a lock, and could miss a rename by the lock's previous owner.
+
+        Guests are not told which names other mounts keep, so they must claim each name that they look up then.
+        """
         leases = self._leases
         return (
             self._ledger.rights.confined and leases.has_new_lock() and not leases.known.may_read(WHOLE_SPACE)
         )
 
     def is_reserved(self, folder: int, name: bytes) -> bool:
-        """After ``check_name``: whether the other mount has kept this name."""
+        """Whether another mount has kept this name for a rename that waits. Call ``check_name`` first."""
         return not self._leases.is_free() and self.name_unit(folder, name) in self._leases.known.foreign
 
     def begin_dirty(self, ino: int) -> Pending:
-        """The future attributes of a file that will be dirty. Loads its extents first."""
+        """Prepare a file for dirty bytes, and return its unsent attributes.
+
+        Raises NotLoaded if its extents are unknown.
+        """
         self.check_writable(ino)
         pending = self._ledger.pendings.get(ino)
         if pending is None:
@@ -131,7 +155,7 @@ class LeaseGuard:
         return self._leases.is_free() or all(map(self._leases.may_change, self.units_of(inos)))
 
     def units_of(self, inos: Iterable[int]) -> set[int]:
-        """The units whose leases cover these inodes. A file without a name belongs to none, nor does the past.
+        """The units whose leases cover these inodes. Files without a name and earlier states belong to no unit.
 
         A file has a lease of its own if a mount kept it when it released the folder.
         """
@@ -150,14 +174,17 @@ class LeaseGuard:
         return units
 
     def units_to_read(self, ino: int) -> set[int]:
-        """``units_of`` one inode. A guest names a file itself, because another mount may hold it without its folder."""
+        """The units needed to read an inode.
+
+        A guest asks for the file itself, which another mount may hold separately.
+        """
         units = self.units_of((ino,))
         if self._ledger.rights.confined and not all(self._leases.known.may_change(InodeId(u)) for u in units):
             return {ino}
         return units
 
     def unit_known(self, ino: int) -> set[int]:
-        """``units_of`` one inode, as far as its row is known. A mount has no uncommitted changes of unknown rows."""
+        """The units of one inode, or none if its row is unknown. A mount has no uncommitted changes of unknown rows."""
         try:
             return self.units_of((ino,))
         except (NotLoaded, Refused):
@@ -174,7 +201,7 @@ class LeaseGuard:
         return units if len(units) <= UNITS_MAX else {WHOLE_SPACE}
 
     def waiting_moves(self) -> list[Held]:
-        """The moves of folders to other ones that are no entries yet."""
+        """The held renames that move a folder into another folder."""
         waiting = self._ledger.holding.held.values()
         return [held for held in waiting if self._moves_folder(held.op)]
 
@@ -185,11 +212,15 @@ class LeaseGuard:
         return row is None or row.is_dir
 
     def doubt(self) -> None:
-        """Operations may have been accepted without leases. Other mounts may have changed the same rows."""
+        """Declare any uncommitted work doubtful (see ``journal/leasecover``), because it may lack its leases."""
         if len(self._ledger.outbox) or len(self._ledger.holding) or self._ledger.pendings:
             self._ledger.cover.lose()
 
     def contact_changed(self, is_away: bool) -> None:
-        """While the servers are away, operations need no leases. So they must not be sent before ``secure``."""
+        """Note that the servers have gone or returned.
+
+        While they are away, operations are accepted without leases. These must not be sent before ``LeaseCover.secure``
+        has got the leases.
+        """
         self._ledger.cover.follow_contact(is_away)
         self.doubt()

@@ -5,9 +5,10 @@ its id when it is replaced, or renamed within its folder. So a listing returns e
 exactly once, whatever happens to other names. New names are not returned: their ids are above ``end``, the highest id
 when the listing began. Without this limit, a program that creates a file for each returned name would never finish.
 
-The kernel does not say to which listing a request belongs. If folders are not opened here, the listings of a folder
-also share the kernel's cache. Therefore the cookie of a name contains its id and the low bits of ``end``. The high
-bits follow from ``newest``, as long as fewer than 2^19 ids are used during a listing.
+``end`` cannot be stored for each listing: the kernel does not say to which listing a request belongs, and if it does
+not send opendir, all listings of a folder share its cache. So the *cookie*, the offset that the kernel passes back to
+continue after a name, contains the name's id and the low bits of ``end``. The high bits follow from ``Listing.newest``,
+as long as fewer than 2^19 ids are used during a listing.
 """
 
 from collections.abc import AsyncIterator
@@ -32,7 +33,7 @@ from cloudverge_protocol.inodes import Inode
 PAGE: Final = cap(500, tiny=5)
 DOT: Final = 1
 DOT_DOT: Final = 2
-ID_BITS: Final = 44  # of the 63 bits of a cookie
+ID_BITS: Final = 44  # a cookie has 63 bits: these for the dentry id, and the rest for ``end``
 ID_MASK: Final = (1 << ID_BITS) - 1
 END_MASK: Final = (1 << (63 - ID_BITS)) - 1
 
@@ -92,7 +93,7 @@ class Listing:
         return await self.listdir(self._handles.folder(fh), after, budget)
 
     async def listdir(self, ino: int, after: int, budget: int) -> list[Given]:
-        """The same for a folder that was not opened."""
+        """Like ``readdir``, for a folder that was not opened."""
         if not after:
             self._loader.ahead.opened(ino)
         return await self._runner.retry(self._part, ino, after, budget)
@@ -141,7 +142,7 @@ class Listing:
         return [(DOT, b".", row), (DOT_DOT, b"..", above)]
 
     def _there(self, folder: int, names: list[Listed]) -> list[Found]:
-        """The part of ``names`` that still exists since they were fetched."""
+        """Those of the prefetched ``names`` that still exist, each with its current row."""
         rows = self._ledger.rows
         changed, found = rows.changed_names(folder), []
         for dentry, name, ino, _, stored, _ in names:

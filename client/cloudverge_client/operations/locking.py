@@ -1,9 +1,16 @@
 """The lock calls on open files. It remembers the locks and their owners for each file handle.
 
-With any ``flush``, an owner of POSIX locks loses all its locks of the file, whichever descriptor was closed. Its
-other threads keep waiting, as on Linux. Locks of an open file description (flock(2) and F_OFD_SETLK) end with the
-handle, because the kernel only reports its release. POSIX owners of the handle have closed and flushed it by then. So
-all remaining owners of a handle end with it.
+A lock must end when its program closes the file, or other programs would wait for ever. The kernel reports this in two
+ways:
+
+- ``flush`` comes with each close(2). The owner of POSIX locks then loses all its locks of the file, whichever
+  descriptor was closed. Its other threads keep waiting, as on Linux.
+- ``release`` comes when the last descriptor of a handle is gone. Only this ends the locks of an open file description
+  (flock(2) and F_OFD_SETLK). POSIX owners have flushed by then, so all remaining owners of the handle end.
+
+Locks can also be lost. A handle is *exposed* if other devices may not have seen its locks, and *fenced* if one has
+taken its file over (see ``openfiles``). Example: Ann's sqlite has locked data.db when her laptop goes offline, and Bob
+then locks and changes the file. When she is back, her handle is fenced: its locks end, and its writes fail.
 
 Code that ends locks must never fail or wait. Otherwise, these locks would stay for ever.
 """
@@ -18,29 +25,30 @@ from cloudverge_client.operations.openfiles import Handles
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.lockrules import END_MAX, Claim, Key
 
-WAL_BYTE: Final = 128  # sqlite locks it in its shared memory
-SQLITE_SHARED: Final = 0x4000_0002  # locked during a transaction, and in WAL mode while the database is open
+WAL_BYTE: Final = 128  # sqlite locks this byte of its shared-memory file (-shm)
+# sqlite locks this byte of a database during a transaction, and in WAL mode while the database is open.
+SQLITE_SHARED: Final = 0x4000_0002
 
 
 class Locking:
-    """The calls that lock. ``lockers``: the locks and their owners by file handle, until the owner closes it."""
+    """The lock calls. ``lockers`` has, for each file handle, the owners that have asked for locks through it."""
 
     def __init__(self, handles: Handles, locks: LockTable) -> None:
         self._handles = handles
         self.locks = locks
         self.lockers: dict[int, set[tuple[Key, int]]] = {}
-        self._own_owners = count(1 << 62)  # those of the kernel are hashes of 64 bits
+        self._own_owners = count(1 << 62)  # the kernel's owners are 64-bit hashes, so a clash is unlikely
         self._handles.on_fenced = self._take_away
 
     def _has_locks(self, fh: int) -> bool:
         return any(self.locks.holds(*each) for each in self.lockers.get(fh, ()))
 
     def expose(self) -> None:
-        """Other devices may have ignored the current locks, because this one was away."""
+        """Note that other devices may not have seen the current locks, because this device was offline."""
         self._handles.expose(list(filter(self._has_locks, self.lockers)))
 
     def lost(self, key: Key, owner: int) -> None:
-        """Another device has the lock of this owner, who must not write to the file any more."""
+        """Fence the handles of an owner whose lock another device has got, so that it cannot write to the file."""
         handles = self._handles
         losers = [handles.file(fh) for fh, owners in self.lockers.items() if (key, owner) in owners]
         handles.fence((key.ino,), lambda handle: handle in losers)
@@ -58,9 +66,10 @@ class Locking:
         return next(self._own_owners)
 
     async def lock_database(self, ino: int, owner: int, *, has_log: bool) -> bool:
-        """Keep sqlite out of a file, on all devices. Returns False if a program uses it as a database.
+        """Lock sqlite out of a file, on all devices. Returns False if a program is using the file as a database.
 
-        Without a log, only sqlite's range is a sign of that: many programs lock a whole file.
+        If no log lies beside the file, a lock from byte 0 on does not count as such use: many programs lock whole
+        files.
         """
         key, claim = (
             Key(ino, is_flock=False),
@@ -102,7 +111,7 @@ class Locking:
             await self.locks.acquire(key, claim)
         elif not await self.locks.attempt(key, claim):
             raise Refused(Code.LOCKED, "another process has a conflicting lock")
-        if handle.is_fenced:  # while it waited
+        if handle.is_fenced:  # the handle may have been fenced during the wait
             self._take_away(fh)
             handle.check_unfenced()
 
@@ -114,7 +123,7 @@ class Locking:
         return key, Claim(lock.owner, start, end, lock.type == fcntl.F_WRLCK, lock.pid)
 
     async def unlock_closed(self, ino: int, fh: int, owner: int) -> None:
-        """``owner`` has closed a descriptor of the file."""
+        """End the POSIX locks of ``owner`` on this file, because it has closed a descriptor."""
         key = Key(ino, is_flock=False)
         if fh in self.lockers:
             self.lockers[fh].discard((key, owner))

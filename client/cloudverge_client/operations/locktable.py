@@ -1,9 +1,9 @@
-"""The table of locks: its interface, and the waiting over ``lockrules``.
+"""The interface of a table of file locks, and an implementation that adds waiting to the pure ``lockrules``.
 
 ``MountLocks`` implements the interface for one mount, and ``sharedlocks`` for all mounts of a space.
 
-- A call that returns has the lock. A call that raises, also ``Cancelled``, does not have it. So every lock has an
-  owner that knows of it.
+- A call that returns has the lock. A call that raises, also ``Cancelled``, does not have it. So every lock has an owner
+  that knows of it.
 - Waiting has no time limit. It ends with the lock, with a cancellation, or with the end of the owner.
 
 Releasing a lock must never wait. That would be a deadlock.
@@ -26,11 +26,11 @@ _REFUSALS: Final = {
 
 
 class Moved(Exception):
-    """The metaserver decides from now on: ask it."""
+    """Not an error: the metaserver has taken over the locks from this mount, so the request must be sent there."""
 
 
 class LockTable(Protocol):
-    """Locks by inode and kind (``key``) and owner (in ``claim``)."""
+    """File locks. A ``Key`` is an inode and the kind of lock (flock or fcntl). A ``Claim`` is an owner and a range."""
 
     async def test(self, key: Key, claim: Claim) -> Claim | None:
         """A claim that conflicts with this one, or None."""
@@ -104,7 +104,7 @@ class MountLocks:
             raise Refused(*_REFUSALS[waiter.outcome])
 
     async def _decision(self, waiter: Waiter) -> None:
-        """After the lock is granted, this does not await anything: a cancellation could lose the lock."""
+        """Wait for the outcome of a request. No await may follow a grant, or a cancellation could lose the lock."""
         if waiter.polite:
             with trio.move_on_after(POLITE_S):
                 await self._park(waiter)

@@ -1,4 +1,4 @@
-"""Inodes without a name: kept for as long as something needs them, and then reaped.
+"""Inodes without a name (orphans): kept for as long as something needs them, and then deleted (*reaped*).
 
 An inode that loses its last name stays while it is open, while the kernel knows it, and while an operation waits for
 its bytes. ``openfiles`` counts these reasons.
@@ -14,7 +14,7 @@ from cloudverge_protocol.operations import Reap
 
 
 class Orphans:
-    """``kernel_forgets``: a kernel sends FORGET for every inode that it was shown."""
+    """Keeps and reaps orphans. ``kernel_forgets`` is set if a kernel sends FORGET for every inode that it was shown."""
 
     def __init__(self, ledger: Ledger, handles: Handles) -> None:
         self._ledger, self._handles = ledger, handles
@@ -42,7 +42,10 @@ class Orphans:
                 pass  # the metaserver reaps it when this incarnation is closed
 
     def deleted_elsewhere(self, inos: Iterable[int]) -> None:
-        """Other mounts have changed these inodes. Keep those that they have deleted while they are open here."""
+        """Find among ``inos`` the inodes that another mount has deleted, and that the servers keep for this mount.
+
+        They become our orphans, and are reaped at once unless they are still open here.
+        """
         for ino in inos:
             node = self._ledger.rows.node_in_memory(ino)
             if (
@@ -58,7 +61,7 @@ class Orphans:
                     self.reap(ino)
 
     def freed(self, ino: int) -> None:
-        """No operation waits for the bytes of this inode any more."""
+        """Note that no operation waits for this inode's bytes any more, and reap it if nothing else needs it."""
         gone = self._handles.unpin(ino, WAITED)
         if gone:
             self.reap(gone)

@@ -97,7 +97,8 @@ class Names:
             if row.parent != parent or (foreign and (entry.ino in foreign or self._ledger.rights.confined)):
                 self._check_apart(row)
                 if self._leases.has_new_lock() and self._guard.is_reserved(parent, name):
-                    raise NameComing  # the last owner of the lock may have replaced or deleted this file
+                    # A program has just got a lock, whose previous owner may have replaced or deleted this file.
+                    raise NameComing
             return self._view.shown(row)
         if name == b"." or name == b"..":
             row = self._view.row(parent)
@@ -125,16 +126,17 @@ class Names:
         return SNAPSHOTS if entry is None else OTHER_SNAPSHOTS
 
     async def lookup_real(self, parent: int, name: bytes) -> Inode:
-        """``lookup``, but the folder of earlier states does not count."""
+        """Like ``lookup``, but the virtual folder ``.snapshots`` counts as absent."""
         found = await self.lookup(parent, name)
         if is_snapshots(found.ino):
             raise Refused(Code.NOT_FOUND, "no such name")
         return found
 
     def _check_apart(self, row: Inode) -> None:
-        """The lease of the folder does not cover this file. That of a sub-folder is needed only for what is in it.
+        """Check the lease of a file that the lease of the looked-up folder may not cover.
 
-        A file that is being uploaded is shown as it is committed. Otherwise ``ls -l`` would recall each of thousands.
+        A sub-folder is not checked: its lease is needed only for what is in it. A file that another device is uploading
+        is shown as it is committed. Otherwise ``ls -l`` would cause a recall for each of thousands of files.
         """
         if not row.is_dir and (self._leases.has_new_lock() or not self._view.upload_of(row)):
             self._guard.check_readable(row.ino)
@@ -166,7 +168,7 @@ class Names:
         return await self.make(parent, name, stat.S_IFDIR | stat.S_IMODE(mode), ctx)
 
     async def make_real_snapshots(self, virtual: int) -> Inode:
-        """Create a real folder in the place of this folder of earlier states, with its parent's owner and mode."""
+        """Create a real folder in place of the virtual ``.snapshots``, with the owner and mode of its parent."""
         parent = self._view.shown(await self._runner.retry(self._view.row, present(virtual)))
         return await self.mkdir(parent.ino, SNAPSHOTS, parent.mode, Caller(parent.uid, parent.gid, 0, 0))
 
@@ -217,14 +219,15 @@ class Names:
         except NotLoaded:
             if not self._ledger.rights.contact.is_away:
                 raise
-            # Saving must work offline. If the folder has attributes, one may be a list that keeps others out.
+            # Saving must work offline, although the folder's attributes cannot be loaded. If it has any, one may be a
+            # default ACL that keeps others out, so only the owner gets permissions.
             node = self._ledger.rows.node(parent)
             if node is not None and node.known & HAS_XATTRS:
                 mode &= OWNER_ONLY
             return mode & ~umask, None
 
     async def link(self, ino: int, new_parent: int, new_name: bytes, *, by_user: bool = False) -> Inode:
-        """Give a file another name. ``by_user``: see ``operations.Rename``."""
+        """Give a file another name. ``by_user`` is explained at ``Rename`` in ``cloudverge_protocol.operations``."""
         return await self._runner.change(self._link, ino, new_parent, new_name, by_user)
 
     def _link(self, ino: int, parent: int, name: bytes, by_user: bool = False) -> Inode:
@@ -248,7 +251,11 @@ class Names:
         return self._view.shown(self._view.row(ino))
 
     def _sources(self, *inos: int) -> tuple[int, ...]:
-        """The dirty files of ``inos``. Their bytes are also saved locally, so that a crash cannot lose them."""
+        """The dirty files among ``inos``, for whose bytes a rename or link must wait (I9).
+
+        Their bytes are saved in the spill file, so that a crash cannot lose them. Raises if a file has lost bytes
+        because changes were set aside.
+        """
         for ino in filter(None, inos):
             self._aside.check_whole(ino)
         content = self._content
@@ -260,7 +267,7 @@ class Names:
     # --- removing ----------------------------------------------------------------------------------------
 
     async def unlink(self, parent: int, name: bytes, *, trashed: bool = False) -> None:
-        """Delete a name, except that of a folder. ``trashed``: see ``operations.Unlink``."""
+        """Delete a name, except that of a folder. With ``trashed``, the file goes to the trash, however young it is."""
         is_saved = not trashed and await self._preserver.store_last_save(parent, name)
         return await self._runner.change(self._unlink, parent, name, trashed, is_saved)
 
@@ -294,7 +301,7 @@ class Names:
         self._orphans.pin_nameless(ino)
 
     async def remove(self, parent: int, name: bytes, check: Callable[[], None], *, trashed: bool) -> None:
-        """Delete a file or an empty folder, unless ``check`` raises in the same step."""
+        """Delete a file or an empty folder. ``check`` runs immediately before, and can raise to prevent that."""
 
         def attempt() -> None:
             self._guard.check_writable(parent)
@@ -305,16 +312,16 @@ class Names:
         await self._runner.change(attempt)
 
     def inode_at(self, parent: int, name: bytes) -> InodeId:
-        """The inode of a name that must exist. A part of an attempt."""
+        """The inode of a name that must exist. Call this inside an attempt (see ``runner``)."""
         return self._entry(parent, name).ino
 
     def leads_to(self, parent: int, name: bytes, ino: int) -> bool:
-        """Whether this name is that of this inode. A part of an attempt."""
+        """Whether this name belongs to the inode ``ino``. Call this inside an attempt (see ``runner``)."""
         entry = self._entry_or_none(parent, name)
         return entry is not None and entry.ino == ino
 
     async def forget(self, pairs: Sequence[tuple[int, int]]) -> None:
-        """The kernel has dropped these inodes. Only those without a name matter here."""
+        """Handle FORGET: the kernel has dropped these inodes. Reap the orphans among them that nothing else needs."""
         gone = [ino for ino, _ in pairs if self._handles.unpin(ino, KNOWN)]
         if gone:
             await self._gate.passed()
@@ -326,11 +333,14 @@ class Names:
     async def rename(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, *, trashed: bool = False
     ) -> None:
-        """Move a name; flags as in renameat2(2). ``trashed``: the history keeps a file that this replaces."""
+        """Move a name, with the flags of renameat2(2).
+
+        With ``trashed``, the history keeps a file that this replaces.
+        """
         return await self._runner.change(self._rename, parent, name, new_parent, new_name, flags, trashed)
 
     async def move_back(self, parent: int, name: bytes, new_parent: int, new_name: bytes) -> None:
-        """Move to a free name for an undo. The metaserver must not take that for a step of a save."""
+        """Rename to an unused name for an undo. A flag tells the metaserver that this is no step of a save."""
         rename = partial(self._rename, by_user=True)
         return await self._runner.change(rename, parent, name, new_parent, new_name, RENAME_NOREPLACE)
 
@@ -351,12 +361,13 @@ class Names:
     ) -> None:
         if flags & RENAME_EXCHANGE:
             raise Refused(Code.INVALID, "an exchange cannot leave a whiteout")
-        # All that makes ``change`` try again must come before the rename.
+        # Do every check that can restart this attempt before the rename, or the rename would run twice.
         self._guard.check_writable(parent, new_parent)
         self._ledger.quota.check_inode()
         ino, dentry = InodeId(self._runner.take_id()), DentryId(self._runner.take_id())
         self._rename(parent, name, new_parent, new_name, flags)
-        if self._entry_or_none(parent, name) is None:  # two names of one file both stay
+        # A rename between two hard links of one file leaves both names.
+        if self._entry_or_none(parent, name) is None:
             op = Create(
                 InodeId(parent),
                 name,
@@ -374,7 +385,10 @@ class Names:
     async def replace(
         self, parent: int, name: bytes, new_name: bytes, check: Callable[[Inode | None], None]
     ) -> None:
-        """Rename in a folder, unless ``check`` raises for the file with the new name, which cannot change now."""
+        """Rename within a folder.
+
+        ``check`` first gets the file to be replaced, if any, and can raise to prevent that.
+        """
         return await self._runner.change(self._replace, parent, name, new_name, check)
 
     def _replace(
@@ -386,7 +400,7 @@ class Names:
         self._rename(parent, name, parent, new_name, 0, trashed=True)
 
     def _check_chain(self, place: int) -> None:
-        """All folders above the new place of a folder must be readable, so that it cannot get into itself."""
+        """Check that no other mount is moving a folder above ``place``, or two moves together could form a cycle."""
         while place not in (ROOT_INODE, 0):
             self._guard.check_unmoved(place)
             place = self._view.row(place).parent
@@ -394,7 +408,10 @@ class Names:
     def _take_for_rename(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int
     ) -> tuple[InodeId, InodeId]:
-        """Check the leases that a rename needs. Returns the inodes of both names; 0: the new one is free."""
+        """Check the leases that a rename needs.
+
+        Returns the inodes of both names; the second is 0 if its name is unused.
+        """
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name), (new_parent, new_name))
         self._guard.check_writable(parent, new_parent)
@@ -452,7 +469,7 @@ class Names:
         if target:
             self._orphans.pin_nameless(target)
 
-    # --- attempts, for callers of ``Runner.change`` that check a condition in the same step ------------------
+    # --- single attempts, for callers of ``Runner.change`` that check a condition first -----------------------
 
     def try_link(self, ino: int, parent: int, name: bytes) -> Inode:
         """See ``link``."""

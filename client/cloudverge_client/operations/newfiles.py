@@ -1,7 +1,10 @@
-"""Knows which files programs have just finished, so that a slow save keeps the shares of its file (I39).
+"""Tracks which new files programs have just finished, so that a slow save keeps the shares of its file (I39).
 
-The metaserver takes a file for new during the minute after its creation. It cannot tell a longer save from an edit of
-an old file, because it sees neither close(2) nor the times of single writes.
+If a new file takes the name of an old one, that is a save, and the shares stay with the name. To the metaserver, a file
+is new for a minute after its creation. It cannot tell a longer save from an edit of an old file, because it sees
+neither close(2) nor the times of single writes. So the mount tells it, in ``just_written`` of a rename or link.
+
+Example: Ann's editor exports video.tmp for five minutes, and then renames it to the shared name video.mp4.
 """
 
 from typing import Final
@@ -10,10 +13,11 @@ from cachetools import LRUCache
 
 from cloudverge_protocol.ids import InodeId
 
-NEW_NS: Final = (
-    60 * 10**9
-)  # after the first close; also the longest pause of a program that writes a new file
-QUICK_NS: Final = 10**9  # the age of such a file tells enough, and many of them must not displace a slow one
+# A file stays new for this long after its first close. This is also the longest pause while a new file is written.
+NEW_NS: Final = 60 * 10**9
+# A file that is closed this soon after its creation is not remembered. The metaserver sees that it is new, and many
+# such files would push a slow one out of the cache.
+QUICK_NS: Final = 10**9
 CLOSED_MAX: Final = 10_000
 
 
@@ -29,12 +33,15 @@ class NewFiles:
         self._open[ino] = now_ns, now_ns
 
     def written(self, ino: int, now_ns: int) -> None:
-        """After a long pause, this is an edit of an old file, even if the program has kept it open."""
+        """Note a write.
+
+        After a long pause it does not count: it is an edit of an old file that the program kept open.
+        """
         if (times := self._open.get(ino)) and now_ns - times[1] <= NEW_NS:
             self._open[ino] = times[0], now_ns
 
     def closed(self, ino: int, now_ns: int) -> None:
-        """A program has closed this file for good. Only the first such call counts."""
+        """Note that a program has released this file. Only the first call for a file counts."""
         if (
             (times := self._open.pop(ino, None))
             and now_ns - times[0] > QUICK_NS
@@ -43,7 +50,7 @@ class NewFiles:
             self._closed[ino] = now_ns
 
     def just_written(self, now_ns: int, *inos: int) -> InodeId:
-        """The first of these files that is still new; 0: none."""
+        """The first of these files that is still new, or 0 if none is."""
         for ino in inos:
             last_ns = self._open[ino][1] if ino in self._open else self._closed.get(ino)
             if last_ns is not None and now_ns - last_ns <= NEW_NS:

@@ -1,8 +1,20 @@
 """Open files and folders, and the inodes that must exist without a name because of them.
 
-An inode is *kept* while it is open or pinned. There are two reasons to pin an inode without a name. ``WAITED``: an
-operation waits for its bytes. ``KNOWN``: the kernel has not forgotten it, because the kernel opens fifos, sockets,
-devices and O_PATH descriptors by itself. When the last reason ends, the caller deletes the inode (see ``nameless``).
+An inode that loses its last name stays while it is open or *pinned*. (These are not the pins of users or of chunks.)
+There are two reasons to pin an inode. ``WAITED``: an operation waits for its bytes. ``KNOWN``: the kernel has not
+forgotten it, and may have it open, because it opens fifos, sockets, devices and O_PATH descriptors without telling us.
+When the last reason ends, the caller deletes the inode (see ``nameless``).
+
+A program can keep a file open while another device takes it over. It must not write into the other device's version
+(I13). So a handle can be in three special states:
+
+- *Exposed*: it has locks that other devices may not have seen, because this device was offline.
+- *Fenced*: another device has taken the file over. The handle has lost its locks, and its writes fail.
+- *Moved*: its writes go to the conflict copy that has this device's version.
+
+Example: offline, an editor of Ann is writing notes.txt, and her sqlite is writing data.db. Bob changes both. When she
+is back, the editor's handle moves to her conflict copy. The handle of sqlite is fenced, so it must open the database
+again.
 
 A write through a descriptor with O_DIRECT *bypasses* the kernel's pages. If it is asynchronous, a page that was read
 meanwhile is outdated. So the kernel must drop the pages of the file when it is opened next.
@@ -32,14 +44,16 @@ WriteText = Callable[[int, bytes], int]
 
 
 class FileHandle:
-    """An open file, with ``flags`` of open(2).
+    """An open file, with the ``flags`` of open(2).
 
-    ``uid``: the user that opened it (writes by others than root clear setuid bits). ``keeps_setgid``: see
-    ``attributes.may_keep_setgid``. ``is_written``: a program has written here, and has not closed a descriptor since.
-    ``failure``: why changes of the file were lost, until an fsync has returned it here.
-    ``locks_ranges``: the program has locked a part of the file, as databases do. ``is_fenced``: see ``Handles.fence``.
-    ``is_wal_index``: the file is the shared memory of sqlite.
-    ``write_text`` takes all writes if the file is a text in memory, such as a description in the trash.
+    - ``uid`` is the user that opened it. Writes by users other than root clear setuid bits.
+    - ``keeps_setgid`` is the result of ``attributes.may_keep_setgid``.
+    - ``is_written`` says that a program has written here, and has not closed a descriptor since.
+    - ``failure`` says why changes of the file were lost, until an fsync on this handle has returned it.
+    - ``locks_ranges`` says that the program has locked a part of the file, as databases do.
+    - ``is_fenced`` is set by ``Handles.fence``.
+    - ``is_wal_index`` says that the file is the shared memory of sqlite.
+    - ``write_text`` takes all writes if the file is a text in memory, such as a .trashinfo file.
     """
 
     __slots__ = (
@@ -72,9 +86,10 @@ class FileHandle:
         self.is_written = self.is_fenced = self.locks_ranges = self.is_wal_index = False
         self.is_changed_elsewhere = False
         self.failure: CloudVergeError | None = None
-        self.opened_ctime_ns = 0  # of a file that was opened for writing, and had no unfinished save then
+        # The file's ctime at an open for writing; 0 if it was empty or not fully uploaded.
+        self.opened_ctime_ns = 0
         self.append = bool(flags & os.O_APPEND)
-        self.append_turn: trio.Semaphore | None = None  # from the first append on
+        self.append_turn: trio.Semaphore | None = None  # keeps appends in order; created at the first one
         self.direct = bool(flags & os.O_DIRECT)
         self.readable = flags & os.O_ACCMODE != os.O_WRONLY
         self.writable = flags & os.O_ACCMODE != os.O_RDONLY
@@ -100,10 +115,11 @@ class Handles:
         self._next = 0
         self.new_files = NewFiles()
         self._exposed: set[int] = set()
-        self._moved: dict[int, int] = {}  # handle -> the inode for which the kernel has opened it
+        self._moved: dict[int, int] = {}  # moved handle -> the inode for which the kernel has opened it
         self.on_fenced: Callable[[int], None] = lambda fh: None
-        # Other mounts keep these if they delete them. The metaserver may still act on an older report than the last
-        # one, and a needless Reap does no harm.
+        # The inodes that were reported to the metaserver as open. If another mount deletes one, it stays until we reap
+        # it. Earlier reports are remembered, too, because the metaserver may still act on one, and a needless Reap does
+        # no harm.
         self._reported: LRUCache[int, None] = LRUCache(2 * UNITS_MAX)
 
     def __len__(self) -> int:
@@ -120,7 +136,7 @@ class Handles:
         return found
 
     def must_reap(self, ino: int) -> bool:
-        """Whether this inode stays for this mount if another one deletes it."""
+        """Whether the servers may keep this inode for us when another mount deletes it, so that we must reap it."""
         return ino in self._opens or ino in self._reported
 
     def all_to_reap(self) -> set[int]:
@@ -172,7 +188,7 @@ class Handles:
             raise Refused(Code.BAD_HANDLE, f"there is no open file {fh}") from None
 
     def find(self, fh: int) -> FileHandle | None:
-        """The same, or None."""
+        """The open file of a handle, or None if there is none."""
         return self._files.get(fh)
 
     def folder(self, fh: int) -> int:
@@ -183,30 +199,30 @@ class Handles:
             raise Refused(Code.BAD_HANDLE, f"there is no open folder {fh}") from None
 
     def fail(self, inodes: Collection[int], error: CloudVergeError) -> None:
-        """Changes of these inodes were lost."""
+        """Store in the handles of these inodes that their changes were lost, so that the next fsync fails."""
         for handle in self._files.values():
             if handle.ino in inodes:
                 handle.failure = error
 
     def mark_changed(self, inodes: Collection[int]) -> None:
-        """Another device or a restore changes these inodes."""
+        """Note in the handles of these inodes that another device or a restore changes them."""
         for handle in self._files.values():
             if handle.ino in inodes:
                 handle.is_changed_elsewhere = True
 
     def changed_elsewhere(self) -> list[int]:
-        """The files that were marked since a program, which still has them open, has opened them."""
+        """The open files that another device or a restore has changed since they were opened."""
         return sorted({handle.ino for handle in self._files.values() if handle.is_changed_elsewhere})
 
     def open_files(self) -> dict[int, bool]:
-        """The files that programs have open, and whether one of them can write."""
+        """The files that programs have open, each with whether any of its handles can write."""
         found = dict.fromkeys((handle.ino for handle in self._files.values()), False)
         return found | {
             each.ino: True for each in self._files.values() if each.writable and not each.is_fenced
         }
 
     def expose(self, handles: Collection[int]) -> None:
-        """Other devices may not have seen the locks of these handles."""
+        """Make these the exposed handles: other devices may not have seen their locks."""
         self._exposed = set(handles)
 
     def cover(self, is_safe: Callable[[int, int], bool]) -> None:
@@ -216,17 +232,17 @@ class Handles:
 
     @property
     def is_exposed(self) -> bool:
-        """Whether there are such handles."""
+        """Whether any handle is exposed."""
         return bool(self._exposed)
 
     def exposed(self) -> set[int]:
-        """Their files."""
+        """The files of the exposed handles."""
         return {self._files[fh].ino for fh in self._exposed & self._files.keys()}
 
     def fence(
         self, inodes: Collection[int], chosen: Callable[[FileHandle], bool] = lambda handle: True
     ) -> None:
-        """Programs that have these files open lose their locks, and get errors if they lock or write."""
+        """Fence the ``chosen`` handles of these files: they lose their locks, and get errors if they lock or write."""
         for fh, handle in self._files.items():
             if handle.ino in inodes and not handle.is_fenced and chosen(handle):
                 handle.is_fenced = True
@@ -234,7 +250,7 @@ class Handles:
                 self.on_fenced(fh)
 
     def close_file(self, fh: int) -> int:
-        """Close a file. Returns the inode if it is not kept any more, else 0."""
+        """Close a file. Returns its inode if that is neither open nor pinned any more, else 0."""
         handle = self._files.pop(fh, None)
         if handle is None:
             return 0
@@ -249,22 +265,22 @@ class Handles:
         return self._mappable[handle.ino] > handle.mappable
 
     def move_writers(self, ino: int, to: int) -> None:
-        """Programs that have opened ``ino`` for writing go on with another file."""
+        """Move the handles that have ``ino`` open for writing to the file ``to``, its conflict copy."""
         for fh, handle in list(self._files.items()):
             if handle.ino == ino and handle.writable and not handle.is_fenced:
                 opened = self._moved.get(fh, ino)
                 self.close_file(fh)
                 self._moved[fh] = opened
                 self._exposed.discard(fh)
-                self.on_fenced(fh)  # its locks are on the old file
-                self.bypass(opened)  # the kernel puts what they write into the pages of that inode
+                self.on_fenced(fh)  # end its locks, which are on the old file
+                self.bypass(opened)  # the kernel still caches their writes as pages of the old inode
                 handle.ino = to
                 self._files[fh] = handle
                 self._mappable[to] += handle.mappable
                 self._opens[to] = self._opens.get(to, 0) + 1
 
     def move_folders(self, successors: Mapping[int, int]) -> None:
-        """Programs that have these folders open go on with other ones."""
+        """Move the handles of open folders to the folders that have replaced them."""
         for fh, ino in self._folders.items():
             if ino in successors:
                 self._let_go(ino)
@@ -281,7 +297,10 @@ class Handles:
             self._bypassed.add(ino)
 
     def take_bypassed(self, ino: int) -> bool:
-        """Whether the kernel must drop its pages of this file. Forgets it afterwards."""
+        """Whether the kernel must drop its pages of this file.
+
+        Resets the flag, unless a moved handle still needs it.
+        """
         if ino not in self._bypassed:
             return False
         if ino not in self._moved.values():
@@ -306,7 +325,7 @@ class Handles:
             self._opens[ino] = self._opens.get(ino, 0) + 1
 
     def unpin(self, ino: int, why: str) -> int:
-        """Remove a pin if there is one. Returns the inode if it is not kept any more, else 0."""
+        """Remove a pin if there is one. Returns the inode if it is neither open nor pinned any more, else 0."""
         if (ino, why) not in self._pinned:
             return 0
         self._pinned.discard((ino, why))

@@ -1,7 +1,7 @@
-"""Deletes a folder with all that is in it, in turns (``pacing``), while others go on changing it.
+"""Deletes a folder with all that is in it, while other programs and devices may go on changing it.
 
-Each name is deleted in the same step that finds its folder still in place. So a folder that is moved away keeps what it
-has at that moment.
+The work pauses regularly for other tasks (``pacing``). Immediately before each name is deleted, a check finds its
+folders still in place. So if somebody moves a folder away meanwhile, it keeps what it has at that moment.
 """
 
 from collections.abc import Callable
@@ -16,26 +16,28 @@ from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused
 
 PAGE: Final = cap(256, tiny=5)
-REST_S: Final = 0.002  # the deletions of each turn must also be sent, committed and cached
-PASSES_MAX: Final = 4  # through a folder in which others keep making files
+REST_S: Final = 0.002  # a pause between turns, in which the deletions are sent, committed and cached
+PASSES_MAX: Final = 4  # how often a folder is emptied if others keep making files in it
 
 
 class Deletion:
-    """What was deleted, so that an undo brings back nothing else. ``ino in deletion``: a name of this inode was.
+    """The names that one deletion has removed, so that its undo brings back nothing else.
+
+    ``ino in deletion`` is true if a name of that inode was removed.
 
     A folder in the trash also has what was deleted in it during the hour before. If ``team/salary`` was deleted, and
-    ``team`` was shared and then deleted, an undo must not show ``salary`` to the receivers. The inodes alone do not
-    tell, because ``salary`` may be a hard link of another file in ``team``.
+    ``team`` was shared and then deleted, an undo must not show ``salary`` to the receivers. Inode numbers are not
+    enough to tell, because ``salary`` may be a hard link of another file in ``team``.
     """
 
     def __init__(self) -> None:
         self._keys = ScratchMap[bytes, None]()
-        self.count = 0  # of names
+        self.count = 0  # the number of deleted names
         self.has_spared = False  # an undo has left a name in the trash
-        self.may_lack_names = False  # the user's one act may have deleted more than these
+        self.may_lack_names = False  # the user's deletion may have removed more names than are recorded here
 
     def add(self, parent: int, name: bytes, ino: int) -> None:
-        """This name of the inode ``ino`` has been deleted."""
+        """Record that this name of the inode ``ino`` has been deleted."""
         self._keys[b"%d" % ino] = self._keys[b"%d/%d/%s" % (parent, ino, name)] = None
         self.count += 1
 
@@ -62,9 +64,10 @@ class _Level:
 
 
 class Removal:
-    """One deletion. ``trashed``: the trash keeps even new files. ``check`` can refuse a file as it is deleted.
+    """Deletes one file or folder tree.
 
-    ``deletion`` gets each deleted name.
+    With ``trashed``, the trash keeps even young files. ``check`` gets each file just before it is deleted, and can
+    raise to prevent that. Each deleted name is added to ``deletion``.
     """
 
     def __init__(
@@ -100,7 +103,8 @@ class Removal:
                 else:
                     await self._go_on(level)
             except Refused as error:
-                if error.code != Code.NOT_FOUND:  # another has deleted or moved it
+                # NOT_FOUND only means that somebody else has deleted or moved it.
+                if error.code != Code.NOT_FOUND:
                     raise
 
     async def _take(self, parent: int, name: bytes) -> None:
@@ -146,5 +150,5 @@ class Removal:
     async def _deleted(self, parent: int, name: bytes, ino: int, looked_up: int) -> None:
         if self._deletion is not None:
             self._deletion.add(parent, name, ino)
-        if self._levels:  # the kernel may never have known what is below the first name
+        if self._levels:  # the kernel may never have seen names inside the folder, so it would send no FORGET
             await self._names.forget([(looked_up, 1)])

@@ -1,9 +1,21 @@
-"""Runs an operation, and again after it was missing something.
+"""Runs the work of a system call, and repeats it after fetching what it lacked.
 
-Each operation is a synchronous attempt that either does everything or raises. After ``NotLoaded`` the missing rows
-are loaded, after ``NotHeld`` another device returns the space, after ``OutOfIds`` more ids are fetched, and after
-``NotStored`` dirty bytes are uploaded. Then the operation runs again, and reads everything anew. Usually the first
-attempt succeeds, and nothing suspends.
+A system call may need a lease, rows from the metaserver, or an upload. If it awaited these halfway, other tasks could
+change the rows that it has checked, and a cancellation could leave half a change. So its work is an *attempt*: a
+synchronous function that either does everything, or raises before it has changed anything. The runner then gets what is
+missing:
+
+- ``NotLoaded``: it loads the missing rows.
+- ``NotHeld``: it gets the leases, which other devices may have to release first.
+- ``NotFresh``: it waits until the kernel has dropped outdated pages.
+- ``Spent``: it asks for a larger reservation of the quota.
+- ``OutOfIds``: it fetches more ids for inodes and names.
+- ``NotStored``: it uploads dirty bytes.
+
+Then the attempt runs again, and reads everything anew. Usually the first attempt succeeds, and nothing suspends.
+
+Example: Ann deletes report.odt, in a folder where Bob has just worked. The first attempt raises NotHeld, and Bob's
+desktop releases the folder. The second raises NotLoaded for the rows that he has changed. The third succeeds.
 """
 
 from collections.abc import Awaitable, Callable
@@ -30,17 +42,20 @@ from cloudverge_protocol.ids import InodeId
 
 T = TypeVar("T")
 
-RESTART_S: Final = 12.0  # a lease that cannot be renewed ends earlier
-SERVED_S: Final = 1.0  # a connection that is lost after this time belongs to another restart
+# How long requests are retried while the metaserver restarts; a lease without renewal ends sooner.
+RESTART_S: Final = 12.0
+# If a request fails only after this long, the server was back, and RESTART_S begins anew.
+SERVED_S: Final = 1.0
 RETRY: Final = RetryPolicy(0.2)
 ROOM_PATIENCE_S: Final = 25.0
 IDS_AT_ONCE: Final = 2  # the most that one operation needs
 PROMISE_RETRY: Final = RetryPolicy(0.25)
-# Until then, also idle mounts have renewed twice, and so returned unused parts of the quota.
+# How long a call waits for a larger reservation. Within this time even idle mounts renew their sessions twice, and so
+# return unused parts of the quota.
 PROMISE_WAIT_S: Final = 2 * IDLE_TICK_S + 1.5
-STARVED_S: Final = 30.0  # after an unsuccessful wait, the next calls ask once and do not wait
-DROP_S: Final = 0.3  # for which the kernel may delay recalls
-TRIES_MAX: Final = 1000  # each attempt has loaded something
+STARVED_S: Final = 30.0  # for this long after such a wait has failed, calls ask only once and do not wait
+DROP_S: Final = 0.3  # the longest time that a recall is delayed while the kernel drops pages
+TRIES_MAX: Final = 1000  # attempts of one system call; many are normal, because each loads only some rows
 ROUNDS_MAX: Final = 20
 _MISSING: Final = (NotLoaded, NotHeld, NotFresh, Spent, OutOfIds, NotStored)
 
@@ -49,15 +64,16 @@ class _Progress:
     """What the failed attempts of one operation have asked for and got."""
 
     def __init__(self) -> None:
-        self.give_up_at: float | None = None  # for more of a shared quota
-        self.stored = 0  # uploads
-        self.changed: set[int] = set()  # units
-        self.committed: set[int] = set()  # see ``SoleUse.acquire``
+        self.give_up_at: float | None = None  # when to stop waiting for a larger reservation
+        self.stored = 0  # how many uploads it has waited for
+        self.changed: set[int] = set()  # all units that it has asked to change
+        # Units that it may read as they are committed, without a lease (``SoleUse.acquire``).
+        self.committed: set[int] = set()
         self.was_granted = False
 
 
 class Runner:
-    """``retry`` runs attempts that read, and ``change`` all others."""
+    """Runs attempts: ``retry`` those that only read, and ``change`` all others."""
 
     def __init__(
         self,
@@ -74,7 +90,7 @@ class Runner:
         self._starved_with = 0, 0
 
     def is_calm(self) -> bool:
-        """Whether a change can run now: the gate is open, and the buffers have room."""
+        """Whether a change can run at once: no rows are being rebuilt, and the buffers are not full."""
         return (
             self._gate.closed is None
             and len(self._ledger.rows.changes.nodes) < CROWDED
@@ -82,7 +98,7 @@ class Runner:
         )
 
     async def change(self, attempt: Callable[..., T], *arguments: object) -> T:
-        """``retry`` for an operation that changes something. It first waits for room in the buffers."""
+        """Like ``retry``, for an attempt that changes something. It first waits until the buffers are not full."""
         if not self.is_calm():
             await self.room()
             return await self.retry(attempt, *arguments)
@@ -101,7 +117,7 @@ class Runner:
             return await self._again(missing, attempt, arguments)
 
     async def _again(self, first: Exception, attempt: Callable[..., T], arguments: tuple[object, ...]) -> T:
-        """Go on after the first attempt. Most operations never get here, so only these pay for a ``_Progress``."""
+        """Continue after the first attempt has failed. This is separate, so that most calls need no ``_Progress``."""
         progress = _Progress()
         await self._supply(first, progress)
         for _ in range(TRIES_MAX - 1):
@@ -136,14 +152,15 @@ class Runner:
                 progress.stored += 1
                 if progress.stored > ROUNDS_MAX:
                     raise StillWritten(Code.TIMEOUT, "programs keep writing to the file") from None
-                with contact.limited(0):  # after that, the attempt runs without the upload
+                with contact.limited(0):  # if the servers go away, the attempt runs without the upload
                     await self._stored(missing.ino)
 
     async def _acquire(self, missing: NotHeld, progress: _Progress) -> None:
         changed = progress.changed
         if not changed and not all(self._leases.known.may_change(InodeId(u)) for u in missing.change):
             await self._leases.room()
-        changed.update(missing.change)  # one at a time, two mounts would take them from each other for ever
+        # Ask for all units so far together. One at a time, two mounts could take them from each other for ever.
+        changed.update(missing.change)
         once = await self._ask(self._leases.acquire, changed if missing.change else (), missing.read)
         progress.committed.update(once or ())
         progress.was_granted = True
@@ -151,8 +168,9 @@ class Runner:
     async def _dropped(self, done: trio.Event, *, was_granted: bool) -> None:
         """Wait until the kernel has dropped outdated pages.
 
-        Each grant brings new changes of a busy device, so the lease must outlast this wait. But a slow read can lock
-        a page for long, and that must not delay every recall.
+        A lease that was just granted must outlast this wait. Otherwise a busy device would take it back, and the next
+        grant would bring new changes to drop. But a slow read can lock a page for long, so recalls are delayed only for
+        ``DROP_S``.
         """
         if was_granted:
             with self._ledger.cover.preparing(), trio.move_on_after(DROP_S):
@@ -161,9 +179,9 @@ class Runner:
         await done.wait()
 
     async def _ask(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
-        """Ask the metaserver, and again while it or its database restarts.
+        """Ask the metaserver, and retry while it or its database restarts.
 
-        Returns None if the servers go away meanwhile. Then the operation must see whether it needs them.
+        Returns None if the servers go away meanwhile. The next attempt then shows whether it can do without them.
         """
         contact, failed_at = self._ledger.rights.contact, float("inf")
         was_away = contact.is_away
@@ -214,8 +232,9 @@ class Runner:
         return give_up_at
 
     def _is_starved(self, now: float) -> bool:
-        """Whether a call has just waited in vain, and no room has become free since."""
-        if now >= self._starved_until or len(self._ledger.outbox):  # an entry can be a deletion
+        """Whether a call has just waited in vain for the quota, and no part of the quota has become free since."""
+        # An unsent entry may be a deletion that frees space.
+        if now >= self._starved_until or len(self._ledger.outbox):
             return False
         return all(
             unused <= then for unused, then in zip(self._unused_quota(), self._starved_with, strict=True)
@@ -226,11 +245,14 @@ class Runner:
         return max(0, rights.quota_bytes - quota.used_bytes), max(0, rights.quota_inodes - quota.used_inodes)
 
     async def room(self) -> None:
-        """Wait for the gate and for room in the buffers. Raises Unavailable if that takes too long."""
+        """Wait until no rows are being rebuilt, and the buffers are not full.
+
+        Raises Unavailable if that takes too long.
+        """
         await self._gate.passed()
         await self._writer.relief()
         holding, contact = self._ledger.holding, self._ledger.rights.contact
-        if len(holding) < HELD_MAX or contact.is_away:  # see ``Ledger``
+        if len(holding) < HELD_MAX or contact.is_away:  # offline, the ledger refuses further held operations
             return
         self._shipper.hurry()
         with contact.limited(0):

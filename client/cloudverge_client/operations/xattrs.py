@@ -1,7 +1,7 @@
 """Extended attributes. Two of them are access control lists (see ``aclupdates``).
 
-If the kernel does not enforce these lists, they are refused with EOPNOTSUPP and not listed. Copy programs depend on
-this: after they have set a list, they do not set the mode. Lists that another mount has stored are not changed.
+If the kernel does not enforce these lists, they are refused with EOPNOTSUPP and not listed. Copy programs need this
+refusal: if setting a list succeeds, they do not set the mode. Lists that another mount has stored are not changed.
 """
 
 from collections.abc import Awaitable, Callable, Mapping, Sequence
@@ -40,7 +40,7 @@ class Xattrs:
         self._computed: dict[bytes, Callable[[int], Awaitable[bytes]]] = {}
 
     def offer(self, name: bytes, value_of: Callable[[int], Awaitable[bytes]]) -> None:
-        """Add an attribute that this device computes. It is neither listed nor stored, so that no copy takes it."""
+        """Add an attribute that this device computes. It is neither listed nor stored, so that cp does not copy it."""
         self._computed[name] = value_of
 
     async def getxattr(self, ino: int, name: bytes) -> bytes:
@@ -90,7 +90,8 @@ class Xattrs:
         self._guard.check_writable(*self._view.with_folder(ino))
         values, quota = self._values(ino), self._ledger.quota
         before, after = weight_of(values), weight_of({**values, name: value})
-        if len(value) <= XATTR_VALUE_MAX:  # else the rule has the better error
+        # A larger value is refused later, with a more exact error than a full quota.
+        if len(value) <= XATTR_VALUE_MAX:
             quota.check_attributes(before, after)
         if after > before:
             self._shipper.check_room()
