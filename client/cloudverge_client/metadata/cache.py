@@ -1,13 +1,15 @@
 """Rows in memory over SQLite: changes that are not written yet, and a bounded cache of other rows.
 
-This module alone finds the current version of a row: in the caches, the changes, the group being written, then SQLite.
+A *row* is an inode, a name, or the extents or extended attributes of an inode. This module alone finds the current
+version of a row. It looks in the caches, in the unwritten changes, in the group being written, and then in SQLite.
 
-- A ``Node`` is an inode's row together with marks for the complete parts. All places share one object per inode.
-- Each cache has two generations. A row that is used moves to the young one. When the young one is full, it becomes
-  the old one, and the previous old one is dropped. So caches are bounded, and a hit costs one dictionary lookup.
-- ``snapshot`` takes the changes as a group to be written to SQLite, and ``written`` ends it. Until then, its rows are
-  in ``_flushing``, and until the next group is written, in ``_recent``. Prefetched rows are often written before they
-  are used, and asking SQLite costs ten times as much.
+- A ``Node`` is an inode's row, with flags that say which of its parts are completely known (see ``database``). All
+  these layers share one object per inode.
+- Each cache has two generations. A row that is used moves to the young one. When the young one is full, it becomes the
+  old one, and the previous old one is dropped. So caches are bounded, and a hit costs one dictionary lookup.
+- ``snapshot`` takes the changes as a *group* to be written to SQLite, and ``written`` reports that this is done. Until
+  then, its rows are in ``_flushing``. Afterwards they are in ``_recent`` until the next group is written, because
+  prefetched rows are often written before they are used, and asking SQLite costs ten times as much.
 - Unknown and absent are different. ``node`` returns None for unknown, and a node without a row for absent. ``name``
   returns UNKNOWN, a dentry, or None for absent.
 
@@ -24,13 +26,13 @@ from cloudverge_protocol.extents import pack
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
-NODES_MAX: Final = 15_000  # of one generation
+NODES_MAX: Final = 15_000  # nodes in one generation of the cache
 NAMES_MAX: Final = 20_000
 CROWDED: Final = 24_000  # with more changed rows, new changes wait for the writer
 WHOLE_FILE: Final = EXTENTS | XATTRS
 WHOLE_FOLDER: Final = EXTENTS | XATTRS | LISTED
-REGIONS_MAX: Final = 4_000  # in memory
-EXTENTS_MAX: Final = 3_000_000  # in these regions
+REGIONS_MAX: Final = 4_000  # regions whose extents are cached; a region is a fixed range of a file
+EXTENTS_MAX: Final = 3_000_000  # extents in all cached regions
 XATTRS_MAX: Final = 500  # inodes with extended attributes
 
 
@@ -43,7 +45,7 @@ _MISSING: Final = object()
 
 
 class _YoungNodes(dict[int, Node]):
-    """The young generation of nodes. Indexing it with another inode gives the result of ``find``."""
+    """The young generation of nodes. Indexing it with an inode that it lacks returns the result of ``find``."""
 
     def __init__(self, find: Callable[[int], Node | None]) -> None:
         self._find = find
@@ -53,10 +55,10 @@ class _YoungNodes(dict[int, Node]):
 
 
 class Rows:
-    """All rows that this mount knows, over the database ``replica``.
+    """All rows that this mount knows, in memory and in the local database ``replica``.
 
-    ``node(ino)`` is the node of an inode, or None if it is unknown. Every operation asks for several, so it is the
-    lookup of the dictionary itself.
+    ``node(ino)`` is the node of an inode, or None if it is unknown. Every operation calls it several times, so for
+    speed it is the dictionary's own ``__getitem__``.
     """
 
     def __init__(self, replica: Replica) -> None:
@@ -65,8 +67,8 @@ class Rows:
         self.changes = Changes()
         self.epoch = 0  # grows whenever the database or the caches change as a whole
         self._flushing = Changes()
-        self._recent = Changes()  # the last written group; newer rows are in the others
-        self._recent_whole: set[int] = set()  # folders whose names in SQLite are all in this group
+        self._recent = Changes()  # the last written group; ``changes`` and ``_flushing`` can have newer rows
+        self._recent_whole: set[int] = set()  # folders whose names in SQLite are all in ``_recent``
         self._resident: set[int] = set()
         self._unstored: set[int] = set()  # folders with changed names, but without names in SQLite
         self._nodes = _YoungNodes(self._find_node)
@@ -75,7 +77,7 @@ class Rows:
         self._names: dict[tuple[int, bytes], Dentry | None] = {}
         self._old_names: dict[tuple[int, bytes], Dentry | None] = {}
         self._regions: dict[tuple[int, int], Extents] = {}
-        self._extents_count = 0  # in these regions, about
+        self._extents_count = 0  # the approximate number of extents in ``_regions``
         self._xattrs: dict[int, dict[bytes, bytes]] = {}
 
     @property
@@ -91,7 +93,7 @@ class Rows:
     # --- inodes ------------------------------------------------------------------------------------------
 
     def node_in_memory(self, ino: int) -> Node | None:
-        """``node`` without SQLite, and without marking it as used."""
+        """Like ``node``, but without asking SQLite, and without moving the node to the young generation."""
         return self._nodes.get(ino) or self._less_used(ino)
 
     def _less_used(self, ino: int) -> Node | None:
@@ -126,7 +128,7 @@ class Rows:
             self.put_new_inode(inode)
         else:
             if not node.row.size:
-                node.known |= EXTENTS  # it had none
+                node.known |= EXTENTS  # the file was empty, so all its extents are known
             node.row = inode
             self.changes.nodes[ino] = node
 
@@ -161,7 +163,7 @@ class Rows:
             del self._regions[ino, 0]
 
     def mark(self, ino: int, marks: int) -> None:
-        """Mark these parts of a known inode as complete."""
+        """Set flags such as EXTENTS or LISTED on a known inode: these parts of it are completely known."""
         node = self.node(ino)
         if node is None or node.row is None or node.known & marks == marks:
             return
@@ -270,9 +272,9 @@ class Rows:
         return [entry for entry in (*stored, *changed) if type(entry) is Dentry and entry.ino in inos]
 
     def stored_among(self, parent: int, names: list[bytes], named: Collection[int]) -> set[bytes]:
-        """The part of ``names`` that SQLite knows in this folder, which is about to get names.
+        """Those of ``names`` that SQLite knows in this folder. The caller is about to add loaded names to the folder.
 
-        ``named``: the folders with names in SQLite in this ``epoch``.
+        ``named`` has the folders with names in SQLite, as found in the current ``epoch``.
         """
         if parent in self._unstored:
             return set()
@@ -290,7 +292,8 @@ class Rows:
     def page(self, parent: int, after: int, limit: int) -> list[Listed]:
         """Up to ``limit`` names with ids above ``after``, in order. The folder must be LISTED.
 
-        Only an empty list is the end. Some names include their row from SQLite: prefer rows in memory.
+        A short list does not mean the end; only an empty one does. Some names come with their inode's row from SQLite,
+        which can be outdated: the caller must prefer a row in memory.
         """
         changed = self.changed_names(parent)
         is_at_hand = parent in self._unstored
@@ -324,7 +327,7 @@ class Rows:
         return node is None or node.row is None or bool(node.known & LISTED)
 
     def written(self) -> None:
-        """The group of the last snapshot is in SQLite."""
+        """Note that the group of the last ``snapshot`` is in SQLite."""
         self._recent_whole = self._unstored.intersection(self._flushing.names)
         self._unstored.difference_update(self._flushing.names, self._flushing.nodes)
         self._recent, self._flushing = self._flushing.without_long_lists(), Changes()
@@ -336,11 +339,11 @@ class Rows:
         self._flushing = Changes()
 
     def cached(self) -> tuple[set[int], set[tuple[int, bytes]]]:
-        """The inodes and names in the caches. Some that are known to be absent are nowhere else."""
+        """The inodes and names in the caches. They include absent ones, of which SQLite has no record."""
         return {*self._nodes, *self._old_nodes}, {*self._names, *self._old_names}
 
     def forget(self, inodes: set[int], names: Iterable[tuple[int, bytes]]) -> None:
-        """Forget these rows. SQLite does not have them any more."""
+        """Forget these rows in memory, after they were deleted from SQLite."""
         self._forget_parts(inodes)
         self._resident -= inodes
         for nodes in (self._nodes, self._old_nodes, self.changes.nodes, self._recent.nodes):
@@ -374,7 +377,7 @@ class Rows:
     # --- extents and attributes --------------------------------------------------------------------------
 
     def extents(self, ino: int, region: int) -> Extents:
-        """The extents of a region. They must be known."""
+        """The extents of a region. The caller must have loaded the file's extents."""
         key = (ino, region)
         found = self._regions.get(key)
         if found is None:
@@ -397,7 +400,7 @@ class Rows:
         return self.replica.extents(ino, region)
 
     def regions(self, ino: int) -> set[int]:
-        """The regions with extents. They must be known."""
+        """The regions of a file that have extents. The caller must have loaded the file's extents."""
         held = self.replica.regions(ino)
         for place in (self._flushing.regions.get(ino), self.changes.regions.get(ino)):
             for region, extents in (place or {}).items():
@@ -419,7 +422,7 @@ class Rows:
                 del parts[ino]
 
     def xattrs(self, ino: int) -> dict[bytes, bytes]:
-        """The attributes of an inode. They must be known, and the caller must not change the result."""
+        """The extended attributes of an inode. The caller must have loaded them, and must not change the result."""
         node = self.node(ino)
         if node is None or not node.known & HAS_XATTRS:
             return {}
@@ -440,7 +443,8 @@ class Rows:
         node = self.node(ino)
         if node is None or node.row is None:
             return
-        node.known |= XATTRS | HAS_XATTRS  # stays set without attributes, because it only saves queries
+        # HAS_XATTRS stays set even if ``values`` is empty, which only costs a query later.
+        node.known |= XATTRS | HAS_XATTRS
         self.changes.nodes[ino] = node
         self.changes.xattrs[ino] = values
         self._cache_xattrs(ino, values)
@@ -453,13 +457,13 @@ class Rows:
     # --- orphans -----------------------------------------------------------------------------------------
 
     def add_orphan(self, ino: int) -> None:
-        """The inode has lost its last name, but is still needed here."""
+        """Note that the inode has lost its last name, but is still needed here."""
         self.orphans.add(ino)
         self.changes.orphans.add(ino)
         self.changes.not_orphans.discard(ino)
 
     def drop_orphan(self, ino: int) -> None:
-        """The inode does not exist any more, or has a name again."""
+        """Note that the inode is no orphan any more: it is deleted, or has a name again."""
         self.orphans.discard(ino)
         self.changes.orphans.discard(ino)
         self.changes.not_orphans.add(ino)

@@ -9,7 +9,7 @@ from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
 
 class Node:
-    """An inode's row (None: deleted), and the marks of ``database`` for its complete parts."""
+    """An inode's row, or None if it is deleted. ``known`` has the flags of its complete parts (see ``database``)."""
 
     __slots__ = ("known", "row")
 
@@ -39,7 +39,10 @@ class Changes:
         return len(self.nodes) + self.names_count + len(self.regions) + len(self.xattrs)
 
     def group(self, state: list[tuple[str, Any]], is_listed: Callable[[int], bool]) -> Group:
-        """These changes as the writer needs them. ``is_listed``: whether all names of a folder are known."""
+        """These changes in the form that ``Replica.write`` takes.
+
+        ``is_listed`` says if all names of a folder are known.
+        """
         dentries: list[tuple[int, bytes, int, int, int]] = []
         gone: list[tuple[int, bytes]] = []
         for parent, names in self.names.items():

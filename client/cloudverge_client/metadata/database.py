@@ -2,16 +2,17 @@
 
 It is a cache and can be deleted at any time. It contains the server's state at ``seq``, with the journal applied up to
 ``position``. Both are written in the same transaction as the rows, so they always match after a crash. A missing row is
-unknown, not absent. For each inode, ``known`` marks the complete parts:
+unknown, not absent. For each inode, the flags in ``known`` say which parts are complete:
 
 - EXTENTS, XATTRS: all extents, all extended attributes of the inode are here;
 - LISTED: all names of the folder are here, so a missing name does not exist;
-- HAS_XATTRS: the inode has at least one extended attribute, which saves most readers a query.
+- HAS_XATTRS: the inode may have extended attributes. Without this flag, readers save a query.
 
-In a folder that is not LISTED, a name that is known to be absent has a row with inode 0.
+In a folder that is not LISTED, a name that is known to be absent has a row with inode 0. Extents are stored by
+*region*, a fixed range of a file.
 
-The event loop's thread reads and sees only committed data. ``write`` and ``forget`` may run in a worker thread, one at
-a time, on a separate connection. Only ``write`` makes checkpoints of the write-ahead log.
+The event loop's thread reads, and sees only finished SQLite transactions. ``write`` and ``forget`` may run in a worker
+thread, one at a time, on a separate connection. Only ``write`` makes checkpoints of the write-ahead log.
 """
 
 import contextlib
@@ -59,7 +60,7 @@ Listed = tuple[int, bytes, int, int, bytes | None, int]  # dentry, name, ino, ki
 
 
 class Group(NamedTuple):
-    """Rows to write in one transaction. Inode None: deleted. The writer encodes the values."""
+    """Rows to write in one transaction. An inode that is None is deleted. ``Replica.write`` encodes the values."""
 
     inodes: list[tuple[int, Inode | None, int]]
     dentries: list[tuple[int, bytes, int, int, int]]  # parent, name, dentry, ino (0: absent), kind
@@ -107,12 +108,15 @@ class Replica:
         self._reader, self._writer, self._select = reader, writer, reader.execute
 
     def outlast_name(self) -> None:
-        """The files are about to be unlinked. ``write`` cannot see the log's size then, so SQLite limits it."""
+        """Prepare for the deletion of the open files.
+
+        ``write`` cannot see the log's size then, so SQLite must limit it.
+        """
         self._writer.execute("pragma wal_autocheckpoint = 1000")
 
     @property
     def size_bytes(self) -> int:
-        """The size of a copy."""
+        """The size in bytes that a copy of the database would have."""
         query = "select page_count * page_size from pragma_page_count, pragma_page_size"
         return int(self._select(query).fetchone()[0])
 
@@ -132,7 +136,7 @@ class Replica:
         return None if row is None else row[0]
 
     def inode(self, ino: int) -> tuple[Inode, int] | None:
-        """The inode's row and its marks."""
+        """The inode's row and its ``known`` flags, or None if it is not stored."""
         row = self._select("select row, known from inode where ino = ?", (ino,)).fetchone()
         return None if row is None else (decode(Inode, row[0]), row[1])
 
@@ -221,7 +225,7 @@ class Replica:
         ).fetchall()
 
     def all_names_of(self, inos: Iterable[int]) -> list[tuple[int, int, bytes]]:
-        """The same for all their names: inode, folder and name."""
+        """All stored names of these inodes, each as inode, folder and name. This reads all names."""
         return self._select(
             "select ino, parent, name from dentry where ino in (select value from json_each(?))",
             (json.dumps(list(inos)),),
@@ -234,7 +238,7 @@ class Replica:
     def names_in_parts(
         self, count: int, start: int = 0, end: int = NUMBERS_END
     ) -> Iterator[list[tuple[int, bytes]]]:
-        """The stored names of the folders in ``range(start, end)``, sorted. Each part is read when it is due."""
+        """The stored names of the folders in ``range(start, end)``, sorted, read lazily in parts of ``count``."""
         last: tuple[int, bytes] = start, b""
         while names := self._select(_NAMES_AFTER, (*last, end, count)).fetchall():
             yield names
@@ -243,7 +247,7 @@ class Replica:
     def rows_in_parts(
         self, count: int, start: int = 0, end: int = NUMBERS_END
     ) -> Iterator[tuple[set[int], set[tuple[int, bytes]]]]:
-        """The same for names and then inodes, in parts that ``forget`` takes."""
+        """The stored names and then the inodes in ``range(start, end)``, in parts that ``forget`` takes."""
         for names in self.names_in_parts(count, start, end):
             yield {parent for parent, _ in names}, set(names)
         after = start - 1
@@ -287,7 +291,7 @@ class Replica:
     def forget(self, inodes: Iterable[int], names: Iterable[tuple[int, bytes]]) -> None:
         """Delete these inodes, with extents and attributes, and these names: they become unknown.
 
-        The inodes must include the folders of the names, because these are no longer LISTED.
+        The inodes must include the folders of the names. A folder that stayed LISTED would report the names as absent.
         """
         gone = [(ino,) for ino in inodes]
         run = self._writer.executemany
@@ -297,11 +301,14 @@ class Replica:
             run("delete from dentry where parent = ? and name = ?", names)
 
     def note_seq(self, seq: int) -> None:
-        """The rows contain all changes by others up to this seq."""
+        """Store that the rows contain all changes by others up to this seq."""
         self._writer.execute("insert or replace into state values ('seq', ?)", (seq,))
 
     def forget_past(self) -> None:
-        """Delete all rows of the past. The numbers of moments are used again after a long time."""
+        """Delete the rows of all earlier states.
+
+        Their inode numbers contain a snapshot's number, which can be reused.
+        """
         with _Transaction(self._writer):
             for table in ("inode", "region", "xattr"):
                 self._writer.execute(f"delete from {table} where ino >= ?", (PRESENT_END,))  # noqa: S608
@@ -314,14 +321,15 @@ class Replica:
 
     def sync(self) -> None:
         """Make all written groups durable. Raises OSError."""
-        with contextlib.suppress(FileNotFoundError):  # SQLite has synced all that is not in the log
+        # Without a log file, SQLite has synced everything already.
+        with contextlib.suppress(FileNotFoundError):
             sync_path(self.path.with_name(self.path.name + "-wal"))
 
     def _checkpoint(self) -> None:
         log = self.path.with_name(self.path.name + "-wal")
         if log.exists() and log.stat().st_size > WAL_BYTES_MAX:
             self._writer.execute("pragma wal_checkpoint(truncate)")
-            # The first write to an empty log waits for the disk. That must not happen in the loop's thread.
+            # The first write to an empty log waits for the disk. Do it here, so that it does not block the event loop.
             with contextlib.suppress(sqlite3.Error):
                 self._writer.execute("pragma user_version = 0")
 

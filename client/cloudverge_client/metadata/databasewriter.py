@@ -21,11 +21,12 @@ from cloudverge_protocol.errors import Code, Unavailable
 AGE_S: Final = 1.0
 MANY: Final = 16_000
 FEW: Final = 500
-DIRECT_ROWS: Final = 8  # so few take less time than the switch to a thread
+DIRECT_ROWS: Final = 8  # so few rows are written faster directly than by a switch to a thread
 RETRY: Final = RetryPolicy(2.0)
-CALM_S: Final = 0.2  # between two checks, with more than FEW changes
-REST: Final = 10  # times as long as the last group took
-# The key of the state that says which rows lack changes of this mount: a JSON list of inodes, or all that it changed.
+CALM_S: Final = 0.2  # the time between two checks while more than FEW changes wait
+REST: Final = 10  # the pause after a group is at least this many times as long as the group took
+# The key in the state table that says which rows lack uncommitted changes of this mount, during a rebuild. Its value is
+# a JSON list of inodes, or ALL_OWN for all rows that this mount has changed.
 UNBUILT: Final = "unbuilt"
 ALL_OWN: Final = "all"
 
@@ -33,7 +34,10 @@ _log = structlog.get_logger()
 
 
 class ReplicaWriter:
-    """``state`` returns the state that a group includes. ``trim`` is called afterwards with its journal position.
+    """Writes the changed rows to the local database, in the background and on demand.
+
+    ``state`` returns the values for the state table, such as the seq and the journal position, that a group includes.
+    ``trim`` is called after each group with that position.
 
     With ``sync_journal``, the database and the journal still fit together after a power cut: the journal is durable
     before a group that includes it, and the database before segments of the journal are deleted.
@@ -50,7 +54,7 @@ class ReplicaWriter:
         self._journaled = journaled or Signal()
         self._rows = rows
         self._sync_journal = sync_journal
-        self._synced_segment = -1  # of the position that the database has durably
+        self._synced_segment = -1  # the journal segment of the position that is durable in the database
         self._state = state
         self._trim = trim
         self._lock = trio.Lock()
@@ -75,13 +79,16 @@ class ReplicaWriter:
                 due_at = max(tick_within(AGE_S), now + REST * (now - began_at))
 
     async def _pause(self, pause_s: float) -> None:
-        """A power cut takes what the journal has got since the last write. So a record shortens an idle pause."""
+        """Sleep for ``pause_s``, but at most ``AGE_S`` after a new journal record.
+
+        Each group also syncs the journal, and a power cut loses the records since then.
+        """
         with trio.move_on_at(tick_within(pause_s)):
             await self._journaled.wait()
             await trio.sleep_until(tick_within(AGE_S))
 
     async def relief(self) -> None:
-        """Wait until there is room for more changes."""
+        """Write groups until so few changes are left in memory that more may be added."""
         while self._rows.crowded:
             await self.write()
 
@@ -100,13 +107,13 @@ class ReplicaWriter:
                 self._trim(position)
 
     async def write_durably(self) -> None:
-        """``write``, so that the rows outlast a power cut."""
+        """Write all changes and sync the database, so that the rows outlast a power cut."""
         await self.write()
         await self._sync()
 
     @property
     def size_bytes(self) -> int:
-        """Of the database."""
+        """The size of the local database."""
         return self._rows.replica.size_bytes
 
     async def exclusively(self, work: Callable[[Replica], None]) -> None:
@@ -125,7 +132,7 @@ class ReplicaWriter:
     async def _write_group(self, state: dict[str, Any]) -> None:
         group = self._rows.snapshot(list(state.items()))
         try:
-            with trio.CancelScope(shield=True):  # the result of the write must be known
+            with trio.CancelScope(shield=True):  # the rows in memory must learn whether the write succeeded
                 if self._sync_journal is not None:
                     await self._sync_journal()
                 await self._in_thread(lambda: self._rows.replica.write(group))
@@ -152,9 +159,10 @@ class ReplicaWriter:
     async def drop(
         self, inodes: set[int], names: set[tuple[int, bytes]], check: Callable[[], None] = lambda: None
     ) -> None:
-        """The same for rows that no change of this mount has touched, while operations on other rows go on.
+        """Delete rows that no change of this mount has touched, while operations on other rows go on.
 
-        ``check`` raises if that is not true any more.
+        Unlike ``forget``, this writes no changes first. ``check`` raises if an operation has touched the rows
+        meanwhile.
         """
         async with self._lock:
             await self._delete(inodes, names)
@@ -162,13 +170,13 @@ class ReplicaWriter:
             self._rows.forget(inodes, names)
 
     async def note_seq(self) -> None:
-        """Write only up to which seq the rows contain all changes by others.
+        """Write only the seq up to which the rows contain all changes by others.
 
-        A start after a kill must know that, or later changes of this mount would look like conflicts with them.
+        A start after a kill must know it, or later changes of this mount would look like conflicts with those changes.
         """
         async with self._lock:
             seq = self._state()["seq"]
-            with contextlib.suppress(sqlite3.Error):  # the next group contains it
+            with contextlib.suppress(sqlite3.Error):  # the next group writes the seq, too
                 await self._in_thread(lambda: self._rows.replica.note_seq(seq), rows=1)
 
     async def _delete(self, inodes: set[int], names: set[tuple[int, bytes]]) -> None:

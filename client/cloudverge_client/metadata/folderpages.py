@@ -1,4 +1,4 @@
-"""Prefetched names of folders that are being listed. Bounded: the oldest part is dropped."""
+"""Prefetched pages of names, for the folders that are being listed. Above a limit, the oldest page is dropped."""
 
 from bisect import bisect_right
 from operator import itemgetter
@@ -16,7 +16,7 @@ _dentry = itemgetter(0)
 
 
 class _Page(NamedTuple):
-    """The first names with ids above ``start``. Valid while the rows have this ``epoch``."""
+    """The first names with ids above ``start``. Valid while ``Rows.epoch`` equals ``epoch``."""
 
     start: int
     epoch: int
@@ -24,7 +24,7 @@ class _Page(NamedTuple):
 
 
 class FolderPages:
-    """One part of each folder that is being listed.
+    """One page of names for each folder that is being listed.
 
     Names may be added or deleted meanwhile, but must not change their id. So a rename within a folder calls ``drop``.
     """
@@ -62,5 +62,5 @@ class FolderPages:
         return names[-1][0] if names else 0
 
     def drop(self, folder: int) -> None:
-        """A name of this folder has changed its id."""
+        """Drop the page of a folder, because one of its names has changed its id."""
         self._pages.pop(folder, None)

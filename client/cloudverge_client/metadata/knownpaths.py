@@ -1,6 +1,7 @@
-"""Paths of inodes, from the names that this machine has stored: for files that can no longer be looked up.
+"""Paths of inodes, from the names that this machine has stored: for files that cannot be looked up any more.
 
-Names come from a server, so none of them may lead out of the folder that a path is joined to.
+The names come from a server, and the paths are joined to local folders. So a name such as ".." is replaced, or a copy
+could be written outside its folder.
 """
 
 import os
@@ -16,10 +17,10 @@ DEPTH_MAX: Final = 256
 
 
 class KnownPaths:
-    """The number of an inode replaces a name that is not stored or not valid."""
+    """The paths of some inodes. A name that is not stored or not valid appears as ``inode-NUMBER``."""
 
     def __init__(self, rows: Rows, inos: Iterable[InodeId], levels: int = DEPTH_MAX) -> None:
-        """``levels``: 1 finds only the names of ``inos``, not those of the folders above them."""
+        """Find the names of ``inos`` and of their folders, ``levels`` deep. With 1, no folder's name is looked up."""
         self._names: dict[int, Dentry] = {}
         for changes in (rows.being_written, rows.changes):
             for names in changes.names.values():
@@ -42,7 +43,7 @@ class KnownPaths:
         return f"/{above / os.fsdecode(name)}"
 
     def in_folder(self, folder: int, name: bytes, ino: int) -> Path:
-        """The path of a name of ``ino``, like that of ``of``."""
+        """The relative path of the name ``name`` that ``ino`` has in ``folder``. It never contains '..'."""
         above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))
         return above / (os.fsdecode(name) if is_a_name(name) else f"inode-{ino}")
 

@@ -1,14 +1,14 @@
 """Fetches rows that an operation needs, and rows that will probably be needed next.
 
-Known rows always win over rows from the server. Only the active mount changes the space, so its rows are at least as
-new. A reply can be stale, because ``Rebase`` has forgotten and changed rows since the request. It is then requested
-again.
+A loaded row never replaces a known one. The known row may have uncommitted changes of this mount, and rows that other
+mounts change are forgotten first. A reply can be stale, because ``Rebase`` has forgotten and changed rows since the
+request. Then it is dropped, and the rows are requested again.
 
-One TREE reply contains a folder and as much of the tree below it as fits. It also contains folders that earlier
-replies left out and that a tree walk needs next (see ``prefetch``). So a walk over a new mount needs few round trips.
-If no such folders are known, but a sibling has been loaded before, the reply continues with the next siblings. In a
-folder that is too large for one reply, single names are requested first. After ``NAMES_BEFORE_LISTING`` of them, or
-for a listing, all its pages are fetched.
+A LOAD request fetches single rows. A TREE reply contains a folder and as much of the tree below it as fits. It also
+contains folders that earlier replies left out and that a tree walk needs next (see ``prefetch``). So a walk over a new
+mount needs few round trips. If no such folders are known, but a sibling has been loaded before, the reply continues
+with the next siblings. In a folder that is too large for one reply, single names are requested first. After
+``NAMES_BEFORE_LISTING`` of them, or for a listing, all its pages are fetched.
 """
 
 from bisect import bisect_left
@@ -36,7 +36,7 @@ from cloudverge_protocol.moments import VIRTUAL_START, moment_of
 BUDGET: Final = cap(2000, tiny=7)
 NAMES_BEFORE_LISTING: Final = 16
 FORGOTTEN_MAX: Final = 100_000  # inodes
-TOGETHER: Final = 500  # of them in one LOAD
+TOGETHER: Final = 500  # the most forgotten inodes that are loaded in one request
 
 
 class TreeSource(PastSource, Protocol):
@@ -47,7 +47,7 @@ class TreeSource(PastSource, Protocol):
 
 
 class Loader:
-    """``relief``: waits until the writer has caught up."""
+    """Loads rows from the metaserver. ``relief`` waits until enough changed rows have been written to SQLite."""
 
     def __init__(
         self,
@@ -67,7 +67,7 @@ class Loader:
         self.ahead = Ahead(self._entries_to_load)
         self._attributed = Attributed()
         self._forgotten: list[int] = []  # inodes that others have changed, sorted
-        self.replies = 0  # to requests for listings
+        self.replies = 0  # counts the TREE replies
         self.generation = 0  # grows when rows are forgotten; replies to older requests are stale
         self.round_trips = 0
 
@@ -88,7 +88,7 @@ class Loader:
             await self._once(("xattrs", missing.xattrs), lambda: self.xattrs((missing.xattrs,)))
 
     async def _once(self, key: object, fetch: Callable[[], Awaitable[None]]) -> None:
-        """Tasks that need the same rows wait for one fetch. If it fails, each tries by itself."""
+        """Run ``fetch``, or wait for a running fetch with the same key. If that fails, the waiting tasks try again."""
         under_way = self._under_way.get(key)
         if under_way is not None:
             await under_way.wait()
@@ -177,7 +177,7 @@ class Loader:
         while not self.is_listed(ino):
             before, cursor = cursor, await self._page(ino, cursor, generation)
             if cursor <= before:
-                return  # deleted, or rows were forgotten: the operation tries again
+                return  # the folder is deleted, or rows were forgotten; the operation tries again
 
     def is_listed(self, ino: int) -> bool:
         """Whether all names of a folder are known."""
@@ -236,7 +236,7 @@ class Loader:
         return reply
 
     async def _put_tree(self, reply: TreeReply, generation: int, reached: dict[int, int]) -> None:
-        """Store a reply. ``reached``: the cursors from which its folders were requested.
+        """Store a TREE reply. ``reached`` maps its folders to the cursors from which they were requested.
 
         Only a folder with all its names becomes LISTED. For a folder requested from a cursor, the caller must have
         loaded the names before it.
@@ -254,7 +254,10 @@ class Loader:
     # --- single rows -------------------------------------------------------------------------------------
 
     def forgot(self, inos: Collection[int]) -> None:
-        """Others have changed these inodes. Their names can still be known, so that no TREE request brings the rows."""
+        """Remember inodes that were forgotten because others changed them, to load them in groups later.
+
+        Their names can still be known, so no TREE request would bring their rows.
+        """
         self._forgotten = sorted({*self._forgotten, *inos})[-FORGOTTEN_MAX:]
 
     async def _inode(self, ino: int) -> None:
@@ -265,7 +268,7 @@ class Loader:
         await self.inodes(sorted(unknown), first_only=True)
 
     async def inodes(self, inos: Sequence[int], *, first_only: bool = False) -> None:
-        """Load inodes by number, with their extended attributes. ``first_only``: one reply is enough."""
+        """Load inodes by number, with their extended attributes. With ``first_only``, stop after the first reply."""
         generation = self.generation
 
         def take(part: Sequence[InodeId], reply: LoadReply) -> bool:
@@ -283,7 +286,7 @@ class Loader:
         part, generation = tuple(map(InodeId, set(inos) - self._rows.known_among(inos))), self.generation
         if len(part) < 2:
             return
-        with suppress(ProtocolFault):  # each is then loaded in its turn
+        with suppress(ProtocolFault):  # the reply would be too large; each inode is loaded later by itself
             reply = await self._load(
                 Load(self._space, part, regions=tuple((ino, 0) for ino in part), xattrs=part)
             )
@@ -306,18 +309,21 @@ class Loader:
                 self._rows.put_absent(ino)
 
     async def look(self, inos: Iterable[int], names: Iterable[tuple[int, bytes]]) -> LoadReply:
-        """These rows as they are committed now. They are not stored, so this needs no lease."""
+        """Fetch these rows as they are committed now. They are not stored, so this needs no lease."""
         keys = tuple((InodeId(parent), name) for parent, name in names)
         return await self._load(Load(self._space, tuple(map(InodeId, inos)), keys))
 
     async def ask(self, request: Load) -> LoadReply:
-        """``look`` for any rows."""
+        """Send any LOAD request. As with ``look``, the rows are not stored."""
         return await self._load(request)
 
     async def fetch_again(
         self, inos: Collection[int], names: Sequence[tuple[int, bytes]]
     ) -> Callable[[], None]:
-        """Fetch rows that are known but outdated. Call the result once they are forgotten."""
+        """Fetch rows that are known but outdated.
+
+        Returns a function that stores them; call it after forgetting them.
+        """
         part = tuple(InodeId(ino) for ino in inos)
         keys = tuple((InodeId(parent), name) for parent, name in names)
         if not part and not keys:
@@ -346,10 +352,11 @@ class Loader:
         return tuple(self._rows.extents(row.ino, 0)) == tuple(first.get(row.ino, ()))
 
     async def _unchanged_extents(self, files: Iterable[Inode]) -> dict[InodeId, dict[int, Extents]]:
-        """The regions of the files that still have their known extents. Cached bytes are useless without them (I34).
+        """Load the extents of these files again, and return them for the files in which they have not changed.
 
-        All other changes wait for this, so it takes one request, with the smallest files first. Changed extents are
-        left out, or they would be fetched again after each write of the other device.
+        Without its extents, the cached bytes of a file could not be saved after a restore of the servers (I34). All
+        other changes wait for this method, so it sends only one request, with the smallest files first. Changed extents
+        are left out, or they would be fetched again after each write of the other device.
         """
         keys = list[tuple[InodeId, int]]()
         for row in sorted(files, key=lambda each: each.size):
@@ -380,7 +387,8 @@ class Loader:
         if node is None or node.row is None:
             return
         generation, found = self.generation, dict[int, Extents]()
-        # Nobody tells a mount that a state has expired, and a reply without extents looks like a file of holes.
+        # For an earlier state, also ask for the inode. A mount is not told when a state expires, and a reply without
+        # extents would look like a file of zeroes.
         past = (InodeId(ino),) if moment_of(ino) else ()
 
         def take(reply: LoadReply) -> None:

@@ -21,9 +21,9 @@ async def load_all(
     request: Callable[[Sequence[K]], Load],
     take: Callable[[Sequence[K], LoadReply], bool],
 ) -> None:
-    """``take`` gets each reply with its keys, and returns whether to go on.
+    """Load the rows of ``keys`` in parts. ``take`` gets each part with its reply, and returns whether to go on.
 
-    The metaserver refuses a request if the reply would be too large.
+    The metaserver refuses a request if the reply would be too large. The part is halved then.
     """
     size = LOAD_MAX
     while keys:
@@ -47,10 +47,10 @@ async def load_regions(
     size: int,
     take: Callable[[LoadReply], object],
 ) -> None:
-    """Load all regions within ``size`` bytes of a file. Each request also asks for the rows of ``base``.
+    """Load the extents of all regions within ``size`` bytes of a file. Each request also asks for the rows of ``base``.
 
-    The server says which regions follow each page, so the holes of a sparse file need no requests. A released server
-    does not, and is asked for each region.
+    With each page, the server says which later regions have extents, so the holes of a sparse file need no requests.
+    Servers of earlier releases do not say that, and are asked for each region.
     """
     last = region_of(max(0, size - 1))
     page: Sequence[int] = range(min(last + 1, LOAD_MAX))

@@ -1,4 +1,4 @@
-"""Names and times that mean one state each. Pure, but for the local time zone.
+"""Names and times for snapshots (*moments*) that identify exactly one state. Pure, but for the local time zone.
 
 Lists show the time at which a state began, rounded *up*, so that the state existed at the listed time.
 """
@@ -14,12 +14,12 @@ _SPARE: Final = b"_"
 
 
 def micros(at_s: float) -> int:
-    """Times are exact to the microsecond, which floats are not."""
+    """A time in whole microseconds. Times are compared in this form, because floats have rounding errors."""
     return round(at_s * 1e6)
 
 
 def roundings(at_s: float) -> list[int]:
-    """Rounded up to a second, a millisecond and a microsecond; in microseconds."""
+    """A time rounded up to a second, to a millisecond and to a microsecond, each given in microseconds."""
     return [-(-micros(at_s) // unit) * unit for unit in (1_000_000, 1_000, 1)]
 
 
@@ -29,12 +29,12 @@ def is_listed(asked_s: float, at_s: float) -> bool:
 
 
 def just_before(ended_s: float) -> float:
-    """The last whole millisecond of a state. Lists show it as the time of a deletion."""
+    """The last whole millisecond before a state ended. Lists show it as the time of a deletion."""
     return (micros(ended_s) - 1) // 1_000 / 1e3
 
 
 def distinct(times: Sequence[float]) -> list[float]:
-    """The times of states, the newest first, each later than the one before. A clock can be set back."""
+    """Adjust the times of states, given newest first, so that they strictly fall even if a clock was set back."""
     found: list[float] = []
     for at_s in reversed(times):
         found.append(max(micros(at_s), micros(found[-1]) + 1 if found else 0) / 1e6)
@@ -42,7 +42,7 @@ def distinct(times: Sequence[float]) -> list[float]:
 
 
 def exact_time(at_s: float) -> str:
-    """The same text in all time zones."""
+    """A time in UTC with microseconds, which means the same in all time zones."""
     return f"{datetime.fromtimestamp(at_s, UTC):%Y-%m-%dT%H:%M:%S.%fZ}"
 
 
@@ -53,7 +53,7 @@ def is_repeated(at_s: float) -> bool:
 
 
 def short_name(at_s: float) -> bytes:
-    """The local time. In the second pass of a repeated hour, it has its offset."""
+    """The local time as a folder name. In an hour that repeats when summer time ends, the second has its offset."""
     local = datetime.fromtimestamp(at_s)
     return (f"{local.astimezone():{_FORMAT}%z}" if local.fold else f"{local:{_FORMAT}}").encode()
 
@@ -63,9 +63,10 @@ def _long_name(moment: Moment) -> bytes:
 
 
 def names_of(moments: Sequence[Moment], space: Sequence[Moment]) -> dict[bytes, Moment]:
-    """The list of a folder ``.snapshots``. ``space``: all moments, so that a name means the same in each folder.
+    """The names that a folder ``.snapshots`` shows for its ``moments``.
 
-    The first moment of a second has the short name, so that later ones do not change what it means.
+    ``space`` has all moments of the space, so that a name means the same moment in each folder. Of several moments in
+    one second, the first has the short name, so that later ones do not change what that name means.
     """
     first = {int(each.at_s): each.seq for each in reversed(space)}
     taken = {each.snapshot for each in space}
@@ -82,7 +83,7 @@ def names_of(moments: Sequence[Moment], space: Sequence[Moment]) -> dict[bytes, 
 
 
 def moment_called(name: bytes, space: Sequence[Moment]) -> Moment | None:
-    """The moment of a time in ``names_of``, also if it is listed under another name meanwhile."""
+    """The moment whose time ``name`` gives in a form of ``names_of``, even if it is listed under another name."""
     for moment in space:
         short = short_name(moment.at_s)
         if name.startswith(short) and name.rstrip(_SPARE) in (short, _long_name(moment)):

@@ -1,6 +1,7 @@
-"""Placeholders for the files that a deleted folder has lost before it expired (I33). Pure.
+"""Placeholders for files in a deleted folder that the trash has removed early, to free space (I33). Pure.
 
-A placeholder is listed, but cannot be opened. So a program that copies the folder names each missing file, and fails.
+A placeholder is listed, but cannot be opened. So a program that copies the folder reports each missing file and fails,
+instead of making an incomplete copy without a word.
 """
 
 import stat
@@ -12,7 +13,8 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Dentry, Inode, Upload
 from cloudverge_protocol.moments import DELETED, at_moment
 
-# No file of the past with the mark of an unfinished upload can be opened. The metaserver's marks name no device there.
+# A placeholder is a row with this upload mark, because an earlier state with an upload mark cannot be opened. It cannot
+# be confused with a real one: in earlier states, the metaserver's upload marks name no device.
 _MARK: Final = Upload(session=0, size=1, is_usable=False, device="placeholder").pack()
 
 
@@ -29,7 +31,8 @@ def refuse_placeholder(row: Inode) -> None:
 
 def placeholder_for(entry: Dentry, folder: Inode) -> tuple[Dentry, Inode]:
     """The name and the row that stand for the missing file of ``entry``."""
-    # The file's own number must stay absent from the trash. No inode has the id of a name.
+    # Take the dentry id as the inode number, which no real inode has. The file's own number must stay absent from the
+    # trash.
     ino = at_moment(entry.dentry, DELETED)
     row = replace(
         folder, ino=ino, mode=stat.S_IFREG | 0o600, nlink=1, parent=folder.ino, entries=0, upload=_MARK

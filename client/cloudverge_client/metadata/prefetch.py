@@ -1,14 +1,14 @@
 """Loads folders that a program will probably need next, while it still reads the folders before.
 
-A TREE reply also names sub-folders that did not fit into it. They are stored in the order of a tree walk. When a
-program opens a folder of the newest reply, the first stored folder that is still unknown is loaded. So the loader is
-one reply ahead of a program that walks over a tree, and stops when the program stops.
+A TREE reply (see ``loader``) also names sub-folders that did not fit into it. These are queued in the order of a tree
+walk. When a program opens a folder of the newest reply, the first queued folder that is still unknown is loaded. So the
+loader is one reply ahead of a program that walks over a tree, and stops when the program stops.
 
-A reply also names files whose extended attributes did not fit into it. They are loaded soon, because ``ls -l`` asks
-for the attributes of each file, and the network may be away by then.
+A reply also names files whose extended attributes did not fit into it. They are loaded soon, because ``ls -l`` asks for
+the attributes of each file, and the network may be away by then.
 
 Invariants: at most one prefetch request is in progress, and the next one starts only after a program has used the
-reply. All stored lists are bounded.
+reply. All queues are bounded.
 """
 
 import stat
@@ -32,17 +32,17 @@ _log = structlog.get_logger()
 
 
 class Ahead:
-    """``entries_of(ino)``: the number of names in a folder that should be loaded, otherwise None."""
+    """Prefetches folders. ``entries_of(ino)`` is the number of names in a folder, or None if it is not to be loaded."""
 
     def __init__(self, entries_of: Callable[[int], int | None]) -> None:
         self._entries_of = entries_of
-        self._left: list[int] = []  # the next one is last
+        self._left: list[int] = []  # the queued folders; the next one to load is last
         self._newest: frozenset[int] = frozenset()
         self._used = trio.Event()
         self._under_way: trio.Event | None = None
 
     def take(self, ino: int, budget: int) -> list[int]:
-        """The stored folders that a tree walk reaches after ``ino``, in order, as many as may fit into one reply."""
+        """The queued folders that a tree walk reaches after ``ino``, in order, as many as may fit into one reply."""
         try:
             place = len(self._left) - 1 - self._left[::-1].index(ino)
         except ValueError:
@@ -59,13 +59,13 @@ class Ahead:
         return taken
 
     def took(self, roots: Sequence[int], reply: TreeReply) -> None:
-        """A reply to a request for these folders has been stored."""
+        """Queue the folders that a reply has left out. ``roots`` are the folders that were requested."""
         left = left_out(roots, reply)[:LEFT_MAX]
         self._left = [*self._left[max(0, len(self._left) + len(left) - LEFT_MAX) :], *reversed(left)]
         self._newest = frozenset(folder.ino for folder in reply.folders)
 
     def opened(self, ino: int) -> None:
-        """A program opens a folder."""
+        """Note that a program opens a folder. If it is from the newest reply, start the next prefetch."""
         if ino in self._newest:
             self._newest = frozenset()
             self._used.set()
@@ -88,7 +88,7 @@ class Ahead:
                     await load(ino)
                 except CloudVergeError as error:
                     _log.info("a folder could not be loaded ahead", inode=ino, reason=error.message)
-                except Exception:  # no operation waits for this; one that needs the folder gets the error
+                except Exception:  # only log it: an operation that needs the folder gets the error itself
                     _log.exception("loading ahead failed unexpectedly", inode=ino)
                 finally:
                     self._under_way.set()
@@ -139,7 +139,8 @@ def left_out(roots: Sequence[int], reply: TreeReply) -> list[int]:
     todo = list(reversed(roots))
     while todo:
         ino = todo.pop()
-        folder = listed.pop(InodeId(ino), None)  # once, whatever the reply says
+        # Each folder is removed from ``listed``, so that even a reply with a cycle is walked only once.
+        folder = listed.pop(InodeId(ino), None)
         if folder is None or not (folder.complete or ino == roots[0]):
             left.append(ino)
         if folder is not None:

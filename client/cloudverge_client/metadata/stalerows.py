@@ -1,4 +1,4 @@
-"""Names more outdated rows than fit into memory as sets, and hands them out in parts (invariant I8)."""
+"""Holds more outdated rows than would fit into memory as sets: compressed, and read in parts (invariant I8)."""
 
 import zlib
 from collections.abc import Iterator
@@ -13,7 +13,11 @@ PACKED_BYTES_MAX: Final = 16 << 20  # enough for about a million changes
 
 
 class StaleRows:
-    """``is_all``: every stored row may be outdated. More than ``PACKED_BYTES_MAX`` of added rows count as that."""
+    """A large set of outdated rows.
+
+    ``is_all`` says that every stored row may be outdated. It is also set when the added rows exceed
+    ``PACKED_BYTES_MAX``.
+    """
 
     def __init__(self, *, is_all: bool = False) -> None:
         self.is_all = is_all
@@ -21,7 +25,7 @@ class StaleRows:
         self._packed_bytes = 0
 
     def add(self, part: Touched) -> None:
-        """These rows are outdated. The inodes must include the folders of the names."""
+        """Add outdated rows. The inodes must include the folders of the names."""
         if self.is_all:
             return
         self._packed.append(zlib.compress(encode((sorted(part.inodes), sorted(part.names))), 1))

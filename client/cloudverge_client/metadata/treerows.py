@@ -1,4 +1,4 @@
-"""Stores the rows of a TREE reply that are not known yet."""
+"""Stores those rows of a TREE reply (see ``loader``) that are not known yet."""
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -29,7 +29,7 @@ class TreeRows:
         self._folders = [folder.ino for folder in reply.folders]
         self._stored: set[int] = set()  # inodes in SQLite
         self._named: set[int] = set()  # folders with names in SQLite
-        self._epoch = -1  # of the rows, when these sets were valid
+        self._epoch = -1  # the ``Rows.epoch`` in which the two sets above were computed
         self._since_turn = 0
         self._missing = defaultdict[int, list[Dentry]](list)
         for entry in reply.missing:
@@ -42,7 +42,7 @@ class TreeRows:
         for start in range(0, len(folder.dentries), STRIDE):
             node = self._rows.node(folder.ino)
             if node is None or node.known & LISTED or not still_right():
-                return  # missing names do not exist
+                return  # the reply is stale, or the folder is complete and must not regain deleted names
             self._put_some(folder.ino, folder.dentries[start : start + STRIDE])
             self._since_turn += min(STRIDE, len(folder.dentries) - start)
             if self._since_turn >= STRIDE:
@@ -50,7 +50,10 @@ class TreeRows:
                 await trio.lowlevel.checkpoint()
 
     def put_placeholders(self, folder: int) -> None:
-        """They replace what is known: LOAD has no placeholders, so its replies have called them absent."""
+        """Store the placeholders of a folder (see ``placeholders``), even over names that are known to be absent.
+
+        Replies to LOAD have no placeholders, so they may have reported these names as absent.
+        """
         for missing in self._missing.get(folder, ()):
             entry, row = placeholder_for(missing, self._inodes[folder])
             self._rows.put_inode(row)
@@ -71,7 +74,7 @@ class TreeRows:
             rows.put_loaded_name(entry)
 
     def _look(self) -> None:
-        """Find the known rows among those in the reply. This is one query, because a reply can name 1,000 folders."""
+        """Find which rows of the reply SQLite has, for all its folders at once, because it can name 1,000 of them."""
         self._epoch = self._rows.epoch
         self._stored = self._rows.replica.which(self._inodes)
         self._named = self._rows.replica.named(self._folders)

@@ -1,4 +1,4 @@
-"""The entries that the trash of the space still has, but that ``.Trash-UID`` no longer lists on this device."""
+"""The entries that are hidden from ``.Trash-UID`` on this device, although the trash of the space still has them."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -11,12 +11,18 @@ UNLISTED: Final = "unlisted-trash"  # the file in the cache folder, with a line 
 
 
 def _key(entry: Deleted) -> bytes:
-    """The item tells hard links apart. The birth is needed because numbers repeat after the restore of a backup."""
+    """The line that identifies a trash entry.
+
+    ``item`` tells hard links apart. The birth time is needed because numbers repeat after the restore of a backup.
+    """
     return b"%d-%d-%d" % (entry.inode.ino, entry.item, entry.inode.btime_ns)
 
 
 class Unlisted:
-    """Errors of the ``file`` are ignored: deleting must work on a full disk, and a lost line does no harm."""
+    """The hidden entries, stored in ``file``.
+
+    Errors of that file are ignored: deleting must work on a full disk, and a lost line only shows an entry again.
+    """
 
     def __init__(self, file: Path | None = None) -> None:
         self._file, self._keys = file, set[bytes]()
@@ -32,7 +38,10 @@ class Unlisted:
         self._write("ab", [_key(entry)])
 
     def keep_only(self, entries: Iterable[Deleted]) -> None:
-        """The trash has these entries now. One that has left it can return, and must be listed then."""
+        """Forget hidden entries that are not among ``entries``, the present trash.
+
+        If one returns, it is listed again.
+        """
         if self._keys and (kept := self._keys.intersection(map(_key, entries))) != self._keys:
             self._keys = kept
             self._write("wb", kept)
@@ -40,6 +49,5 @@ class Unlisted:
     def _write(self, mode: str, keys: Iterable[bytes]) -> None:
         if self._file:
             with suppress(OSError), self._file.open(mode) as file:
-                file.writelines(
-                    b"\n" + key for key in keys
-                )  # a line that was cut must not spoil the next one
+                # The newline comes first, so that a line that a full disk has cut short does not spoil the next one.
+                file.writelines(b"\n" + key for key in keys)

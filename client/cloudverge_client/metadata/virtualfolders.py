@@ -1,14 +1,15 @@
-"""Folders that the mount makes by itself, as rows like all others, so that they are listed and read like all others.
+"""Folders that the mount makes up, stored as ordinary rows, so that they are listed and read like all others.
 
-- ``.snapshots`` in each folder: the folder as it was in each moment that the metaserver keeps. Where a real file
-  or folder has that name, it is called ``.cv-snapshots``.
-- ``.Trash-UID`` in the root: the trash, in the form that desktops expect (freedesktop.org).
+- ``.snapshots`` in each folder: the folder as it was in each snapshot (*moment*) that the metaserver keeps. Where a
+  real file or folder has that name, it is called ``.cv-snapshots``.
+- ``.Trash-UID`` in the root: the trash, in the form that desktops expect (freedesktop.org). Its folder ``files`` has
+  the deleted files, and ``info`` has a text for each, with its path and the time of its deletion.
 
 Their inodes have VIRTUAL in the high bits. The low bits are the number of the parent for ``.snapshots``. In the trash,
 they are small numbers for folders, and numbers from ``_INFO_START`` on for the files in ``info``.
 
-What these folders contain has the numbers of the past, and never changes. Only the lists are read again after
-``FRESH_S``.
+The files and folders in them are earlier states, which have inode numbers of their own and never change. Only the lists
+of the virtual folders are read again, after ``FRESH_S``.
 """
 
 import os
@@ -38,7 +39,7 @@ SNAPSHOTS: Final = b".snapshots"
 OTHER_SNAPSHOTS: Final = b".cv-snapshots"
 FRESH_S: Final = 2.0
 LONG_LIST: Final = 1_000  # entries of the trash
-RESTS: Final = 4  # times the time that it took to read such a list
+RESTS: Final = 4  # a long list stays fresh for this many times as long as it took to read
 FOLDERS_MAX: Final = 10_000
 TRASH_NAMES_MAX: Final = 100_000
 CHOSEN_MAX: Final = 10_000
@@ -77,7 +78,10 @@ def is_snapshots(ino: int) -> bool:
 
 
 def is_of_file_manager(name: bytes) -> bool:
-    """Whether file managers create such a file in a folder that they only show. It makes no real ``.snapshots``."""
+    """Whether file managers create such a file when they only show a folder.
+
+    Creating another file in the virtual ``.snapshots`` turns it into a real folder. These files must not do that.
+    """
     return name.startswith((b".DS_Store", b"._", b".directory")) or name.lower() in (
         b"thumbs.db",
         b"desktop.ini",
@@ -85,12 +89,18 @@ def is_of_file_manager(name: bytes) -> bool:
 
 
 def shows_snapshots(inode: Inode) -> bool:
-    """The same for an inode that a kernel gets. There, a real folder can have such a number (see ``realsnapshots``)."""
+    """Whether an inode, as it is sent to the kernel, is a virtual ``.snapshots``.
+
+    Its number does not tell, because a real folder can be shown with such a number (see ``realsnapshots``).
+    """
     return inode.is_dir and inode.target == SNAPSHOTS  # no real folder has a target
 
 
 class VirtualFolders:
-    """``texts``: the contents of the files in ``info``. ``items``: what is in the trash, by its name there."""
+    """Loads the virtual folders.
+
+    ``texts`` has the contents of the files in ``info``, and ``items`` the trash by name.
+    """
 
     def __init__(self, rows: Rows, meta: PastSource, space: SpaceId, owner: tuple[int, int] = (0, 0)) -> None:
         self._rows, self._meta, self._space = rows, meta, space
@@ -99,15 +109,14 @@ class VirtualFolders:
         self.texts: dict[int, bytes] = {}
         self.unlisted = Unlisted()
         self.info_numbers: dict[bytes, InodeId] = {}
-        self._trash_names: dict[
-            tuple[int, bytes, float], bytes
-        ] = {}  # only programs give one to another file
-        self._copies = Counter[bytes]()  # of each name
-        self.chosen: LRUCache[int, bytes] = LRUCache(
-            CHOSEN_MAX
-        )  # the names that programs have moved inodes to
+        # (parent, name, time of deletion) -> the name in the trash. Only a program can give such a name to another
+        # file.
+        self._trash_names: dict[tuple[int, bytes, float], bytes] = {}
+        self._copies = Counter[bytes]()  # how many numbered variants of each name were tried
+        # Inode -> the name in the trash to which a program has moved it.
+        self.chosen: LRUCache[int, bytes] = LRUCache(CHOSEN_MAX)
         self.ask_trash: Callable[[], Awaitable[TrashReply | None]] = lambda: meta.trash(Trash(space))
-        self._last = TrashReply((), True)  # it stays if ``ask_trash`` gives None
+        self._last = TrashReply((), True)  # the last reply, which is used again if ``ask_trash`` returns None
         self.owner = owner  # uid and gid of the trash
 
     def is_fresh(self, folder: int) -> bool:
@@ -139,7 +148,7 @@ class VirtualFolders:
         self._show(folder, present(folder), 0o555, newest_s, found)
         own, above = self._rows.node(folder), self._rows.node(present(folder))
         if own and own.row and above and (parent := above.row):
-            # The kernel must let the owner of the parent write here, because that makes a real folder of this name.
+            # The kernel must let the owner of the parent write here, because a write creates a real ``.snapshots``.
             mode = own.row.mode | parent.mode & stat.S_IWUSR
             self._rows.put_inode(
                 replace(
@@ -198,7 +207,7 @@ class VirtualFolders:
             self._read_at[folder] += slow_s
 
     def _give_chosen_names(self, listed: Mapping[tuple[InodeId, bytes, float], Deleted]) -> None:
-        """A program undoes its move to the trash by the name that it has chosen there."""
+        """List entries under the names that programs gave them in the trash, which their undo looks for."""
         keys = {name: key for key, name in self._trash_names.items()} if self.chosen else {}
         for key, each in listed.items():
             name = None if key in self._trash_names else self.chosen.pop(present(each.inode.ino), None)
@@ -208,18 +217,21 @@ class VirtualFolders:
                 self._trash_names[key], keys[name] = name, key
 
     def drop(self, name: bytes, item: Deleted) -> None:
-        """Take this item off the list. Reading the list again for each one would make emptying it slow."""
+        """Hide an entry of the trash, without reading the list again, which would make emptying the trash slow."""
         self.unlisted.add(item)
         self.items.pop(name, None)
         self._rows.drop_name(FILES, name)
         self._rows.drop_name(INFO, name + INFO_SUFFIX)
 
     async def links_below(self, folder: int, after: Cursor) -> TrashReply:
-        """One page of the names in a deleted folder whose files live on elsewhere. Its rows cannot have them."""
+        """One page of the hard links in a deleted folder whose files still exist elsewhere.
+
+        The rows of the deleted folder cannot include these names.
+        """
         return await self._meta.trash(Trash(self._space, present(folder), links=True, after=after))
 
     def _free_name(self, name: bytes, taken: Collection[bytes]) -> bytes:
-        """Short enough for the name of its description, too."""
+        """An unused name in the trash for ``name``. It is short enough to take the suffix of its ``info`` file."""
         most = NAME_MAX - len(INFO_SUFFIX)
         found = _marked(name, b"", most)
         while found in taken:
@@ -242,7 +254,7 @@ class VirtualFolders:
     def _show(
         self, folder: int, parent: int, mode: int, at_s: float, found: Mapping[bytes, tuple[Inode, float]]
     ) -> None:
-        """Make this the list of a folder: the inode and the time of each name."""
+        """Store ``found`` as the list of a virtual folder. It maps each name to an inode and a time."""
         rows, at_ns, count = self._rows, int(at_s * _NS), len(found)
         known, last_id = {}, 2
         if rows.node(folder) is not None:
@@ -269,7 +281,7 @@ class VirtualFolders:
 
 
 def _marked(name: bytes, mark: bytes, most: int) -> bytes:
-    """The name with a mark before its ending, cut to ``most`` bytes between two characters."""
+    """The name with ``mark`` inserted before its extension, cut to ``most`` bytes between two characters."""
     stem, dot, ending = os.fsdecode(name).partition(".")
     while len(found := os.fsencode(stem) + mark + os.fsencode(dot + ending)) > most:
         stem, ending = (stem[:-1], ending) if len(stem) > len(ending) else (stem, ending[1:])

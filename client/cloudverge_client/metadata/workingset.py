@@ -1,7 +1,8 @@
-"""The view of the rows for the shared rules. Their changes take effect only after the journal has stored the operation.
+"""The mount's rows, as the rules that it shares with the metaserver (``cloudverge_protocol.rules``) use them.
 
-Rules read all rows before their first write. Writes are collected (``staged``), and ``commit`` stores them after the
-journal contains the operation. So a failed write(2) leaves no trace in memory either.
+A rule checks and applies one operation. It reads all rows before its first write. Writes are collected (``staged``),
+and ``commit`` stores them after the journal contains the operation. So if the journal cannot be written, no trace is
+left in memory either.
 
 A missing row raises ``NotLoaded``, which names the rows to load. Then the operation runs again.
 """
@@ -15,7 +16,7 @@ from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
 
 class NotLoaded(Exception):
-    """Not an error: ``Runner.retry`` loads these rows and tries again. It never reaches the kernel room."""
+    """Not an error: ``Runner.retry`` loads these rows and tries again. It never reaches the kernel."""
 
     def __init__(
         self,
@@ -83,7 +84,7 @@ class LocalSet:
         if not node.known & mark:
             if node.row.size:
                 raise NotLoaded(extents=ino)
-            self.rows.mark(ino, mark)  # an empty file has none, and only this mount can add some
+            self.rows.mark(ino, mark)  # an empty file has no extents, so there is nothing to load
         return node.row.size
 
     def xattrs(self, ino: InodeId) -> Mapping[bytes, bytes]:
