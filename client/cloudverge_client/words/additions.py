@@ -1,4 +1,4 @@
-"""What a device has added or shared, for the command and the page that revoke it. Pure."""
+"""Describes what a device has added or shared, for the command and the web page that revoke the device. Pure."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ _KINDS: Final = {"grant": N_("grant"), "token": N_("token"), "member": N_("membe
 
 
 def addition_in_words(each: Addition) -> str:
-    """Such as ``grant 7: bob may change ann:/photos``."""
+    """One line about something that the device has added, such as ``grant 7: bob may change ann:/photos``."""
     place = f"{each.space_name}:/{each.path.lstrip('/')}"
     told = {"id": each.id, "name": each.name, "place": place, "space": each.space_name}
     told |= {"kind": _(_KINDS.get(each.kind, "")), "role": _(each.role)}
@@ -43,7 +43,7 @@ def addition_in_words(each: Addition) -> str:
 
 
 def advice_about(found: Additions) -> list[str]:
-    """What the user must still look at."""
+    """Advice on what the user must check by hand: changes that cannot be undone here, and lists that are cut."""
     advice = []
     if len(found.endable) < len(found.additions):
         advice.append(

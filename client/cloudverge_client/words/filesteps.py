@@ -1,6 +1,7 @@
-"""Finds what people did in the log of files, which lists what programs did. Pure.
+"""Derives what people did from the log of file changes, which lists what programs did. Pure.
 
 For example, an editor saves a file by writing another one and renaming it, and an upload has no name until its end.
+Several entries of the log then become one *step*.
 """
 
 import re
@@ -13,14 +14,15 @@ from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.moments import moment_of
 from cloudverge_protocol.vaultlayout import LOG_DETAIL
 
-TOGETHER_S: Final = 120.0  # a file that is being written gets a line each minute
-SAVE_S: Final = 5.0  # for which a save may leave a name without a file
+# Entries this close belong to one step. A file that is being written gets an entry each minute.
+TOGETHER_S: Final = 120.0
+SAVE_S: Final = 5.0  # the longest time for which a save may leave a name without a file
 NEW: Final = ("added", "saved", "restored")
 
 # Programs keep these beside an open document or folder.
 _COMPANION: Final = re.compile(r"\.~lock\..*#|~\$.*|\..*\.sw[px]|\.#.*|\.DS_Store", re.DOTALL)
 _TEMPORARY: Final = re.compile(r"#.*#|.*(~|\.(tmp|temp|part|partial|crdownload)|-wal|-shm|___)", re.DOTALL)
-# Real files have such names, too. So it also counts what happens to the file.
+# Real files have such names, too. So these count as temporary only if the file is also used like a temporary one.
 _MAYBE_TEMPORARY: Final = re.compile(rf"\..*|.*(\.lock|-journal)|4913|{_TEMPORARY.pattern}", re.DOTALL)
 _NO_PATH: Final = re.compile(r"\(inode \d+\)")
 _CLONED: Final = re.compile(r"(?:^|, )cloned from inode (\d{1,20})")
@@ -28,10 +30,13 @@ _CLONED: Final = re.compile(r"(?:^|, )cloned from inode (\d{1,20})")
 
 @dataclass
 class Step:
-    """What happened to one file or folder. ``source``: its path before a move. No ``verb``: part of another step."""
+    """What happened to one file or folder.
+
+    ``source`` is its path before a move. ``verb`` is empty if the step has been merged into another one, or dropped.
+    """
 
     verb: str
-    entry: LogEntry  # the last one
+    entry: LogEntry  # the last log entry of the step
     first_s: float
     last_s: float
     source: str = ""
@@ -39,12 +44,12 @@ class Step:
 
     @property
     def path(self) -> str:
-        """Its path afterwards."""
+        """The path of the file or folder after the step."""
         return self.entry.path
 
 
 def steps_of(entries: Iterable[LogEntry]) -> list[Step]:
-    """The steps in the entries of one device. Both are the oldest first."""
+    """The steps in the log entries of one device. Entries and steps are both ordered oldest first."""
     folding = _Folding()
     for entry in entries:
         folding.add(entry)
@@ -60,7 +65,7 @@ class _Folding:
         self.steps: list[Step] = []
         self._at: dict[str, Step] = {}  # the last step of the file with this path
         self._left: dict[str, Step] = {}  # the step by which a file gave up this path
-        self._unnamed: set[str] = set()  # by the path that they will get
+        self._unnamed: set[str] = set()  # files that have no name yet, by the path that they will get
 
     def add(self, entry: LogEntry) -> None:
         at_s, details = seconds_of(entry.at) or 0.0, str(entry.detail).split(", ")
@@ -137,7 +142,10 @@ class _Folding:
         self._keep(step, "renamed" if source.rpartition("/")[0] == step.path.rpartition("/")[0] else "moved")
 
     def _replace(self, step: Step) -> None:
-        """This line follows that of its rename."""
+        """Handle a "replaced" entry.
+
+        The log writes it directly after the entry of the rename that replaced the file.
+        """
         rename = self._at.get(step.path)
         if rename is None or rename.entry.action != "renamed" or rename.entry.seq != step.entry.seq - 1:
             return self._keep(step, "replaced")
@@ -163,9 +171,8 @@ class _Folding:
 
 
 def _was_temporary(first: Step, removal: Step) -> bool:
-    is_fleeting = (
-        first.entry.action == "created" and removal.last_s - first.first_s <= SAVE_S
-    )  # and no upload
+    # An upload does not count: it begins with "linked", not with "created".
+    is_fleeting = first.entry.action == "created" and removal.last_s - first.first_s <= SAVE_S
     return first.verb == "added" and _is(_MAYBE_TEMPORARY if is_fleeting else _TEMPORARY, removal.path)
 
 

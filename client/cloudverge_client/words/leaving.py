@@ -64,7 +64,7 @@ def consequences(name: str, plan: Deletion) -> Iterator[Paragraph]:
 
 
 def _losses(name: str, plan: Deletion) -> Iterator[str]:
-    """Leaves out the teams and links that other paragraphs name."""
+    """Sentences on what the deleted user and others lose, without the teams and links that other paragraphs name."""
     if spaces := plan.teams - len(plan.transfer.teams if plan.transfer else ()):
         yield ngettext(
             "%(name)s loses access to %(num)s other space, where all files stay.",

@@ -11,15 +11,17 @@ from cloudverge_protocol.typed import Ambiguous
 RATES: Final = ("upload", "download")
 # Below these, saving a document or renewing a session would fail.
 LEAST: Final = {"cache": 1 << 20, "unsent": 64 << 20, "upload": 16 << 10, "download": 16 << 10}
-USED_CACHE_BYTES: Final = 64 << 20  # a smaller disk cache has no room for its two open segments
+# A smaller disk cache is off, because its two open segment files do not fit.
+USED_CACHE_BYTES: Final = 64 << 20
+# A test compares these texts with the defaults of ``filedata``.
 DEFAULTS: Final = {
     "cache": "2.0 GiB",
     "unsent": "free space less 2.0 GiB",
-}  # a test compares them with filedata's
+}
 
 
 def parse_limits(texts: Mapping[str, str]) -> dict[str, int]:
-    """The limits among these options, in bytes; 0: the default. Raises Refused."""
+    """Parse the limits among these mount options, in bytes. 0 stands for the default. Raises Refused."""
     return {name: _parse(name, text) for name, text in texts.items() if name in LEAST}
 
 
@@ -48,7 +50,7 @@ def _parse(name: str, text: str) -> int:
 
 
 def limit_in_words(name: str, size: int) -> str:
-    """Such as "2.0 MiB/s"."""
+    """A limit as users read it, such as "2.0 MiB/s"."""
     if not size:
         return "none" if name in RATES else f"{DEFAULTS[name]} (default)"
     if name == "cache" and LEAST[name] <= size < USED_CACHE_BYTES:

@@ -21,7 +21,7 @@ _AFTER_PATH: Final = ("", " to ", " for ", ", ")
 
 
 class Line(msgspec.Struct, frozen=True):
-    """One change. ``log``: files or rights."""
+    """One change. ``log`` says which log it is from: "files" or "rights"."""
 
     log: str
     at: float | None
@@ -35,12 +35,12 @@ class Line(msgspec.Struct, frozen=True):
 
 
 def shared_path(path: str) -> str:
-    """A path as auth and its log name it. auth takes only UTF-8, and no control characters."""
+    """A path in the form that auth stores and logs: valid UTF-8, without control characters."""
     return re.sub("[\0-\x1f\x7f-\x9f]", "\ufffd", readable(path))
 
 
 def merged(files: Log, rights: Log, path: str, reaching: Iterable[Grant], limit: int) -> list[Line]:
-    """The newest ``limit`` lines of both, newest first."""
+    """The newest ``limit`` lines of both logs, newest first. ``reaching`` are the grants that reach ``path``."""
     numbers = {grant.id for grant in reaching}
     lines = [_line("files", entry) for entry in files.entries]
     lines += [_line("rights", entry) for entry in concerning(rights.entries, path, numbers)]
@@ -48,7 +48,10 @@ def merged(files: Log, rights: Log, path: str, reaching: Iterable[Grant], limit:
 
 
 def concerning(entries: Sequence[LogEntry], path: str, numbers: Iterable[int]) -> list[LogEntry]:
-    """The changes to rights that concern ``path``. A later change of a share has only its number, and no path."""
+    """The changes to rights that concern ``path``.
+
+    A later change of a share names only its number, not its path. So the numbers are collected first.
+    """
     known = set(numbers)
     for entry in entries:
         named = _NAMED.fullmatch(str(entry.detail))
@@ -60,7 +63,7 @@ def concerning(entries: Sequence[LogEntry], path: str, numbers: Iterable[int]) -
 def concerns(entry: LogEntry, path: str, numbers: Iterable[int]) -> bool:
     """Whether a change to rights concerns ``path``."""
     if not entry.action.startswith(ABOUT_PARTS):
-        return True  # members, roles, quotas: the whole space
+        return True  # changes of members, roles and quotas concern the whole space
     named = _NAMED.fullmatch(str(entry.detail))
     if path == "/" or named is None or int(named[1]) in numbers:
         return True

@@ -1,12 +1,12 @@
 """The changes that a mount has not uploaded yet, in words for the user. Pure.
 
-``process`` says so in the status of a mount, and ``commands`` while a user waits for the upload.
+The mount uses these words in its status report, and ``cv status`` prints them.
 """
 
 from collections.abc import Mapping
 from typing import Any, Final
 
-from cloudverge_protocol.plurals import count_in_words as count_in_words  # released here
+from cloudverge_protocol.plurals import count_in_words as count_in_words  # released versions export it here
 from cloudverge_protocol.translation import _, current_language
 
 UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")

@@ -1,6 +1,6 @@
 """Names by which people tell their spaces and shared folders apart. Pure.
 
-They can change when a share is added. Sync clients need lasting names, which auth keeps.
+These names can change when a share is added. Sync clients need lasting names, and get those from auth instead.
 """
 
 from collections import Counter
@@ -10,9 +10,11 @@ from cloudverge_client.account.answers import Grant, Space
 
 
 def names_of(places: Sequence[Space | Grant], user: str, *, bare_teams: bool = False) -> list[str]:
-    """A different name for each place. Equal ones get their path and space if auth tells these, else a number.
+    """A distinct name for each space or shared folder.
 
-    Another user's team has its owner's name, as in mounts and apps. With ``bare_teams``, only where two are equal.
+    Names that would be equal are extended by the path and the space, if auth tells these, or else by a number. The name
+    of another user's team includes its owner, as in mounts and apps. With ``bare_teams``, it does so only if two names
+    would be equal.
     """
     forms = [_forms(each, user, bare_teams) for each in places]
     names = [each[0] for each in forms]
@@ -23,7 +25,7 @@ def names_of(places: Sequence[Space | Grant], user: str, *, bare_teams: bool = F
 
 
 def strongest(received: Sequence[Grant]) -> dict[tuple[int, int], Grant]:
-    """One share for each space and root: the oldest with the highest right."""
+    """For each shared file or folder, by (space, root), the share with the highest right; of several, the oldest."""
     ordered = sorted(received, key=lambda each: (each.rw, -each.id))
     return {(each.space, each.root): each for each in ordered}
 

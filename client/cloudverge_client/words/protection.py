@@ -17,7 +17,10 @@ Status = Mapping[str, Any]
 
 
 class BackupState(NamedTuple):
-    """``is_problem``: backups are set up, but do not work. To have none is the administrator's choice."""
+    """The state of the backups in words.
+
+    ``is_problem`` says that backups are set up, but do not work. Having none is the administrator's choice.
+    """
 
     text: str
     is_problem: bool = False
@@ -82,7 +85,7 @@ def _progress(backup: Status) -> str:
 
 
 def disk_warning(status: Status) -> list[str]:
-    """What the loss of one disk would take, and what to do about it: two lines, or none."""
+    """Two lines on what the failure of one disk would destroy, and what to do about it. Empty if there is no risk."""
     backup = status.get("backup") or {}
     is_same_disk = backup.get("is_same_disk")
     if backup.get("is_same_bucket"):

@@ -1,8 +1,8 @@
 """The users who can reach a path, and the rule for each: the answers of ``cv who`` and ``cv why``. Pure.
 
 ``chain`` contains the inode numbers from the root of the space to the path. A grant reaches all paths whose chain
-contains the granted folder. A link to a file reaches only that. This module explains rights, and grants none: the
-servers decide.
+contains the granted folder. A link or grant for a file reaches only that file. This module explains rights, and grants
+none: the servers decide.
 """
 
 from collections.abc import Mapping, Sequence
@@ -16,9 +16,9 @@ from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.translation import N_, _, translated
 
 WRITERS: Final = ("owner", "editor")
-UPLOADS: Final = "link for uploads"  # the label of the machine token behind such a link
+UPLOADS: Final = "link for uploads"  # the label of the machine token that an upload link uses
 UPLOADERS: Final = N_("everybody with the link for uploads")
-DELETED: Final = N_("deleted: has no access now, and gets it back if restored")  # of a user or a team
+DELETED: Final = N_("deleted: has no access now, and gets it back if restored")  # said of a user or a team
 
 
 @dataclass(frozen=True)
@@ -32,7 +32,10 @@ class Reach:
 
 @dataclass(frozen=True)
 class Verdict:
-    """``allowed``: the rules that give access. ``looked_at``: the rules that do not, each with the reason."""
+    """Whether one user can reach a path, and why.
+
+    ``allowed`` has the rules that give access. ``looked_at`` has the rules that do not, each with the reason.
+    """
 
     user: str
     allowed: tuple[Reach, ...]
@@ -65,9 +68,9 @@ def why(
     now_s: float,
     teams: Mapping[int, bool] | None = None,
 ) -> Verdict:
-    """The rules that let ``user`` reach the end of ``chain``, or the reasons of those that do not.
+    """The rules that let ``user`` reach the end of ``chain``, and the reasons why the other rules do not.
 
-    ``teams``: whether the user is a member, for the teams whose members the caller may see.
+    ``teams`` says for each team whether the user is a member. It lacks the teams whose members the caller may not see.
     """
     if any(member.user == user and member.deleted for member in members):
         return Verdict(user, (), (f"{user} is {DELETED}",))
@@ -115,7 +118,7 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
 
 
 def why_paused(grant: Grant) -> str:
-    """Why a grant gives no access until an account or a team is back; else empty."""
+    """Why a grant is paused: its maker or its receiver is disabled or deleted. Empty if it is not paused."""
     if grant.by_disabled:
         return _("it is paused, because %(user)s, who made it, is disabled or deleted", user=grant.by)
     return (

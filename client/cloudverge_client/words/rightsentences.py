@@ -1,6 +1,6 @@
-"""A sentence for each entry in the logs of auth: those about the rights in a space, and that about accounts. Pure.
+"""A sentence for each entry in the logs of auth: the log of a space's rights, and the log of accounts. Pure.
 
-The stored entries cannot be reworded, because hashes cover them. So this module reads the forms that auth writes.
+The stored entries cannot be reworded, because hashes cover them. So this module parses the texts that auth writes.
 """
 
 import re
@@ -27,8 +27,8 @@ _FROM_TO: Final = r"(?P<user>\S+) to (?P<heir>\S+)"
 _MEMBER: Final = r"(?P<user>[^\s,]*)(?P<terms>.*)"
 _ALL: Final = "(.*)"
 
-# For each action, the forms of its detail with their words. The first form that fits counts.
-# The placeholders are the numbers of its groups.
+# For each action, regular expressions for the entry's ``detail``, each with its sentence. The first match counts. The
+# placeholders are the numbers of the expression's groups, from 0 on.
 _FORMS: Final[dict[str, dict[str, str]]] = {
     "grant.give": {
         _GIVEN: N_("shared %(0)s with %(1)s (%(2)s%(3)s)"),
@@ -121,7 +121,7 @@ _SUBJECTS: Final = {
     },
     "link.make": {_LINKED: N_("the public link to %(0)s")},
 }
-# The parts of a detail between its commas, for translators.
+# Phrases that occur between the commas of an entry's ``detail``. They are listed so that they get translated.
 _KNOWN_TERMS: Final = (
     N_("read only"),
     N_("read and write"),
@@ -147,11 +147,11 @@ _SETTINGS: Final = {
 
 
 class Naming(NamedTuple):
-    """What the reader calls the people in a log, by their user names, and whether its space is a team."""
+    """How sentences name people and the space. ``people`` maps user names to persons with a display name."""
 
     people: Mapping[str, Person] = {}
     is_team: bool = False
-    reader: str = ""  # a user name
+    reader: str = ""  # the user name of the person who reads the log
 
     @property
     def space(self) -> str:
@@ -175,13 +175,13 @@ AS_LOGGED: Final = Naming()
 
 
 def people_named(known: Iterable[Person]) -> dict[str, Person]:
-    """Those with a display name, by user name. One that seems to give a user name itself is left out."""
+    """The people with a display name, by user name. A display name that could pass for a user name is left out."""
     names = {each.user: each for each in known}
     return {user: each for user, each in names.items() if may_show(each.display_name, names)}
 
 
 def until_in(entry: LogEntry) -> str:
-    """The end that an entry gives to a share or a link, as its sentence has it; else empty."""
+    """The expiry time that an entry gives to a share or a link, in the text of its sentence. Empty if it gives none."""
     found = _UNTIL.search(str(entry.detail))
     return found[1] if found and entry.action.endswith((".give", ".make", ".change")) else ""
 
@@ -198,7 +198,7 @@ def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
 def sentence_of(
     entry: LogEntry, subjects: Mapping[str, str] | None = None, naming: Naming = AS_LOGGED
 ) -> str:
-    """Who did what. An action of a newer server is shown as it is."""
+    """A sentence that says who did what. An unknown action, from a newer server, is shown as it is logged."""
     detail = str(entry.detail)
     first, _colon, rest = detail.partition(": ")
     subject = (subjects or {}).get(first)

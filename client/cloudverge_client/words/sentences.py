@@ -1,4 +1,4 @@
-"""One sentence for each thing that a person did, from the logs of a space. For the page and ``cv log``. Pure."""
+"""One sentence for each thing that a person did, from the logs of a space. For the web page and ``cv log``. Pure."""
 
 import re
 from collections import defaultdict
@@ -15,9 +15,10 @@ from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.translation import N_, _, grouped, ngettext
 
 _TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
-_ALTERNATING: Final = {"added", "changed", "adjusted", "changed a vault"}  # as in a copy over an older one
+# These kinds of steps can alternate without ending each other's sentence, as when a folder is copied over an older one.
+_ALTERNATING: Final = {"added", "changed", "adjusted", "changed a vault"}
 _NAME: Final = "\0"  # holds the place of the name in a sentence; no path contains it
-# What was done, and the same for several objects in a folder.
+# Each verb has two forms: a plain one, and one that names the folder of several objects.
 _ADDED: Final = N_("added %(what)s"), N_("added %(what)s to %(folder)s")
 _UPLOADED: Final = N_("uploaded %(what)s"), N_("uploaded %(what)s to %(folder)s")
 _VERBS: Final = {
@@ -45,10 +46,11 @@ _VERBS: Final = {
 
 
 class Sentence(NamedTuple):
-    """``name``: the part that stands for a file or folder, which is ``ino`` if that is not 0.
+    """One sentence of the activity list, in parts.
 
-    ``at``: when it began, so that ``cv undo --since`` includes all of it. ``paths``: of several files and folders.
-    ``until``: a time before ``end``, which each reader sees in their own time zone.
+    ``name`` is the part that stands for a file or folder, whose inode is ``ino`` unless that is 0. ``at`` is when the
+    activity began, so that ``cv undo --since`` includes all of it. ``paths`` is set if it concerns several files or
+    folders. ``until`` is an expiry time that is printed before ``end``, in the reader's own time zone.
     """
 
     at: float
@@ -70,7 +72,7 @@ class Sentence(NamedTuple):
 def sentences_of(
     files: Sequence[LogEntry], rights: Sequence[LogEntry], naming: Naming = AS_LOGGED
 ) -> list[Sentence]:
-    """The sentences for the entries of both logs. All are the newest first."""
+    """The sentences for the entries of both logs. The entries and the sentences are ordered newest first."""
     devices = defaultdict[tuple[str, str], list[LogEntry]](list)
     for entry in reversed(files):
         devices[entry.user, entry.device].append(entry)
@@ -101,7 +103,10 @@ def _kind(step: Step) -> str:
 
 
 def _turns(files: Sequence[LogEntry]) -> dict[int, int]:
-    """For each entry, the next one of another device with the same path. A sentence across it hides who was last."""
+    """For each entry's seq, the seq of the next entry by another device on the same path.
+
+    A sentence must not span that entry, or it would hide which device changed the file last.
+    """
     found, newer = dict[int, int](), dict[str, LogEntry]()
     for entry in files:
         other = newer.get(entry.path, entry)
@@ -114,7 +119,9 @@ def _grouped(steps: Sequence[Step], turns: dict[int, int], after_cuts: set[int])
     groups, growing = list[list[Step]](), dict[str, list[Step]]()
     end = ID_MAX
     for step in steps:
-        # What precedes the gap in a large deletion is another one. In a large copy, it is the new folder.
+        # The log can leave out older entries of a large change (``is_cut``). A deletion before such a gap is a separate
+        # one, so a new sentence begins. In a large copy, the entry before the gap is the new folder, which belongs to
+        # it.
         if step.entry.seq > end or (step.verb == "deleted" and step.entry.seq in after_cuts):
             growing, end = {}, ID_MAX
         kind, end = _kind(step), min(end, turns[step.entry.seq])
@@ -137,7 +144,7 @@ def _continues(last: Step, step: Step) -> bool:
 
 
 def _folder(steps: Sequence[Step]) -> str:
-    """The deepest folder that contains all."""
+    """The deepest folder that contains the paths of all these steps."""
     return commonpath([each.path.strip("/").rpartition("/")[0] for each in steps])
 
 
@@ -204,7 +211,7 @@ def _of_one(step: Step, verb: str) -> tuple[str, str]:
 def _counted(steps: Sequence[Step], is_cut: bool) -> str:
     folders = sum(each.is_folder for each in steps)
     others, parts = len(steps) - folders, []
-    # The other lines of the log do not say whether they are about a folder.
+    # For other kinds of steps, the log does not say whether they concern a file or a folder.
     if others and _kind(steps[0]) in ("added", "changed", "deleted", "restored"):
         parts.append(ngettext("%(num)s file", "%(num)s files", others, num=grouped(others)))
     elif others:

@@ -1,4 +1,4 @@
-"""Quotas and times as users read them. Pure. ``cloudverge_protocol.typed`` reads what they write.
+"""Quotas and times as users read them. Pure. ``cloudverge_protocol.typed`` parses what users type.
 
 Times are local unless they name an offset. Servers send a time as Unix seconds or as ISO text.
 """
@@ -10,7 +10,7 @@ from cloudverge_client.metadata.momentnames import exact_time, is_repeated, micr
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.translation import ngettext, pgettext
 
-# released here
+# Released versions export these names from this module.
 from cloudverge_protocol.typed import EXPECTED as EXPECTED
 from cloudverge_protocol.typed import NONE as NONE
 from cloudverge_protocol.typed import parse_count as parse_count
@@ -27,7 +27,7 @@ def quota_in_words(size_bytes: int, count: int) -> str:
 
 
 def seconds_of(told: float | str | None) -> float | None:
-    """A moment that a server told, in Unix seconds."""
+    """Convert a time that a server has sent to Unix seconds. Returns None if it is missing or invalid."""
     if not isinstance(told, str):
         return told
     try:
@@ -38,7 +38,7 @@ def seconds_of(told: float | str | None) -> float | None:
 
 
 def show_when(told: float | str | None, never: str = "") -> str:
-    """A moment that a server told, for people, in local time."""
+    """A time that a server has sent, as local time for people. Returns ``never`` if there is none."""
     seconds = seconds_of(told)
     if seconds is None:
         return never if told is None else str(told)
@@ -51,7 +51,10 @@ def show_when(told: float | str | None, never: str = "") -> str:
 
 
 def show_state(began_s: float, ended_s: float, taken: Collection[str] = ()) -> str:
-    """The shortest time that means a state: its beginning, rounded up. ``taken``: names that mean something else."""
+    """The shortest time text that identifies a state: its beginning, rounded up, but before its end.
+
+    Texts in ``taken`` are avoided, because they already name something else.
+    """
     for at_us in roundings(began_s):
         moment = datetime.fromtimestamp(at_us / 1e6, UTC).astimezone()
         fraction = f"{moment:.%f}".removesuffix("000") if moment.microsecond else ""

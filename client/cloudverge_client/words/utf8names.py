@@ -25,7 +25,7 @@ def for_apps(name: bytes) -> bytes:
 
 
 def for_zip(name: bytes) -> bytes:
-    """The same without backslashes, which separate folders on Windows."""
+    """Like ``for_apps``, but it also escapes backslashes, which separate folders on Windows."""
     return _escaped(name, _FOR_ZIP)
 
 
@@ -35,7 +35,10 @@ def from_apps(name: bytes) -> bytes:
 
 
 def may_be_shortened(name: bytes) -> bool:
-    """Whether this may stand for a name whose escapes were too long. Only the list of its folder tells for which."""
+    """Whether this name may be the shortened form of one that became too long by escaping.
+
+    Only a listing of its folder can tell which name it stands for.
+    """
     return _SHORTENED.search(name) is not None
 
 
