@@ -1,6 +1,7 @@
-"""Leases: which mount may change and read a space while several of them use it. They are kept in memory.
+"""Leases: which mount may change and read a space while several mounts use it. Leases are held in memory.
 
-``folderleases`` decides, ``spaceleases`` has the state of one space, ``requests`` answers the mounts, ``fencing``
-ends those that do not answer, and ``meter`` counts. For file locks, ``spacelocks`` has the state, and ``filelocks``
-answers. ``homes`` decides which of several metaservers has the leases of a space.
+Reading order: ``folderleases`` (the rules of leases and recalls); ``spaceleases`` (the state of one space, with its
+time limits); ``requests`` (answers the mounts); ``fencing`` with ``patience`` (ends sessions that keep others waiting);
+``meter`` (metrics). For file locks, ``spacelocks`` has the state, and ``filelocks`` answers the mounts. ``homes``
+decides which of several metaservers has the leases of a space.
 """

@@ -1,8 +1,13 @@
 """Ends sessions that do not answer a recall, so that other mounts need not wait for them.
 
-A session is fenced as soon as it has expired, or when its user's right was revoked and it has not shown a newer ticket.
-That of a guest is also fenced when others have waited for it too long (``patience``). Until then, other mounts can read
-the space as it is committed.
+A request that waits for another session checks here whether that session may be fenced. There are three reasons:
+- The session has expired, although it had a whole lease time in which it could have renewed.
+- A right to the space was revoked, and the session has not shown a newer ticket within ``REVOKED_S``.
+- The session is a guest's, and others have waited for it too long (``patience``).
+
+Example: Ann closes her laptop while it holds /docs. Bob's desktop can read /docs as it is committed, but a change must
+wait until Ann's session has expired. Fencing then deletes the session's row in ``meta.leases``, so that no late batch
+of her laptop can overwrite Bob's work.
 """
 
 import time
@@ -32,7 +37,10 @@ _GUESTS: Final = """
 
 
 class Fencing:
-    """``revoked``: the newest epoch of each space, and when it was raised."""
+    """Decides which sessions are fenced, and fences them.
+
+    ``revoked`` has the newest membership epoch of each space, and the time when it was raised.
+    """
 
     def __init__(self, database: Database, meter: LeaseMeter) -> None:
         self._database, self._meter = database, meter
@@ -50,7 +58,8 @@ class Fencing:
     ) -> bool:
         """Fence those of ``sessions`` that have expired or were revoked. Returns whether there were any.
 
-        ``are_late``: another mount waits now because they do not return units.
+        With ``are_late``, another mount is waiting for these sessions to return units, which uses up the patience with
+        those that are guests.
         """
         async with self._database.connection() as connection:
             gone = await self._gone(connection, space, leases, sessions, lease_s)
@@ -66,7 +75,7 @@ class Fencing:
         return bool(gone)
 
     async def fence_now(self, space: SpaceId, leases: SpaceLeases, session: SessionId) -> None:
-        """The mount must open its session again, and then begins without leases."""
+        """Fence a session unconditionally. Its mount must open the session again, and then begins without leases."""
         async with self._database.on_space(space) as connection:
             await fence(connection, space, {session})
         self._meter.fenced()
@@ -89,7 +98,9 @@ class Fencing:
     ) -> set[SessionId]:
         revoked = {session for session in sessions if self._is_revoked(space, leases.members.get(session))}
         if time.monotonic() < self._database.renewable_since_s + lease_s:
-            return revoked  # the others may have tried to renew in vain
+            # After an outage of the database or of this server, no session counts as expired for one lease time,
+            # because its renewals may have failed through no fault of its own.
+            return revoked
         alive = await connection.fetch(_ALIVE, space, list(sessions), lease_s)
         return (set(sessions) - {SessionId(row[0]) for row in alive}) | revoked
 

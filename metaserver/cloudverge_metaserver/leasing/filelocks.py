@@ -1,7 +1,7 @@
 """LOCK and LOCKS: file locks of the spaces that several mounts share.
 
-After a restart of the metaserver, each mount reports its locks before it declares its leases, and nothing is granted
-before that. A session that is fenced loses its locks.
+After a restart of the metaserver, each mount reports its locks before it declares its leases, and no lock is granted to
+a mount until all others have done so. A session that is fenced loses its locks.
 """
 
 import asyncio
@@ -17,13 +17,16 @@ from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.lockrules import END_MAX, Key
 from cloudverge_protocol.messages import Lock, LockReply, Locks, LocksReply
 
-LOOK_EVERY_S: Final = 1.0  # whether the mount with the lock still exists
-LONG_S: Final = 0.002  # for the locks of one owner
+# How often a waiting request checks whether the session that has the lock has expired.
+LOOK_EVERY_S: Final = 1.0
+# If storing the locks of one owner takes longer than LONG_S, the report pauses REST times as long as that took.
+# Otherwise a huge report would block all other requests.
+LONG_S: Final = 0.002
 REST: Final = 10  # times as long as that took, so that others are served meanwhile
 
 
 class FileLocking:
-    """The handlers."""
+    """The handlers of LOCK and LOCKS."""
 
     def __init__(self, leasing: "Leasing") -> None:
         self._leasing = leasing
@@ -46,7 +49,7 @@ class FileLocking:
                 return LockReply(leases.term, is_elsewhere=True, is_waiting=is_waiting)
             if message.finds_openers:
                 return LockReply(leases.term, has_openers=await leases.is_open_elsewhere(key.ino, me))
-            # A report can also have ended the request during its wait.
+            # Ignore a request that a newer report (LOCKS) of the mount has overtaken, or has ended while it waited.
             if not message.tests and leases.locks.is_late(message):
                 return LockReply(leases.term)
             waited_s = time.monotonic() - began_s

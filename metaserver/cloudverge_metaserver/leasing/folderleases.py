@@ -7,14 +7,23 @@ single file. It is in one of three states:
 - *pending*: a mount has asked to change it, and other mounts have not all confirmed that they stopped reading it.
 - *held*: one mount may change it, and no other mount reads it.
 
+A request that meets a lease of another mount *recalls* it: the holder is asked to commit and to release the unit. A
+request to change a shared unit *claims* it: the unit is pending until all readers have answered a recall, too.
+
+Example: Ann's laptop holds /docs, and Bob's desktop wants to list it. Ann gets a recall of the kind LET_READ, commits,
+and releases /docs, which is now shared. When she saves again, she claims /docs, and Bob gets STOP_READING. After his
+answer, she holds it. If Bob now wants to change /docs, Ann gets GIVE_UP, and her release hands the lease directly to
+him. No claim is needed then, because nobody reads a held unit.
+
 So a unit changes hands only after its holder has committed and released it, and a mount changes nothing that another
 one still reads. Every change of leases and every recall raises ``version``. Mounts use it to ignore messages that were
 overtaken (``heldleases`` in the mount).
 
-``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. It
-returns it when another mount needs any part, and may *keep* some folders and files then. A mount of a granted folder
-asks for the whole space, because it does not see in which folders its files are. Beside a long upload, it claims each
-folder, file and name that it changes, and asks for each folder and file that it reads.
+``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. The
+mount returns it when another mount needs any part, and may go on holding (*keep*) some folders and files then. A
+guest's mount asks for the whole space, because it is not told the home folders of its files. If a long upload of
+another mount is in the way, the guest instead claims each folder, file and name that it changes, and asks for each
+folder and file that it reads.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -33,8 +42,8 @@ class Kind(IntEnum):
     """What a mount is asked to do with units. A higher number asks for more."""
 
     LET_READ = 1  # commit, and stop changing them
-    GIVE_UP = 2  # the same, and stop reading them
-    STOP_READING = 3  # shared units
+    GIVE_UP = 2  # commit, and stop both changing and reading them
+    STOP_READING = 3  # stop reading shared units, which another mount has claimed
 
 
 class Lease(NamedTuple):
@@ -42,14 +51,15 @@ class Lease(NamedTuple):
 
     session: SessionId
     version: int
-    pending: int = 0  # the recall that other mounts have not all answered; 0: held
-    is_inherited: bool = (
-        False  # from another lease, so the mount may have changed the unit before ``version``
-    )
+    # The number of the STOP_READING recall that some readers have not answered yet, or 0 if the unit is held.
+    pending: int = 0
+    # The lease was not granted on request: the unit was kept from a larger lease, created, or declared. So the mount
+    # may have changed the unit before ``version``.
+    is_inherited: bool = False
 
 
 class Recall(NamedTuple):
-    """A request to one mount, until the mount has answered it."""
+    """A request to one mount to return units. It exists until the mount has answered it or is fenced."""
 
     kind: Kind
     units: frozenset[InodeId]
@@ -63,7 +73,7 @@ class Wanted(NamedTuple):
 
     @property
     def all(self) -> frozenset[InodeId]:
-        """Both."""
+        """The units to change and the units to read."""
         return self.change | self.read
 
 
@@ -75,7 +85,7 @@ class Grant(NamedTuple):
 
 
 class Plan(NamedTuple):
-    """The request is granted only if all three are empty."""
+    """What a request must do next. It is granted only if it needs no recall, no claim and no waiting."""
 
     recalls: dict[SessionId, list[InodeId]]  # holders to recall from now, with the units
     claims: list[InodeId]  # shared units that this session claims
@@ -97,9 +107,11 @@ class FolderLeases:
     def acquire(
         self, me: SessionId, request: int, wanted: Wanted, *, is_urgent: bool = False
     ) -> Grant | None:
-        """Try to grant a request. None: ask again when another mount has answered.
+        """Try to grant a request, and make the recalls and claims that it needs.
 
-        ``is_urgent``: it does not wait for older requests of the whole space, because they wait for this mount.
+        Returns None if the request must be tried again after another mount has answered. A request that ``is_urgent``
+        does not wait for older requests for the whole space: they are waiting for this mount, so both would wait for
+        ever.
         """
         self.readers.add(me)
         if self._is_alone(me):
@@ -131,8 +143,8 @@ class FolderLeases:
     def plan(self, me: SessionId, wanted: Wanted, protected: Mapping[SessionId, frozenset[InodeId]]) -> Plan:
         """The next step of a request.
 
-        ``protected`` are the units that older requests of a session name. They are not recalled from it: otherwise two
-        mounts that want the same units would take them from each other for ever.
+        ``protected`` are the units that older requests of a session name. Such a unit is not recalled from that
+        session: otherwise two mounts that want the same units would take them from each other for ever.
         """
         recalls: dict[SessionId, list[InodeId]] = {}
         claims, waits = [], False
@@ -167,8 +179,9 @@ class FolderLeases:
     ) -> None:
         """A mount has answered recall ``number``, or released units unasked (0).
 
-        Leases that are newer than the recall stay, or newer than ``version`` without a recall: the message was repeated
-        and names them by mistake. ``kept`` are parts of the units that the mount goes on holding.
+        A message can arrive late or twice, when the mount has been granted one of the units again. So a lease stays if
+        it is newer than the recall or, without a recall, newer than ``version``. ``kept`` are parts of the units that
+        the mount goes on holding.
         """
         kept = tuple(kept)
         self._check_room(me, kept)
@@ -179,7 +192,8 @@ class FolderLeases:
             if lease is None or lease.session != me:
                 continue
             if lease.pending:
-                # The mount ignores grants that are older than a recall which it has answered.
+                # The mount's claim stays, but needs a newer version: the mount would ignore a grant that is older than
+                # the recall which it has just answered.
                 if recall is not None and lease.version < number:
                     self.version += 1
                     self.leases[unit] = self.leases.pop(unit)._replace(version=self.version)
@@ -199,11 +213,13 @@ class FolderLeases:
             and WHOLE_SPACE in recall.units
             and not kept
         ):
-            self.readers.discard(me)  # with a folder, it must hear of claims to its files
+            # A mount that keeps a folder stays a reader, because it must get a recall when another mount claims a file
+            # in that folder.
+            self.readers.discard(me)
         self._settle(number)
 
     def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
-        """Recall a file with the kept folder that covers it. The holder then uploads it first."""
+        """Recall a file together with its folder, which another mount has kept. That mount then uploads it first."""
         holder = self.holders((folder,), me).get(folder)
         is_asked = any(file in recall.units for recall in self.recalls.values())
         if holder is not None and file not in self.leases and not is_asked:
@@ -211,7 +227,7 @@ class FolderLeases:
             self.recalls[self.version, holder] = Recall(Kind.LET_READ, frozenset((file, folder)))
 
     def recall_unused(self, session: SessionId) -> None:
-        """Send a recall without units. With each answer, a mount returns all that it does not use."""
+        """Send a recall without units. This makes a mount return what it does not use, as each answer does."""
         if all(asked != session for _, asked in self.recalls):
             self.version += 1
             self.recalls[self.version, session] = Recall(Kind.LET_READ, frozenset())
@@ -225,7 +241,7 @@ class FolderLeases:
                 self.leases[unit] = Lease(me, self.version, is_inherited=True)
 
     def rest(self, me: SessionId) -> None:
-        """A mount does not read shared units any more. It has answered all its recalls."""
+        """A mount has said that it reads no shared units any more, so later claims need not wait for it."""
         self.readers.discard(me)
 
     def abandon(self, me: SessionId, request: int) -> None:
@@ -237,7 +253,7 @@ class FolderLeases:
         for unit in held:
             self.version += 1
             self.leases.setdefault(unit, Lease(me, self.version, is_inherited=True))
-            self.readers.add(me)  # as in ``release``
+            self.readers.add(me)  # a holder must hear of claims to the files in its folders
         if reads:
             self.readers.add(me)
 
@@ -290,7 +306,10 @@ class FolderLeases:
         )
 
     def _must_stop_reading(self, me: SessionId) -> bool:
-        """Whether this mount has been asked to return everything, and has not answered. It may have done so already."""
+        """Whether this mount has an unanswered recall to stop reading the whole space.
+
+        It gets no grant until the answer arrives, because that answer may be on its way, and returns everything.
+        """
         return any(
             session == me and recall.kind is not Kind.LET_READ and WHOLE_SPACE in recall.units
             for (_, session), recall in self.recalls.items()
@@ -304,7 +323,7 @@ class FolderLeases:
         return Grant({WHOLE_SPACE: self.leases[WHOLE_SPACE].version}, {})
 
     def _check_room(self, me: SessionId, units: Collection[InodeId]) -> None:
-        """Raise Unavailable if a mount names too many units. They need not exist."""
+        """Raise Unavailable if a mount would hold too many units. A mount could invent any number of them."""
         if len(self.leases) + len(units) > LEASES_MAX:
             mine = sum(lease.session == me for lease in self.leases.values())
             if mine + len(set(units) - self.leases.keys()) > LEASES_MAX:
@@ -313,7 +332,7 @@ class FolderLeases:
                 )
 
     def _version_of(self, unit: InodeId) -> int:
-        """Since when the right to a granted unit has existed.
+        """The version for the grant of a unit: that of its lease, or the current version if it is shared.
 
         A mount may have released the unit already, in a message that has not arrived yet. The version of its old lease
         tells it that this grant is outdated.
@@ -339,7 +358,7 @@ class FolderLeases:
             self.recalls[self.version, session] = Recall(kind, rest)
 
     def _claim(self, me: SessionId, unit: InodeId) -> bool:
-        """Take a shared unit. Whether other mounts have to stop reading it first."""
+        """Take a shared unit, and recall it from its readers. Returns whether there are any to wait for."""
         self.version += 1
         others = self.readers - {me}
         self.leases[unit] = Lease(me, self.version, self.version if others else 0)
@@ -353,14 +372,16 @@ class FolderLeases:
             return
         for (session, _), wanted in self.waiting.items():
             if unit != WHOLE_SPACE and WHOLE_SPACE in wanted.change:
-                return  # or two members could pass the unit to each other for ever while a guest waits
+                # An older request for the whole space goes first. Otherwise two members could pass the unit to each
+                # other for ever while a guest waits.
+                return
             if unit in wanted.change:
                 self.version += 1
                 self.leases[unit] = Lease(session, self.version)
                 return
 
     def _settle(self, number: int) -> None:
-        """After an answer: claims that no mount has to confirm any more are leases."""
+        """Once all mounts have answered recall ``number``, the claim that waited for it becomes a held lease."""
         if any(key[0] == number for key in self.recalls):
             return
         for unit, lease in self.leases.items():

@@ -1,11 +1,12 @@
 """Which metaserver serves a space: its *home*, recorded in ``meta.homes``.
 
-A space gets a home at its first request. ``wanted_home`` decides which one, and a home hands a space over when another
-one is wanted. So spaces spread when a metaserver joins, and only those of a lost one move when it is gone.
+A space gets a home at its first request. ``wanted_home`` decides which one, and a home hands a space over when that
+function names another metaserver. So spaces spread when a metaserver joins, and when a metaserver is lost, only its own
+spaces move.
 
-Invariant: a space is served here only while its row names this run. Nobody else changes the row before this
-metaserver is fenced (``database.roster``). A handover ends all requests and forgets the leases before it deletes the
-row, so the new home begins its term as after a restart.
+Invariant: a space is served here only while its row names this *run*, which is one start of this metaserver. Nobody
+else changes the row before this metaserver is fenced (``database.roster``). A handover ends all requests and forgets
+the leases before it deletes the row, so the new home begins its term as after a restart.
 """
 
 import asyncio
@@ -28,12 +29,14 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.limits import Turns
 
 EVERY_S: Final = 0.5
-SPACES_MAX: Final = 100_000  # in memory; one that is forgotten is looked up again
+SPACES_MAX: Final = 100_000  # in memory; a space that is forgotten is looked up again
 MOVES_AT_ONCE: Final = 32
-DRAIN_WITHIN_S: Final = 2.0  # renewals wait meanwhile
+# How long a handover waits for running requests. It is short, because renewals of sessions wait meanwhile.
+DRAIN_WITHIN_S: Final = 2.0
 _DRAIN_EVERY_S: Final = 0.01
 
-# The update makes a late deletion of an earlier stay miss the row.
+# The update renews ``since`` when a space arrives here again. So a delayed _GIVE_UP from an earlier handover does not
+# match the row, and cannot delete it while the space is served.
 _FIND: Final = """
     with claimed as (
         insert into meta.homes as h (space, run) select $1, run from meta.metaservers
@@ -49,7 +52,10 @@ _COUNTS: Final = "select run, count(*) from meta.homes group by run"
 
 
 def wanted_home(space: SpaceId, members: Sequence[Member]) -> Member:
-    """Rendezvous hashing, by names: after a restart, a metaserver gets the same spaces. Pure."""
+    """The metaserver that should serve a space. Pure.
+
+    This is rendezvous hashing by the metaservers' names, so a metaserver gets the same spaces after a restart.
+    """
     return max(members, key=lambda member: blake2b(f"{space}/{member.name}".encode(), digest_size=8).digest())
 
 
@@ -67,13 +73,13 @@ class _Stay:
 
 
 class Homes:
-    """``run`` is a job that hands spaces over."""
+    """Finds the homes of spaces, and tracks the spaces that are served here. The job ``run`` hands spaces over."""
 
     def __init__(self, database: Database, roster: Roster, leasing: Leasing) -> None:
         self._database, self._roster, self._leasing = database, roster, leasing
         self._here: dict[SpaceId, _Stay] = {}
-        self._turns = Turns(1)  # of each space
-        self._misplaced: dict[SpaceId, None] = {}  # in the order of their next tries
+        self._turns = Turns(1)  # one lookup or handover at a time for each space
+        self._misplaced: dict[SpaceId, None] = {}  # spaces to hand over, in the order of their next tries
         self._sorted_for: tuple[Member, ...] = ()
 
     def is_here(self, space: SpaceId) -> bool:
@@ -91,7 +97,10 @@ class Homes:
             stay.requests -= 1
 
     async def find(self, space: SpaceId) -> Member | None:
-        """The home of a space, which gets one if it has none. None: it ``is_here``. Raises Unavailable."""
+        """The home of a space, or None if that is this metaserver. Raises Unavailable.
+
+        A space without a home gets one.
+        """
         async with self._turns.of(space):
             if space in self._here:
                 return None
@@ -100,14 +109,14 @@ class Homes:
                 self._arrive(space, row["since"])
                 return None
         if row is not None and self._roster.member(row["run"]) is None:
-            await self._roster.beat()  # it has just joined
+            await self._roster.beat()  # the home may have just joined, so read the list again
         home = self._roster.member(row["run"]) if row is not None else None
         if home is None or not home.frames:
             raise Unavailable(Code.NOT_HOME)
         return home
 
     async def counts(self) -> dict[str, int]:
-        """The number of spaces of each run."""
+        """How many spaces each running metaserver serves, by its run."""
         async with self._database.connection() as connection:
             return {run: count for run, count in await connection.fetch(_COUNTS)}
 
@@ -130,7 +139,7 @@ class Homes:
                 return await connection.fetchrow(
                     _FIND, space, wanted_home(space, serving).run, self._roster.run
                 )
-        except asyncpg.ForeignKeyViolationError:  # the wanted one has just gone
+        except asyncpg.ForeignKeyViolationError:  # the wanted metaserver has just gone
             return None
 
     def _belongs_elsewhere(self, space: SpaceId, serving: Sequence[Member]) -> bool:
@@ -161,6 +170,6 @@ class Homes:
     async def _drained(self, space: SpaceId, stay: _Stay) -> bool:
         end_s = time.monotonic() + DRAIN_WITHIN_S
         while stay.requests and time.monotonic() < end_s:
-            self._leasing.wake(space)  # again and again: a request may only just begin to wait
+            self._leasing.wake(space)  # repeated, because a request may have begun to wait since
             await asyncio.sleep(_DRAIN_EVERY_S)
         return not stay.requests

@@ -1,11 +1,28 @@
 """EVENTS, ACQUIRE and RELEASE: mounts wait for news, ask for leases, and return them.
 
-A request that waits uses neither a database connection nor one of its user's turns. ``check`` refuses callers whose
-right has ended; waiting requests call it again whenever they are woken.
+The metaserver cannot send a request to a mount. So each mount always has an EVENTS request open (a long poll), and gets
+its recalls as the answer. ``spaceleases`` describes the states of a recall.
 
-Invariant: with a lease, a mount gets a seq that includes every commit of the earlier holders. A mount can return a
-lease although it does not know the result of its last batch. So this return waits until the batch has ended, and if
-its result is unknown here, too, the database is asked for the seq.
+Example: Ann's laptop holds /docs, and has saved report.odt. Bob's desktop wants to change the file.
+1. Bob's ACQUIRE makes a recall for Ann, and waits.
+2. Ann's EVENTS is answered with the recall. Her laptop uploads and commits report.odt, and sends RELEASE.
+3. The RELEASE wakes Bob's ACQUIRE. It is answered with the lease, and with the seq of Ann's last commit. His desktop
+   applies all changes up to that seq before it uses the lease.
+
+An ACQUIRE ends in one of three ways:
+- *granted*: the reply has the units.
+- *once*, only for reading: the holder has kept the unit, or does not answer in time. The mount may read the committed
+  state for the calls that are waiting, but gets no lasting right.
+- *not yet*: ``wait_s`` has passed. The mount repeats the request, which keeps its place in the queue.
+
+A change never proceeds without the lease. It waits until the holder has released the unit or is fenced.
+
+A waiting request uses no database connection, and does not count among its user's running requests. Whenever it is
+woken, ``check_waiting`` refuses it if its right or its session has ended.
+
+Invariant: with a lease, a mount gets a seq that includes every commit of the earlier holders. Otherwise Bob would work
+on a stale report.odt. A mount can send RELEASE without knowing the result of its last batch, so RELEASE waits until
+that batch has ended. If its result is unknown here, too, the next reply reads the seq from the database.
 """
 
 import stat
@@ -47,14 +64,19 @@ from cloudverge_wire.limits import Turns
 
 Asking = Events | Acquire | Release | Lock | Locks
 
-REQUESTS_MAX: Final = 64  # of one session that wait
+REQUESTS_MAX: Final = 64  # waiting requests of one session
 FOLDER_READS_MAX: Final = 5
-UPLOAD_WAIT_S: Final = 2.0  # of an older mount for an incomplete file, like the answer of an older holder
-SPACES_MAX: Final = 10_000  # in memory; the one used longest ago is forgotten, which begins a new term for it
+# How long a mount of an earlier release is made to wait for a file with an upload mark. A holder of that release would
+# take about as long to answer the recall.
+UPLOAD_WAIT_S: Final = 2.0
+# Spaces in memory. The least recently used space is forgotten, and its next request begins a new term.
+SPACES_MAX: Final = 10_000
 
-# A machine that returns to a snapshot must not repeat a term. A mount that has run all the time would take new recalls
-# for old ones, and never answer them. So terms follow the clock, and have a random step for a clock that is wrong.
-# They stay just below those of a restore, so that the clock soon leads again, and far below the limit of 2^31.
+# Begins a term, whose number is ``home_epoch``. The number must not repeat, even if the server's machine is rolled back
+# to a snapshot: the numbers of recalls are derived from it, so a mount that has run all the time would take new recalls
+# for old ones, and never answer them. So terms follow the clock, with a random step in case the clock is wrong. They
+# stay just below the terms that a restore sets (``database.restored``), so that the clock soon overtakes those, and far
+# below the limit of 2^31.
 _TERM: Final = """
     update meta.spaces set home_epoch = greatest(
         home_epoch + 1 + floor(random() * 256),
@@ -76,7 +98,7 @@ _STATE: Final = "select seq, used_bytes, used_inodes from meta.spaces where spac
 
 
 class Leasing:
-    """The handlers."""
+    """The handlers of EVENTS, ACQUIRE and RELEASE, with the leases of all spaces that are served here."""
 
     def __init__(
         self,
@@ -86,9 +108,9 @@ class Leasing:
         is_home: Callable[[SpaceId], bool],
     ) -> None:
         self._database, self._lease_s, self._check = database, lease_s, check
-        self._spaces: dict[SpaceId, SpaceLeases] = {}  # the one used last is the last
-        self._committing = Counter[tuple[int, ...]]()  # batches by caller and session
-        self._beginning = Turns(1)  # of each space
+        self._spaces: dict[SpaceId, SpaceLeases] = {}  # the most recently used space comes last
+        self._committing = Counter[tuple[int, ...]]()  # running batches, by caller and session
+        self._beginning = Turns(1)  # one request at a time begins the term of a space
         self._is_closed = False
         self._is_home = is_home
         self.meter = LeaseMeter()
@@ -99,7 +121,8 @@ class Leasing:
     async def open_elsewhere(self, identity: Identity, batch: Batch) -> OpenElsewhere:
         """The inodes that may lose a name in this batch and that other sessions have open, with these sessions.
 
-        The mount of a granted folder may say this of any inode, and files move. So only those in its folder count now.
+        Such inodes stay as orphans. A guest's mount could report any inode as open, and files can leave its folder. So
+        for a guest, only the inodes that are in the granted folder now count.
         """
         space = identity.space
         leases = self._spaces.get(space)
@@ -119,7 +142,11 @@ class Leasing:
 
     @contextmanager
     def committing(self, identity: Identity, batch: Batch) -> Iterator[None]:
-        """A batch is committed within this block. If the block fails, it may be committed nevertheless."""
+        """Wrap the commit of a batch, so that a RELEASE of the same session waits for its end.
+
+        After an error that is no refusal, such as a lost connection to the database, the batch may be committed
+        nevertheless. That counts as a doubt, which ``_settle`` resolves.
+        """
         key = identity.space, identity.user, identity.grant, batch.session
         self._committing[key] += 1
         try:
@@ -168,7 +195,7 @@ class Leasing:
                 self._spaces[space].tell()
 
     def wake(self, space: SpaceId) -> None:
-        """Waiting requests shall look whether this is still the home of their space."""
+        """Wake the waiting requests of a space, so that they end if this metaserver is not its home any more."""
         if space in self._spaces:
             self._spaces[space].tell()
 
@@ -190,7 +217,8 @@ class Leasing:
         if message.term != leases.term:
             return EventsReply(leases.term)
         if max((message.version, *(version for _, version in message.held))) > leases.rules.version:
-            # The machine has returned to a snapshot. The mount would take new recalls for old ones, and ignore them.
+            # The mount knows a version that this server has not reached, so the server's machine was rolled back to a
+            # snapshot. The mount would take new recalls for old ones, and ignore them.
             await self._fencing.fence_now(identity.space, leases, message.session)
             raise fenced()
         leases.declare(message)
@@ -215,9 +243,10 @@ class Leasing:
         if message.term != leases.term:
             return AcquireReply(leases.term)
         self._check_request(identity, leases, message)
+        # The mount might not repeat a failed request. So the request expires soon, or it would block younger ones.
         try:
             return await self._acquire(identity, leases, message)
-        except BaseException:  # the mount may not repeat this request, and others must not wait for it
+        except BaseException:
             leases.leave(message.session, message.request, is_done=False)
             raise
 
@@ -230,6 +259,7 @@ class Leasing:
         while grant is None:
             waited_s = time.monotonic() - began_s
             overdue = leases.overdue() - {me}
+            # Fence the sessions in the way if they have expired, were revoked, or are guests that took too long.
             late = overdue | leases.late_for(wanted, me)
             if late and await self.fence_gone(identity.space, leases, late, are_late=True):
                 overdue = set()
@@ -238,6 +268,8 @@ class Leasing:
             to_read = frozenset(message.read) if part is None else leases.to_recall(me, part)
             wanted = Wanted(wanted.change, to_read)
             shown = message.read if part is None else message.parts
+            # A reader reads the committed state once if the holder has kept the unit, or if the reader is a guest who
+            # gets no leases now (``patience``).
             once = not wanted.change and (must_rest or leases.is_kept(wanted.read, me, since))
             if parts and not must_rest and leases.needs_parts(me):
                 folders = await self._folders_of(identity.space, leases, parts)
@@ -249,6 +281,7 @@ class Leasing:
                     folders = await self._folders_of(identity.space, leases, wanted.change)
                     self.check_waiting(leases, identity, message)
                 grant = leases.try_files(me, request, wanted, folders)
+            # A reader also stops waiting when a recall is overdue, unless the holder is likely to answer soon.
             if overdue and not wanted.change and not leases.delays_readers(wanted.read, me):
                 once |= waited_s >= message.wait_s or not leases.has_responsive_holder(wanted.read, me, since)
             if grant is None and (once or waited_s >= message.wait_s):
@@ -269,11 +302,15 @@ class Leasing:
         if part is None or grant.change:
             return await self._reply(identity, leases, message, grant)
         leases.remind(me, part)
-        # A recall can overtake the grant and end it. With ``once``, the call that has waited reads nevertheless.
+        # A recall can overtake this grant and end it. So the part is also sent as ``once``, which lets the system call
+        # that has waited read it in any case.
         return await self._reply(identity, leases, message, leases.grant_part(part), shown)
 
     async def _part_to_read(self, identity: Identity, leases: SpaceLeases, message: Acquire) -> Part | None:
-        """What a guest needs if it cannot read the whole space."""
+        """The one folder or file that a guest asks to read, if other mounts owe units; otherwise None.
+
+        The guest cannot get the whole space then, so only this part is recalled.
+        """
         names_part = identity.is_confined and not message.change and len(message.parts) == 1
         if not (names_part and leases.keepers(message.session)):
             return None
@@ -289,7 +326,11 @@ class Leasing:
     async def _wait_for_upload(
         self, identity: Identity, leases: SpaceLeases, message: Acquire, until_s: float
     ) -> None:
-        """An older mount ignores marks, and would read a file cut short that its holder has kept at once."""
+        """Delay a read by a mount of an earlier release while the file has an upload mark, at most until ``until_s``.
+
+        Such a mount ignores upload marks. If the holder answers the recall at once and keeps the file, the mount would
+        read the file cut short.
+        """
         if len(message.read) != 1 or not 0 < message.read[0] < NAME_UNITS:
             return
         while time.monotonic() < until_s and await self._is_marked(identity.space, message.read[0]):
@@ -297,7 +338,7 @@ class Leasing:
         self.check_waiting(leases, identity, message)
 
     async def _is_marked(self, space: SpaceId, ino: InodeId) -> bool:
-        """Whether this is a closed file that the servers have only in part."""
+        """Whether the file has an upload mark: it is closed, but the servers have only a part of it."""
         async with self._database.connection() as connection:
             return bool(await connection.fetchval(_MARKED, space, ino))
 
@@ -307,7 +348,10 @@ class Leasing:
     async def _folders_of(
         self, space: SpaceId, leases: SpaceLeases, units: Collection[InodeId]
     ) -> dict[InodeId, InodeId]:
-        """The folders of the files among these units. A commit during the query may have moved one."""
+        """The home folder of each file among these units.
+
+        The query is repeated if a batch was committed meanwhile, because that batch may have moved a file.
+        """
         inodes = [unit for unit in units if 0 < unit < NAME_UNITS]
         async with self._database.connection() as connection:
             for _ in range(FOLDER_READS_MAX):
@@ -320,7 +364,8 @@ class Leasing:
         """Take units back, or note that a mount cannot return them now."""
         leases = await self.enter(identity, message)
         me = message.session
-        leases.members[me].opened = _opened(identity, message)  # before the wait, which a newer one may pass
+        # Store the open files before the wait below. Afterwards, they could overwrite those of a newer RELEASE.
+        leases.members[me].opened = _opened(identity, message)
         while self._committing[identity.space, identity.user, identity.grant, me]:
             await leases.news(QUIET_S, or_commit=True)
             self.check_waiting(leases, identity, message)
@@ -359,7 +404,9 @@ class Leasing:
         rules, outward = leases.rules, Scope(identity.root).outward
         version, taken = rules.version, tuple(rules.taken(message.session, message.version).items())
         if once and (message.session not in rules.readers or leases.undeclared - {message.session}):
-            version = NO_VERSION  # the mount would get no recalls, or not all leases are known
+            # Do not let the mount rely on ``taken`` for reading other units: either it is no registered reader and
+            # would get no recalls, or some leases are not declared yet.
+            version = NO_VERSION
         return AcquireReply(
             leases.term,
             leases.seq,
@@ -375,7 +422,10 @@ class Leasing:
         )
 
     async def _settle(self, space: SpaceId, leases: SpaceLeases) -> None:
-        """Ask the database for the seq, unless all commits are known. Its lock waits for those that are not ended."""
+        """Read the seq and the use of the space from the database, if a commit may be missing in memory.
+
+        Taking the lock of the space waits for the commits that are still running.
+        """
         doubts = leases.doubts
         if doubts == leases.settled_doubts:
             return
@@ -388,7 +438,7 @@ class Leasing:
         leases.committed(Seq(state["seq"]))
 
     def check_waiting(self, leases: SpaceLeases, identity: Identity, message: Asking) -> None:
-        """Whether a request may go on waiting."""
+        """Raise if a request may not go on waiting: its right or session has ended, or the space is not served here."""
         self._check(identity)
         if self._is_closed:
             raise Unavailable(Code.UNAVAILABLE, "the server is stopping: try again")
@@ -402,7 +452,7 @@ class Leasing:
     # --- sessions ----------------------------------------------------------------------------------------
 
     async def enter(self, identity: Identity, message: Asking, wait_s: float = 0.0) -> SpaceLeases:
-        """The leases of the space. Raises Denied if the session has ended."""
+        """Register the caller's session, and return the leases of its space. Raises Denied if the session has ended."""
         check_writer(identity)
         if not 0 <= wait_s <= LEASE_WAIT_S:
             raise ProtocolFault(Code.BAD_REQUEST, f"a request may wait for 0 to {LEASE_WAIT_S:.0f} s")
@@ -416,7 +466,9 @@ class Leasing:
             if known is not None and known.incarnation > member.incarnation:
                 raise fenced()  # the mount has started again meanwhile
             if known is not None and known.incarnation < member.incarnation:
-                leases.locks.end(message.session)  # its programs have ended, or it reports their locks again
+                # Drop the locks of the earlier incarnation. Either their programs have ended, or the mount reports them
+                # again.
+                leases.locks.end(message.session)
             leases.members[message.session] = member
             leases.tell()
         member.heard_s, member.membership_epoch = time.monotonic(), identity.membership_epoch
@@ -438,7 +490,10 @@ class Leasing:
         )
 
     async def _begin_if_shared(self, identity: Identity, batch: Batch) -> SpaceLeases | None:
-        """After a restart, a batch can come before all requests about leases. An ended session begins no term."""
+        """Begin a term for a batch that arrives before any request about leases, as it can after a restart.
+
+        Returns None, and begins no term, if no other session shares the space, or if the batch's session has ended.
+        """
         space, ref = identity.space, (batch.session, batch.incarnation, batch.lease_epoch)
         async with self._database.connection() as connection:
             sessions = await connection.fetch(_SHARING, space)
@@ -469,7 +524,7 @@ class Leasing:
     async def fence_gone(
         self, space: SpaceId, leases: SpaceLeases, sessions: Collection[SessionId], *, are_late: bool = False
     ) -> bool:
-        """See ``Fencing``."""
+        """Fence those of ``sessions`` that have expired or were revoked: see ``Fencing.fence_gone``."""
         return await self._fencing.fence_gone(space, leases, sessions, self._lease_s, are_late=are_late)
 
 

@@ -1,7 +1,29 @@
 """The leases and recent changes of one space in memory, the mounts that use it, and the requests that wait.
 
-This state is lost when the metaserver restarts. The next *term* then begins with the sessions that the database knows.
-Each of them may still hold a lease, so nothing is granted before it has declared its leases or is fenced.
+A mount changes its units locally, and commits later. Before another mount may use a unit, the holder gets a recall.
+``folderleases`` has the rules for that, without any clock. This module adds what happens if the holder is slow, asleep,
+or in the middle of a long upload. A recall is in one of these states:
+- *made*: it is the answer to the holder's open or next EVENTS request (``news_for``).
+- *received*: a later EVENTS request of the holder has named its number.
+- *answered*: the holder has sent RELEASE. It has committed and returned the units, except for those that it *keeps*,
+  usually because their upload is not finished. A recalled unit that it still holds is *owed*.
+
+A recall without an answer after ``OVERDUE_S`` is *overdue*. Waiting requests then fence the holder if its session has
+expired. A writer waits until it gets the lease. A reader waits only while an answer can be expected
+(``has_responsive_holder``), and not for a kept unit (``is_kept``). It then reads the committed state *once*.
+
+Example: Ann's laptop holds /docs, where she has saved report.odt and a large video.mp4. Bob's desktop lists /docs, so
+Ann gets a recall. Her laptop commits report.odt and returns /docs, but keeps video.mp4, which gets a lease of its own.
+Bob sees the new report. If he asks to read video.mp4, Ann gets another recall and keeps the file again. She now owes
+it, and Bob gets its committed state, which has an upload mark. If he asks to change the file, his request waits, and
+repeats the recall until she releases it.
+
+A guest normally asks for the whole space, and would have to wait for all of Ann's upload. So while units are owed, a
+guest gets just the folders, files and names that it needs, called *parts*. The unit of a name is a number from
+``NAME_UNITS`` on; a mount keeps it while a rename waits for an upload.
+
+All this state is lost when the metaserver restarts. The next *term* begins with the sessions that the database knows.
+Each of them may still hold a lease, so nothing is granted before it has *declared* its leases or is fenced.
 """
 
 import asyncio
@@ -22,22 +44,28 @@ from cloudverge_protocol.messages.leases import NAME_UNITS
 from cloudverge_protocol.operations import Create, Operation
 from cloudverge_protocol.touched import inodes_met, names_met
 
-ABANDONED_S: Final = 3.0  # a mount repeats an unanswered request earlier than this
-OVERDUE_S: Final = 1.0  # other mounts do not wait longer for an answer if they need not
-RECEIPT_S: Final = 2.0  # readers wait this time for a holder to show that it has received a recall,
-ANSWER_S: Final = 5.0  # and this time for the next answer of one that has
-DECLARATIONS_S: Final = 15.0  # longer than a default session, shorter than the patience of a mount
-SILENT_S: Final = 30.0  # a mount asks for news more often than this
-QUIET_S: Final = 0.2  # between two replies that tell only changes
-REPORT_S: Final = 2.0  # for a mount to say that it has closed a file
+# A request that was answered without a grant loses its place in the queue unless it is repeated within this time.
+ABANDONED_S: Final = 3.0
+OVERDUE_S: Final = 1.0  # a recall or a declaration is overdue after this time
+RECEIPT_S: Final = 2.0  # how long readers wait for a holder to confirm that it has received a recall
+ANSWER_S: Final = 5.0  # how long they then wait for each of the holder's answers
+# How long readers wait for declarations in a new term. By then, a dead session with the default lease time has expired,
+# and the reader's system call has not timed out yet.
+DECLARATIONS_S: Final = 15.0
+SILENT_S: Final = 30.0  # a mount without a request for this time is not counted as using the space
+QUIET_S: Final = 0.2  # the least wait of an EVENTS request that is answered only because of commits
+REPORT_S: Final = 2.0  # how long ``is_open_elsewhere`` waits for a mount to report its open files
 REMIND_S: Final = 5.0  # between two questions whether a mount still needs what it has kept
-ROWS_MAX: Final = 50_000  # in the changes that are remembered
+ROWS_MAX: Final = 50_000  # inodes and names in all remembered changes together
 _TERM_BITS: Final = 32
 
 
 @dataclass
 class Member:
-    """A session that uses the space. ``epoch`` and ``membership_epoch`` are those of its last request."""
+    """A session that uses the space, also that of a guest.
+
+    ``epoch`` (the lease epoch) and ``membership_epoch`` are those of its last request.
+    """
 
     user: UserId
     grant: int
@@ -47,63 +75,77 @@ class Member:
     root: InodeId  # of the granted folder, or of the space
     membership_epoch: Epoch
     heard_s: float = field(default_factory=time.monotonic)
-    opened: frozenset[InodeId] | None = None  # inodes open when the mount told last; None: it has not told
-    # From EVENTS, which can be older than a RELEASE that it follows. So no deletion may depend on it.
+    # The mount's open inodes, from its first EVENTS or its last RELEASE; None until it has reported them.
+    opened: frozenset[InodeId] | None = None
+    # The open inodes in the mount's last EVENTS. That request can have been sent before a RELEASE that arrived earlier,
+    # so the set may be stale, and must not decide whether a deleted file stays as an orphan.
     last_opened: frozenset[InodeId] = frozenset()
-    must_report: bool = False  # its EVENTS is answered at once, because the next one has its open files
+    # Answer the mount's waiting EVENTS at once, so that it sends a new one, which lists its open files.
+    must_report: bool = False
     received: int = 0  # the newest recall that has reached the mount
-    answered_s: float = float("-inf")  # its last answer to a recall; it answers one after the other
-    knows_uploads: bool = False  # the mount heeds the marks of files, and knows ``Acquire.parts``
+    # When the mount last answered a recall. It answers one at a time, so each answer is progress for the others.
+    answered_s: float = float("-inf")
+    knows_uploads: bool = False  # the mount heeds upload marks, and knows ``Acquire.parts``
 
 
 class Part(NamedTuple):
-    """A folder or file that a guest reads. ``folder`` covered it at ``seq``, if it is a file without its own lease."""
+    """A folder or file that a guest asks to read, instead of the whole space.
+
+    If it is a file without its own lease, ``folder`` may be set to its home folder as of ``seq``.
+    """
 
     ino: InodeId
     folder: InodeId | None
     seq: Seq
-    is_awaited: bool  # the holder of ``folder`` has not uploaded all of it
+    is_awaited: bool  # another mount holds ``folder``, and the file has an upload mark
 
     @property
     def units(self) -> frozenset[InodeId]:
-        """Both."""
+        """The units that can cover the part: its inode and its folder."""
         return frozenset((self.ino, self.folder or self.ino))
 
 
 class SpaceLeases:
-    """``tell`` wakes all requests that wait, and they look again."""
+    """The leases of one space in one term. Requests wait in ``news``, and try again when ``tell`` wakes them."""
 
     def __init__(self, term: int, seq: Seq, sessions: Iterable[SessionId], meter: LeaseMeter) -> None:
         self.term = term
         self.seq = seq
-        self.news_seq = seq  # later commits are of a mount that uses the space alone, and knows them
+        # The last seq of which mounts must be told. Later commits are by the only mount of the space, which knows them.
+        self.news_seq = seq
         self.used = (0, 0)  # bytes and inodes, after the last batch
-        self.doubts, self.settled_doubts = 1, 0  # commits that ``seq`` and ``used`` may lack; see ``Leasing``
+        # ``doubts`` counts the events after which ``seq`` and ``used`` may lack a commit, such as a batch with an
+        # unknown result. While ``settled_doubts`` is lower, ``Leasing._settle`` reads both from the database.
+        self.doubts, self.settled_doubts = 1, 0
         self.rules = FolderLeases(version=term << _TERM_BITS)
         self.members: dict[SessionId, Member] = {}
         self.locks = SpaceLocks(self.tell)
-        self.undeclared = set(sessions)  # since the start of the term
+        self.undeclared = set(sessions)  # sessions that have not declared their leases in this term
         self._meter = meter
         self._began_s = self._reminded_s = time.monotonic()
         self._asked_s: dict[int, float] = {}  # when each recall was made
         self._left_s: dict[tuple[SessionId, int], float] = {}  # when a request was answered without a grant
-        self._kept: dict[InodeId, int] = {}  # the recall after which a mount could not release a unit
-        self._owed: dict[InodeId, SessionId] = {}  # held after a recall was answered
-        self._slow: set[InodeId] = set()  # those among them that another mount wanted to change
+        # For each kept unit, the number of the last recall in whose answer its holder kept it.
+        self._kept: dict[InodeId, int] = {}
+        self._owed: dict[InodeId, SessionId] = {}  # units still held after their recall was answered
+        self._slow: set[InodeId] = set()  # the owed units that were recalled for a writer
         self._changes: deque[Change] = deque()
-        self._rows = 0  # in them
+        self._rows = 0  # the size of ``_changes``, see ROWS_MAX
         self._news = asyncio.Event()
         self._commits = asyncio.Event()
         self._foreign = asyncio.Event()
 
     def tell(self) -> None:
-        """Something has changed."""
+        """Wake all waiting requests, because leases, locks or sessions have changed."""
         self._news.set()
         self._news = asyncio.Event()
         self.committed(self.seq)
 
     def committed(self, seq: Seq, *, is_news: bool = True) -> None:
-        """The space is at ``seq``. This wakes only requests that wait for commits, too."""
+        """Note that the space has reached ``seq``, and wake the requests that wait for commits.
+
+        Without ``is_news``, waiting EVENTS requests sleep on, because the only mount has made the commit itself.
+        """
         self.seq = max(self.seq, seq)
         self._commits.set()
         self._commits.clear()
@@ -126,7 +168,7 @@ class SpaceLeases:
             self._rows -= _size(self._changes.popleft())
 
     def changes_after(self, seq: Seq) -> tuple[Change, ...]:
-        """All changes from there until now, or none if they are not all remembered."""
+        """All changes after ``seq``, or none at all if some of them are not remembered."""
         found: list[Change] = []
         last = self.seq
         for change in reversed(self._changes):
@@ -139,11 +181,11 @@ class SpaceLeases:
         return tuple(reversed(found)) if last <= seq else ()
 
     async def news(self, within_s: float, *, or_commit: bool = False) -> None:
-        """Wait for the next change, but not longer than ``within_s``."""
+        """Wait for the next ``tell``, or with ``or_commit`` also for a commit, but at most for ``within_s``."""
         await _wait(self._commits if or_commit else self._news, within_s)
 
     async def news_of_others(self, within_s: float) -> None:
-        """The same, or until ``news_seq`` grows."""
+        """Wait for the next ``tell``, or until ``news_seq`` grows, but at most for ``within_s``."""
         await _wait(self._foreign, within_s)
 
     # --- rights ------------------------------------------------------------------------------------------
@@ -158,7 +200,8 @@ class SpaceLeases:
                 del self._left_s[key]
                 self.rules.abandon(*key)
         before = self.rules.version
-        # A mount that keeps a file may need its folder to finish. So a request takes nothing while it waits for that.
+        # While another mount owes some of the wanted units, ask only for those. That mount may need one of the other
+        # units, such as the folder of its file, to finish its upload, so this request must not take them yet.
         owed = self._still_owed()
         if first := frozenset(unit for unit in wanted.all if owed.get(unit, me) != me):
             wanted = Wanted(wanted.change & first, wanted.read & first)
@@ -171,18 +214,22 @@ class SpaceLeases:
         return grant
 
     def _request_ended(self) -> None:
-        """Younger requests may have waited for it (L5)."""
+        """Wake the younger requests, which may have waited because older requests go first (L5)."""
         if self.rules.waiting:
             self.tell()
 
     def remind(self, me: SessionId, part: Part) -> None:
-        """A guest reads this part, although others keep it or other units. Ask them for what it will need next."""
+        """Send the recalls that help a guest who reads ``part`` while other mounts owe units."""
         if self.undeclared:
             return
         before, now_s = self.rules.version, time.monotonic()
-        if part.folder is not None and part.is_awaited:  # a recall for each file of ``ls -l`` would pile up
+        # Ask the holder to upload this file first, but only if the file has an upload mark. Otherwise ``ls -l`` would
+        # queue a recall for each file.
+        if part.folder is not None and part.is_awaited:
             self.rules.remind(me, part.ino, part.folder)
-        if now_s >= self._reminded_s + REMIND_S:  # or the guest would go on like this after the upload
+        # Ask from time to time whether the owed units are still needed. Otherwise they would stay owed after the
+        # upload, and the guest would go on asking for each part.
+        if now_s >= self._reminded_s + REMIND_S:
             self._reminded_s = now_s
             for session in sorted(self.keepers(me)):
                 self.rules.recall_unused(session)
@@ -191,16 +238,20 @@ class SpaceLeases:
             self.tell()
 
     def grant_part(self, part: Part) -> Grant:
-        """The right of a guest to read a part until its next recall, unless a lease covers it or it may have moved."""
+        """Grant a guest the right to read a part until the guest's next recall.
+
+        The grant is empty if a lease covers the part, or if a commit since ``part.seq`` may have moved it.
+        """
         is_shared = part.seq == self.seq and all(self.rules.lease_of(unit) is None for unit in part.units)
         return Grant({}, {part.ino: self.rules.version} if is_shared else {})
 
     def try_parts(
         self, me: SessionId, request: int, parts: frozenset[InodeId], folders: Mapping[InodeId, InodeId]
     ) -> Grant | None:
-        """``try_acquire`` for a guest, with the ``folders`` of the files among the parts.
+        """Try to grant a guest the right to change ``parts``. ``folders`` has the home folders of the files among them.
 
-        A file or a name is claimed only after others have returned its folder, because they may have to keep it.
+        A file or a name is claimed only after other mounts have returned its folder. Only their answer to that recall
+        shows whether they have uncommitted changes of the file or name, and keep it.
         """
         if not self._recall_folders(
             me, request, (each for file, each in folders.items() if not self._has(me, file))
@@ -215,10 +266,11 @@ class SpaceLeases:
     def try_files(
         self, me: SessionId, request: int, wanted: Wanted, folders: Mapping[InodeId, InodeId]
     ) -> Grant | None:
-        """``try_acquire`` for a member, with the ``folders`` of the files among its units.
+        """Try to grant a request, after recalling the home ``folders`` of the files among its units.
 
         The holder of a folder, or of the whole space, may have changed each file in it that has no lease of its own.
-        It commits or keeps such a file when it returns the folder, but not when it is asked for the file.
+        The holder commits or keeps such a file when it returns the folder. A claim of the file alone would miss these
+        changes.
         """
         above = (folder for file, folder in folders.items() if file not in self.rules.leases)
         return self.try_acquire(me, request, wanted) if self._recall_folders(me, request, above) else None
@@ -229,14 +281,15 @@ class SpaceLeases:
         return is_claim and any(lease.session != me for lease in self.rules.leases.values())
 
     def _recall_folders(self, me: SessionId, request: int, folders: Iterable[InodeId]) -> bool:
-        """Returns True once no other mount holds one of them."""
+        """Recall these folders from other mounts. Returns True once no other mount holds any of them."""
         theirs = frozenset(each for each in folders if self.rules.lease_of(each) and not self._has(me, each))
         return not theirs or self.try_acquire(me, request, Wanted(frozenset(), theirs)) is not None
 
     def needs_parts(self, me: SessionId) -> bool:
-        """Whether this guest would have to wait for an upload to get the whole space.
+        """Whether this guest gets only its parts, because a request for the whole space would wait for an upload.
 
-        Guests of earlier releases take each file in their folders for theirs, so nobody gets parts beside them.
+        No guest gets parts while a guest's mount of an earlier release holds a lease. That mount assumes that it may
+        change every file in its folders, even one that another guest has claimed.
         """
         uploading = {self._owed[unit] for unit in self._slow if self._has(self._owed[unit], unit)}
         is_awaited = any(session != me for session, _ in self.rules.waiting)
@@ -248,14 +301,19 @@ class SpaceLeases:
         return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
 
     def to_recall(self, me: SessionId, part: Part) -> frozenset[InodeId]:
-        """The part, and all units of an older mount that holds it. That would need seconds for each single recall."""
+        """The units to recall so that a guest can read ``part``.
+
+        If a mount of an earlier release holds the part, its other units are recalled, too. Such a mount needs seconds
+        for each recall, so one recall for each folder that the guest reads would be very slow.
+        """
         holders = self.rules.holders(part.units, me).values()
         older = {each for each in holders if each not in self.members or not self.members[each].knows_uploads}
         if not older:
             return part.units
         held = self.rules.holders((WHOLE_SPACE,), me)
         owed = {unit for unit, session in self._still_owed().items() if session != me}
-        # ``try_acquire`` would recall only the owed units, and so miss a part that is not owed.
+        # Add owed units only if the part is owed itself. If a request names any owed unit, ``try_acquire`` recalls only
+        # the owed ones, and would skip the part.
         is_owed = not part.units.isdisjoint(owed)
         return part.units.union(
             unit for unit, session in held.items() if session in older and (is_owed or unit not in owed)
@@ -273,14 +331,16 @@ class SpaceLeases:
         return lease is not None and lease.session == session
 
     def keep(self, units: Iterable[InodeId], number: int) -> None:
-        """A mount has answered recall ``number`` that it cannot release these units."""
+        """Note that the holder has kept these units in its answer to recall ``number``."""
         self._kept = {unit: kept for unit, kept in self._kept.items() if unit in self.rules.leases}
         self._kept.update(dict.fromkeys(units, number))
 
     def is_kept(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
-        """Whether the holder of one of these units has said that it cannot release it, to a recall after ``since``.
+        """Whether a reader should stop waiting, because the holder has kept one of these units.
 
-        For the whole space, all holders must have said so, except of the leases that were granted since.
+        Only answers to recalls after version ``since`` count, so that the holder has committed what it could since the
+        request began. For the whole space, all leases of other mounts must have been kept, except for those that were
+        granted after ``since``.
         """
         if WHOLE_SPACE in units and self._kept and not self.undeclared:
             theirs = [
@@ -293,7 +353,7 @@ class SpaceLeases:
         return any(lease is not None and lease.session != me for lease in kept)
 
     def owe(self, me: SessionId, units: Collection[InodeId], *, to_writer: bool) -> None:
-        """A mount has answered a recall of these units, and may hold some of them nevertheless."""
+        """Note that a mount has answered a recall of these units. It owes those that it still holds."""
         owed, lease_of = {**self._owed, **dict.fromkeys(units, me)}, self.rules.lease_of
         self._owed = {
             unit: me for unit, me in owed.items() if (lease := lease_of(unit)) and lease.session == me
@@ -301,16 +361,16 @@ class SpaceLeases:
         self._slow = self._owed.keys() & {*self._slow, *(units if to_writer else ())}
 
     def late_for(self, wanted: Wanted, me: SessionId) -> set[SessionId]:
-        """The other sessions that have answered a recall of just these units, and hold them nevertheless."""
+        """The other sessions that owe a unit which the request names. ``WHOLE_SPACE`` does not match its parts here."""
         return {self._owed[unit] for unit in wanted.all & self._owed.keys()} - {me}
 
     def kept_names(self, units: Iterable[InodeId], me: SessionId) -> tuple[InodeId, ...]:
-        """The names among these units that another session holds, although it has answered their recall."""
+        """The units of names among ``units`` that another session owes, because of a pending rename."""
         owed = (unit for unit in units if unit >= NAME_UNITS and self._owed.get(unit, me) != me)
         return tuple(unit for unit in owed if self._has(self._owed[unit], unit))
 
     def leave(self, me: SessionId, request: int, *, is_done: bool) -> None:
-        """A request was answered without a grant. It keeps its age if it is repeated soon."""
+        """A request is answered without a grant. Unless it ``is_done``, it keeps its place if it is repeated soon."""
         if is_done:
             self.rules.abandon(me, request)
             self._request_ended()
@@ -321,7 +381,7 @@ class SpaceLeases:
         """The first request of a session in this term says what the session holds."""
         if message.session in self.undeclared:
             self.undeclared.discard(message.session)
-            # It may have committed through another metaserver, which did not know of this term yet.
+            # The session may have committed through the former metaserver after this term read its seq.
             self.doubts += 1
             inward = Scope(self.members[message.session].root).inward
             self.rules.declare(
@@ -344,15 +404,16 @@ class SpaceLeases:
         return None if lease is None else lease.session
 
     def overdue(self) -> set[SessionId]:
-        """The sessions for which others have waited longer than they should."""
+        """The sessions with an overdue recall, or whose declaration in this term is overdue."""
         latest_s = time.monotonic() - OVERDUE_S
         late = {session for number, session in self.rules.recalls if self._asked_s[number] <= latest_s}
         return late | self.undeclared if self._began_s <= latest_s else late
 
     def delays_readers(self, units: Collection[InodeId], me: SessionId) -> bool:
-        """Whether these units may have uncommitted changes that can be recalled only after all declarations.
+        """Whether a reader of these units should go on waiting for the declarations of a new term.
 
-        An earlier recall would not help: the holder could get no lease, neither to commit nor to go on working.
+        The units may have uncommitted changes, but no recall is made until all sessions have declared their leases. An
+        earlier recall would not help: the holder could get no lease, neither to commit nor to go on working.
         """
         if not self.undeclared - {me}:
             return False
@@ -362,7 +423,9 @@ class SpaceLeases:
     def has_responsive_holder(self, units: Collection[InodeId], me: SessionId, since: int) -> bool:
         """Whether another mount holds one of these units, and can be expected to commit its changes there soon.
 
-        A unit that it has kept in its answer to a recall after ``since`` does not count.
+        A holder counts as unresponsive if it has not confirmed a recall within ``RECEIPT_S``, or has then given no
+        answer for ``ANSWER_S``. A unit that it has kept in its answer to a recall after version ``since`` does not
+        count.
         """
         if self.undeclared - {me}:
             return False  # no recall is sent yet
@@ -416,7 +479,11 @@ class SpaceLeases:
         return tuple((s, m.incarnation) for s, m in members if s != me and m.opened and ino in m.opened)
 
     async def is_open_elsewhere(self, ino: int, me: SessionId) -> bool:
-        """Whether another mount has this file open now. Mounts report no close, so those that had it open are asked."""
+        """Whether another mount has this file open now.
+
+        Mounts do not report when they close a file, so each mount that had it open is asked again. A mount that does
+        not answer within ``REPORT_S`` counts as having it open.
+        """
         oldest_s, give_up_s = time.monotonic() - SILENT_S, time.monotonic() + REPORT_S
         others = (m for session, m in self.members.items() if session != me and m.heard_s >= oldest_s)
         asked = [member for member in others if ino in member.last_opened or ino in (member.opened or ())]
@@ -429,7 +496,7 @@ class SpaceLeases:
         return any(member.must_report or ino in member.last_opened for member in asked)
 
     def heard_opened(self, member: Member, opened: frozenset[InodeId]) -> None:
-        """From an EVENTS request."""
+        """Store the open inodes that an EVENTS request lists, and wake ``is_open_elsewhere`` if it waits for them."""
         member.last_opened = opened
         if member.opened is None:
             member.opened = opened
@@ -451,7 +518,7 @@ async def _wait(event: asyncio.Event, within_s: float) -> None:
 
 
 def change_of(seqs: Sequence[int], session: SessionId, ops: Iterable[Operation]) -> Change:
-    """What committed operations mean to other mounts. Pure."""
+    """The inodes and names that these committed operations have changed, for the caches of other mounts. Pure."""
     inodes, names, made = set[int](), set[tuple[int, bytes]](), set[int]()
     for op in ops:
         if type(op) is Create:

@@ -1,8 +1,8 @@
-"""The file locks of one space in memory: those of mounts that share it, by the rules of ``lockrules``.
+"""The file locks of one space in memory, for mounts that share the space. ``lockrules`` has the rules.
 
-sqlite in WAL mode maps a file that all its processes share, which is impossible between devices and would damage the
-database. Each process has a shared lock on byte 128 of this file meanwhile. So only one mount at a time gets locks of
-this byte, and sqlite on the other devices reports that the database is locked.
+sqlite in WAL mode maps a file into the memory of all its processes. Devices cannot share memory, so using the database
+on two devices would damage it. Each such process has a shared lock on byte 128 of the mapped file. So only one mount at
+a time gets locks of this byte, and sqlite on the other devices reports that the database is locked.
 """
 
 from collections.abc import Callable
@@ -25,7 +25,7 @@ _REFUSALS: Final = {
 
 
 def _owner(session: SessionId, owner: LockOwner) -> int:
-    """Owners are unique within a mount only."""
+    """A number for a lock owner that is unique in the space. A mount's own numbers are unique only in that mount."""
     return int(session) << _OWNER_BITS | owner.owner
 
 
@@ -40,8 +40,8 @@ class SpaceLocks:
         self.rules = LockRules(lambda waiter: tell())
         self._waiters: dict[tuple[SessionId, int], Waiter] = {}
         self._owners: dict[SessionId, set[tuple[Key, int]]] = {}
-        self._latest: dict[SessionId, int] = {}  # the newest LOCKS
-        self._noted: dict[SessionId, int] = {}  # the last one that was noted completely
+        self._latest: dict[SessionId, int] = {}  # the number of each session's newest report (LOCKS)
+        self._noted: dict[SessionId, int] = {}  # the number of its last report that was stored completely
 
     def ask(self, message: Lock, key: Key, waited_s: float) -> bool:
         """Whether the lock is granted now. Otherwise, the request waits if ``wait_s`` is not 0."""
@@ -74,11 +74,14 @@ class SpaceLocks:
         return any(file == key and self.rules.held(key, owner, WAL_BYTE, WAL_BYTE) for file, owner in others)
 
     def is_late(self, message: Lock) -> bool:
-        """Whether the request is older than a report, and does not wait already: it may be a copy."""
+        """Whether a request that is not waiting yet is older than the mount's newest report.
+
+        It may be a delayed duplicate, which must not take a lock that the mount has released since.
+        """
         return message.number < self._latest.get(message.session, 0) and not self.is_waiting(message)
 
     def is_waiting(self, message: Lock) -> bool:
-        """Whether the request keeps its place."""
+        """Whether the request is in the queue of waiters, where it keeps its place when the mount repeats it."""
         return (message.session, message.number) in self._waiters
 
     def _note_owner(self, me: SessionId, key: Key, owner: int) -> None:
@@ -99,11 +102,11 @@ class SpaceLocks:
         return self._latest[message.session] == message.number != self._noted.get(message.session)
 
     def noted(self, message: Locks) -> None:
-        """All of this report is noted. If it is repeated, it may be older than other requests."""
+        """Remember that this report is stored completely. A duplicate is then ignored, or it could undo later locks."""
         self._noted[message.session] = message.number
 
     def note(self, me: SessionId, owned: OwnedLocks, scope: Scope) -> bool:
-        """A mount says which locks one of its owners has; returns whether others have not taken any of them."""
+        """Store the locks that a mount reports for one of its owners. Returns False if others have taken any of them."""
         key, owner = Key(scope.inward(owned.owner.ino), owned.owner.is_flock), _owner(me, owned.owner)
         waiter = self._waiters.pop((me, owned.ended), None)
         if waiter is not None:
