@@ -1,6 +1,6 @@
 """Applies the entries of a batch to rows in memory: in order, each once, up to the first refusal. Pure.
 
-This module checks everything that the shared rules cannot know:
+This module checks everything that the rules of ``cloudverge_protocol.rules``, which mounts run too, cannot know:
 
 - The incarnation is an open one of this session, and the entry was not applied before.
 - All inodes are below the session's root folder.
@@ -9,9 +9,9 @@ This module checks everything that the shared rules cannot know:
   answer.
 - The quota is sufficient, and so is the limit for extended attributes.
 
-Invariants: a refused entry leaves no trace in the rows, and the entries after it are not looked at. Each applied
-entry has its own seq, one more than the entry before. A batch that needs too much work ends early, but never before
-its first entry. So its cost is limited, whatever it contains.
+Invariants: a refused entry leaves no trace in the rows, and the entries after it are not looked at. Each applied entry
+has its own seq, one more than the entry before. A batch that needs too much work ends early, but never before its first
+entry. So its cost is limited, whatever it contains.
 """
 
 from bisect import bisect_right
@@ -73,11 +73,10 @@ from cloudverge_protocol.undolog import LOG_ENDINGS
 
 _log = structlog.get_logger()
 
-WORK_MAX = 1_000_000  # of one batch, see BatchSet.work: about a quarter of a second
+WORK_MAX = 1_000_000  # the most ``BatchSet.work`` of one batch: about a quarter of a second
 CLONED_WEIGHS = 4  # the cost of a new extent, relative to one that is only read
-COPIED_AT_ONCE = (
-    32  # extents that a write or a hole only copies, with the list of their region, at the cost of one
-)
+# A write or a hole copies the whole list of extents of its region. Copying this many counts as one unit of work.
+COPIED_AT_ONCE = 32
 
 
 class IdRanges:
@@ -107,11 +106,13 @@ class Standing:
     used_inodes: int
     quota_bytes: int = 0
     quota_inodes: int = 0
-    unpreserved: frozenset[InodeId] = frozenset()  # files whose state cannot be kept, see ``preserving``
+    # Files whose present state cannot go into the history, so that operations which ask for that are refused: see
+    # ``preserving``.
+    unpreserved: frozenset[InodeId] = frozenset()
 
     @classmethod
     def of(cls, admitted: Admitted, ids: IdRanges, unpreserved: frozenset[InodeId] = frozenset()) -> Self:
-        """The standing of an admitted session."""
+        """The standing of a session that ``admit`` has accepted."""
         return cls(
             admitted.session,
             admitted.high_water,
@@ -132,16 +133,17 @@ class Applied:
     seq: Seq
     used_inodes: int
     seqs: list[int] = field(default_factory=list)
-    entries: list[Entry] = field(default_factory=list)  # those applied now; seqs count up to ``seq``
+    entries: list[Entry] = field(default_factory=list)  # the entries applied now; the last one has ``seq``
     high_water: dict[Incarnation, EntryNumber] = field(default_factory=dict)
     ends: dict[ChunkId, int] = field(default_factory=dict)  # highest end of a committed extent
     done: set[ChunkId] = field(default_factory=set)
-    backups: tuple[InodeId, ...] = ()  # the folders in which a backup has got a new item
+    # The folders in which an editor's backup file has got a new item (rule 3 of ``items``).
+    backups: tuple[InodeId, ...] = ()
     refused: Entry | None = None
     error: CloudVergeError | None = None
-    forged: int = 0  # receipts that no server has made
+    forged: int = 0  # the number of receipts that no chunkserver has made
     last: LastMoment = NO_HISTORY  # the moment before this batch, see ``history``
-    delay_s: float = 0.0  # of the next moment
+    delay_s: float = 0.0  # by how much the next moment is postponed
 
 
 def check_batch(batch: Batch) -> None:
@@ -182,10 +184,11 @@ class Applier:
         confinement: Confinement | None = None,
         attribute_room: int | None = None,
     ) -> None:
-        self._attribute_room = attribute_room  # None: this batch needs no check
+        # By how many bytes extended attributes may still grow; None if this batch needs no check.
+        self._attribute_room = attribute_room
         self._ws, self._standing, self._chunks = ws, standing, chunks
         self._confinement = confinement
-        self._bytes_bound = standing.used_bytes  # at least the used bytes
+        self._bytes_bound = standing.used_bytes  # an upper bound of the used bytes, cheap to compute
         self._bytes_exact: int | None = None  # counted only near the quota
         self.result = Applied(standing.seq, standing.used_inodes)
 
@@ -227,7 +230,7 @@ class Applier:
     def _refuse(self, entry: Entry, error: CloudVergeError) -> Applied:
         self._ws.undo()
         self.result.refused = entry
-        self.result.error = error.with_traceback(None)  # which would keep all rows in memory
+        self.result.error = error.with_traceback(None)  # a traceback would keep all rows in memory
         return self.result
 
     def _change_name(self, op: NameChange) -> None:
@@ -247,7 +250,7 @@ class Applier:
             self._confinement.check(op)
         if self._standing.unpreserved and preserved_by(op) in self._standing.unpreserved:
             raise NoRoom(Code.QUOTA, "the space has recorded too many states in one day: try again later")
-        if type(op) is Setattr:  # the most frequent one: it has no ids, bytes or inodes to count
+        if type(op) is Setattr:  # the most frequent operation; it has no ids, bytes or inodes to count
             rules.apply(op, self._ws)
             return self._note(op)
         if type(op) is Write:
@@ -357,7 +360,10 @@ class Applier:
 def _deleted_file(
     ws: BatchSet, op: NameChange, inode: Inode | None, target: Inode | None
 ) -> tuple[InodeId, int] | None:
-    """The file whose item ``op`` will end, with the birth of that item, if the item may be older than the file."""
+    """The file whose item ``op`` deletes, with the birth of that item. None unless the item may be older than the file.
+
+    ``history`` puts such a file in the trash by the age of its item, however recently its inode was saved.
+    """
     if type(op) is Unlink:
         place, file = (op.parent, op.name), inode
     elif type(op) is Rename and inode is not None and not inode.is_file:
@@ -365,10 +371,13 @@ def _deleted_file(
     else:
         return None
     item = ws.items.names.get(place)
-    # A database makes its log anew for each transaction, and the mount says which of these logs matter.
+    # Skip the logs of databases, which are created and deleted for each transaction, and would flood the trash. The
+    # mount sets ``trashed`` for those that must stay.
     if item is None or item.number is None or file is None or not file.size or place[1].endswith(LOG_ENDINGS):
         return None
-    if item.born_ns is None:  # a restored copy has the birth of its last save, not that of its item
+    # The birth of the item is unknown, because a restored copy has the birth of its last save. Such an item counts as
+    # old.
+    if item.born_ns is None:
         return (file.ino, 0) if item.number > 0 else None
     is_backup = ws.changed_dentries.get(place, ws.versions.dentries.get(place, 0)) < item.generation
     return None if is_backup else (file.ino, item.born_ns)

@@ -1,15 +1,15 @@
 """BATCH: commits the journal entries of a session.
 
 One transaction locks the space, checks the session, counts receipts, loads rows, applies the entries and writes the
-changes. The number of round trips decides how long a single entry takes, so each step is one statement, and
-unnecessary steps are skipped. A batch that needs only new rows and those of earlier batches takes one statement in
-total (see ``recentrows``). Small ones of different spaces share a transaction (see ``database.grouping``).
+changes. The number of round trips decides how long a single entry takes, so each step is one statement, and unnecessary
+steps are skipped. A batch that needs only new rows and those of earlier batches takes one statement in total (see
+``recentrows``). Small ones of different spaces share a transaction (see ``database.grouping``).
 
-A mount sends one batch at a time. Numbers may have gaps, because the mount removes refused entries. So an entry
-counts as applied if a later one has been applied.
+A mount sends one batch at a time. The numbers of its entries may have gaps, because the mount removes refused entries.
+So an entry counts as applied if a later one has been applied.
 
-Invariants: an entry is applied once, whatever batches contain it. Entries before a refused one are committed, and
-those after it are not touched. Receipts are counted even if nothing else is.
+Invariants: an entry is applied once, whatever batches contain it. Entries before a refused one are committed, and those
+after it are not touched. The receipts of a batch are stored even if none of its entries is applied.
 """
 
 import dataclasses
@@ -106,8 +106,8 @@ async def commit_batch(
 ) -> BatchReply:
     """Commit the entries that can be committed; raises Denied if the session may not act at all.
 
-    ``open_elsewhere``: the inodes among those that may lose a name that other mounts have open.
-    ``turn`` is held while the batch needs a database connection for itself.
+    ``open_elsewhere`` has the inodes that may lose a name in this batch and are open in other mounts. ``turn`` is a
+    lock that is held while the batch needs a database connection for itself.
     """
     check_writer(identity)
     check_batch(batch)
@@ -139,7 +139,7 @@ async def commit_batch(
 async def _commit_confined(
     database: Database, identity: Identity, batch: Batch, open_elsewhere: OpenElsewhere
 ) -> BatchReply:
-    """The same for a session confined to one folder. It keeps no rows in memory."""
+    """Commit the batch of a guest, whose session is confined to one folder. No rows are cached for a guest."""
     scope = Scope(identity.root)
     batch = replace(
         batch, entries=tuple(replace(entry, op=scope.inward_op(entry.op)) for entry in batch.entries)
@@ -162,7 +162,8 @@ async def _commit(
             admitted, kept = await _adopt(connection, admitted, lost), None
         if kept is None or kept.admitted.revision + 1 != admitted.revision:
             kept = Kept(admitted)
-        kept.unweighed = WEIGH_EVERY  # any rows may be loaded
+        # Rows of any size may be loaded below, so the cache must measure its size again.
+        kept.unweighed = WEIGH_EVERY
         ops = fresh(batch.entries, admitted.high_water)
         kept.chunks |= await load_chunks(connection, admitted.space, _chunks_of(batch, ops))
         confinement = None
@@ -200,7 +201,10 @@ async def _commit(
 async def _confine_backups(
     connection: Connection, identity: Identity, kept: Kept, ops: Sequence[Operation]
 ) -> None:
-    """A guest chooses the times of operations, and must not take an item from a folder that has left the grant."""
+    """Keep a guest's save from taking the item of an editor's backup file that lies outside the grant by now.
+
+    Rule 3 of ``items`` allows only two seconds for that, but a guest can choose the times of its operations.
+    """
     items, arrivals = kept.ws.items, (op for op in ops if isinstance(op, Arrival))
     folders = {folder for folder, _ in items.backups_for(arrivals, kept.admitted.session)}
     items.outside = folders - await inside(connection, identity.space, identity.root, folders)
@@ -231,11 +235,11 @@ async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnati
 async def _commit_kept(
     database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, presumed: Presumed
 ) -> Applied | None:
-    """Commit in one statement if the space is unchanged, and ``presumed`` is true. Otherwise return None; then
-    ``kept`` must not be used any more.
+    """Commit in one statement from the cached rows, if the space is unchanged and ``presumed`` is true.
 
-    The receipt keys of servers are not rows of the space. If receipts seem to be missing, the entries are tried again
-    with fresh keys.
+    Otherwise return None; ``kept`` must then not be used any more. None is also returned if receipts seem to be
+    missing: the cached receipt keys of chunkservers may be outdated, which the revision of the space does not show. The
+    caller then retries with fresh keys.
     """
     applied, statement, used_bytes, _ = _apply(kept, batch, open_elsewhere)
     if isinstance(applied.error, ChunkFault):
@@ -255,7 +259,7 @@ async def _commit_kept(
 
 
 def _presumed_absent(kept: Kept, batch: Batch) -> Presumed | None:
-    """See ``presumed_absent``. None if anything must be loaded."""
+    """The rows that the batch presumes not to exist (``load.presumed_absent``), or None if anything must be loaded."""
     if not _incarnations_of(batch) <= kept.admitted.high_water.keys():
         return None
     ops = fresh(batch.entries, kept.admitted.high_water)
@@ -344,7 +348,7 @@ def _brings_ids(ops: Sequence[Operation]) -> bool:
 
 
 def _note(identity: Identity, applied: Applied) -> None:
-    """Log messages that only a manipulated client sends."""
+    """Log misconduct: forged receipts, and operations that only a manipulated client sends."""
     if applied.forged:
         misconduct.note(identity, "forged receipts", Code.NOT_DURABLE)
     if applied.refused is not None and applied.error is not None and applied.error.is_suspicious:

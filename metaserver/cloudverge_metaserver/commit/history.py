@@ -3,15 +3,15 @@
 A *moment* is a seq that can be viewed later. A commit records one, if the last one is at least a minute old. A replaced
 row stays if a moment lies in the time in which it was true, that is, if it is not newer than the last moment. The last
 state of a deleted file stays in any case, because it is in the trash, unless the file existed for less than a minute.
-If it is still open, its contents follow when they are changed or it is closed.
+If a deleted file is still open, its extents move to the history later, when they are changed or the file is closed.
 
 The age of a file is that of its item. Example: an editor saves last year's ``report.txt`` by rename, and three seconds
 later another device deletes it. The inode is three seconds old, and the trash must still have it. But git saves by
-deleting the file first, and that deletion looks the same. So such a young inode is kept as *brief*, and ``thinning``
-removes it if a later save continues its item.
+deleting the file first, and that deletion looks the same. So such a young inode goes to the trash with the flag
+*brief*, and ``thinning`` removes it if a later save continues its item.
 
-The list of the extents of a region can be long, and each change of the region after a moment keeps a copy of it. So the
-next moment comes later if much was kept (``delay_s``).
+A *region* is 64 MiB of a file. Its list of extents can be long, and its first change after each moment copies that list
+to the history. So the next moment is postponed if long lists were copied (``delay_s``).
 
 Invariant: a moment is the seq between two transactions. So the history needs no states from within a batch.
 """
@@ -27,8 +27,9 @@ from cloudverge_metaserver.database.statement import Statement
 from cloudverge_protocol.ids import InodeId, Seq
 from cloudverge_protocol.keys import Name
 
-LONG: Final = 64  # extents; shorter lists do not matter
-PIECES_PER_S: Final = 800  # about one MiB in a minute
+LONG: Final = 64  # a list of at most this many extents does not postpone the next moment
+# This many copied extents postpone the next moment by a second, which limits the copies to about one MiB a minute.
+PIECES_PER_S: Final = 800
 
 Key = TypeVar("Key", InodeId, Name, Region, Attribute)
 Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
@@ -54,7 +55,7 @@ _XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted,
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(ino, name, until, deleted)
     cross join lateral (
         select * from meta.xattrs where space = $1 and ino = k.ino and name = k.name offset 0) x"""
-# If all numbers are in use, this moment is left out.
+# Records the moment before the batch. If all numbers for moments are in use, this moment is left out.
 _MOMENT: Final = f"""insert into meta.moments (space, number, seq, at)
     select space, {NEXT_NUMBER}, seq, {BEGAN} from meta.spaces where space = $1
     on conflict do nothing"""  # noqa: S608  # our own number
@@ -67,7 +68,7 @@ class Past(NamedTuple):
     dentries: Ended[Name]
     regions: Ended[Region]
     attributes: Ended[Attribute]
-    brief: Collection[Name] = ()  # of ``dentries``
+    brief: Collection[Name] = ()  # the names in ``dentries`` that get the flag *brief*
 
     def delay_s(self, ws: BatchSet) -> float:
         """By how much the next moment comes later, because of long lists of extents."""
@@ -84,7 +85,9 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         return NOTHING
 
     def is_old(born_ns: int) -> bool:
-        """A birth in the future tells nothing about the age, because one of the two dates is wrong."""
+        """Whether a file is old enough for the trash. A birth far in the future comes from a wrong clock, and counts as
+        old.
+        """
         return abs(now_ns - born_ns) >= last.every_s * 1e9
 
     of_old_items = {ino for ino, born_ns in ws.item_births.items() if is_old(born_ns)}
@@ -144,7 +147,10 @@ def _kept(
 
 
 def write_past(statement: Statement, past: Past) -> None:
-    """Add the rows. The other parts of the statement may replace them: all parts see the state before it."""
+    """Add the parts that copy these rows to the history.
+
+    Other parts of the statement may replace the same rows, because all parts see the state before the statement.
+    """
     statement.add_rows(_INODES, [(ino, *end) for ino, end in past.inodes.items()])
     statement.add_rows(_DENTRIES, [(*key, *end, key in past.brief) for key, end in past.dentries.items()])
     for template, rows in ((_REGIONS, past.regions), (_XATTRS, past.attributes)):

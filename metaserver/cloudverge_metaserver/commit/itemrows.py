@@ -10,7 +10,8 @@ import msgspec
 from cloudverge_metaserver.commit.items import DEPARTURES_MAX, Items
 from cloudverge_metaserver.database.departures import vacated_key
 
-# SQL about the name ``k`` in the space $1. With "+ 0", PostgreSQL cannot read the whole oplog by its primary key.
+# SQL for the departures from the name ``k`` in the space $1. The "+ 0" keeps PostgreSQL from using the primary key,
+# with which it would read the whole oplog of the space.
 _NEWEST_FIRST: Final = (
     "from meta.oplog where space + 0 = $1 and {} = int8send(k.parent) || k.name order by seq desc"
 )
@@ -20,7 +21,9 @@ DEPARTURES: Final = f"""array(select departure from (
     (select seq, departure {_FIRST} limit {DEPARTURES_MAX})
     union all (select seq, second_departure {_SECOND} limit {DEPARTURES_MAX})
 ) found order by seq desc limit {DEPARTURES_MAX})"""  # noqa: S608  # our own texts
-VACATED_NS: Final = f"(select vacated_ns {_FIRST} limit 1)"  # no save continues a second departure
+# The time of the last departure. Second departures (of a rename that vacates two names) do not count, because no save
+# continues them.
+VACATED_NS: Final = f"(select vacated_ns {_FIRST} limit 1)"
 
 _encode: Final = msgspec.msgpack.Encoder().encode
 
@@ -30,7 +33,7 @@ def columns_of(
 ) -> tuple[bytes | None, int | None, bytes | None, bytes | None, str | None]:
     """The columns vacated, vacated_ns, departure, second_departure and vacated_by_others of the oplog.
 
-    The last one is the text of an array, because ``unnest`` cannot take one array for each row.
+    The last column is returned as the text of an array, because ``unnest`` cannot take one array for each row.
     """
     keys = [f'"\\\\x{vacated_key(*place).hex()}"' for place in items.vacated_by_others.get(seq, ())]
     others = "{" + ",".join(keys) + "}" if keys else None

@@ -1,22 +1,33 @@
 """Decides which item each name has (I39). Pure.
 
 An *item* is what a user calls "my file". Programs save by making a new inode, and a restore makes one, too. So shares
-of files, links, favourites, versions and the trash refer to the item. When a file gets a name, the first rule that
-fits decides:
+of files, links, favourites, versions and the trash refer to the item. If a save lost the item, a share would end. If an
+unrelated file got the item, the share would show that file to the guest.
 
-1. A name in use keeps its item, as with ``cp``. The item that the arriving file has brought is then *gone*.
-   This does not hold for a restored copy of another item, nor for an exchange in which no file could continue a save.
+An item either has a name, or is *gone*: its file was deleted, or renamed over another file. Whenever an item leaves a
+name, a *departure* records that. When a file gets a name, the first rule that fits decides:
+1. A name in use keeps its item, as with ``cp``. The item that the arriving file has brought is then gone. This does not
+   hold for a restored copy of another item, nor for an exchange in which neither file is new and unshared.
 2. A file that comes back gets its item back, if that is gone. It is the same inode, or a restored copy.
-3. A new file continues a save, if the same session has just vacated the name. The backup gets a new item.
+3. A new file *continues a save*, and takes the item that has left the name, if the same session has vacated the name in
+   the last two seconds. If the old file was renamed, that *backup* gets a new item.
 4. Otherwise the item follows the file. A further hard link gets an item of its own.
 
 Rules 1 and 3 hold only between regular files. Two more rules protect rights:
+5. Sharing an item ends the save that may be under way, and a shared file never continues a save
+   (``namespace/itemholders``).
+6. An item that comes back after a deletion, or with other contents, has a new *generation*, which earlier rights do not
+   reach.
 
-5. Sharing an item ends the save that may be under way, and a shared file continues none (``namespace/itemholders``).
-6. An item that comes back after a deletion, or changed, has a new generation, which earlier rights do not reach.
+Example: Ann has shared report.odt with Bob. Her editor renames it to report.odt~, and the item follows (rule 4). The
+editor at once creates a new report.odt, which takes the item back (rule 3). Another editor writes report.tmp, and
+renames it over report.odt (rule 1). In both cases, Bob sees the new text. Then Ann deletes the file, and restores it
+the next day. It has its item and its versions again (rule 2), but Bob's share has ended (rule 6).
 
-An undo marks its operations (``by_user``). They are no steps of a save. If it deletes a file, and at once puts an
-earlier inode of the same item there, the item was not deleted in the sense of rule 6.
+An item's number is that of its first inode. If that number is taken, as for a backup, it is the negated seq.
+
+The operations of an undo have the flag ``by_user``, and are never steps of a save. If an undo deletes a file, and at
+once puts an earlier inode of the same item there, the item was not deleted in the sense of rule 6.
 
 All times are those of the operations, so a late batch and an offline journal get the same result as a prompt one.
 """
@@ -44,7 +55,7 @@ from cloudverge_protocol.operations import (
 )
 
 NEW_NS: Final = 60 * 10**9  # the highest age of a file that can continue a save
-DEPARTURES_MAX: Final = 8  # the newest ones of a name count
+DEPARTURES_MAX: Final = 8  # only this many of the newest departures from a name are considered
 
 Arrival = Create | Link | Rename
 NameChange = Arrival | Unlink | Rmdir
@@ -55,11 +66,14 @@ State = tuple[int, int, int]  # the birth, mtime and size of a file, which a res
 class Restorable:
     """What one batch needs to know about the items that may come back."""
 
-    # the item of each source, by its inode, and by the last place of that item: the item of a folder, and a name
+    # The item of each past file that the batch copies. The key is the file's inode and the last place of the item,
+    # which is the item of a folder and a name.
     sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
     folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
-    named: set[int] = field(default_factory=set)  # those of these items that are not gone
-    # for the names that restored copies replace: the items with this last name that have had each state
+    # Those items of this class that have a name, so are not gone.
+    named: set[int] = field(default_factory=set)
+    # For each name that a restored copy replaces, and each state: the items that have had this state, and whose last
+    # name this is.
     states: dict[tuple[Name, State], list[int]] = field(default_factory=dict)
 
 
@@ -69,7 +83,10 @@ def place_of(op: Arrival) -> Name:
 
 
 def is_restore(op: Rename) -> bool:
-    """Whether a restore puts its copy in the place of a file. All releases give the copy the same name."""
+    """Whether this rename puts a restored copy in the place of a file.
+
+    It is recognised by the copy's temporary name, which is the same in all releases.
+    """
     return op.trashed and op.name == RESTORE_NAME % op.target
 
 
@@ -85,15 +102,18 @@ class Items:
         self.names: dict[Name, Item] = {}
         self.departures: dict[Name, tuple[Departure, ...]] = {}
         self.restorable: Restorable | None = None
-        self.outside: Container[InodeId] = ()  # folders with backups that a guest may not change any more
-        # what the batch must write, beside the items of the names that it has changed
+        # Folders with an editor's backup that lie outside the guest's grant.
+        self.outside: Container[InodeId] = ()
+        # The rest is what the batch must write, beside the items of the names that it has changed.
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
-        self.vacated_by_others: dict[int, list[Name]] = {}  # without a departure, or with the second one
+        # By seq, the vacated names that ``vacated`` lacks: those of other types than regular files, of second
+        # departures, and of backups that have got a new item.
+        self.vacated_by_others: dict[int, list[Name]] = {}
         self.second_departures: dict[int, Departure] = {}
         self.backups: set[Name] = set()
 
     def settle(self) -> None:
-        """The batch is committed."""
+        """Forget what was to be written, because the batch is committed."""
         self.vacated.clear()
         self.vacated_by_others.clear()
         self.second_departures.clear()
@@ -148,7 +168,11 @@ class Items:
                 self._replace_other(op, seq, session, inode, target)
 
     def _keeps_items(self, op: Rename, inode: Inode, target: Inode) -> bool:
-        """Whether rule 1 holds. In its exceptions, the user does not mean to share the arriving file."""
+        """Whether rule 1 holds for a rename onto a name in use.
+
+        The rule has its exceptions because the user does not mean to give the arriving file to those who share the
+        name.
+        """
         if not (inode.is_file and target.is_file):
             return False
         own, other = self.names[op.parent, op.name], self.names[place_of(op)]
@@ -170,7 +194,7 @@ class Items:
         self._depart(old, inode, Departure(seq, saver, op.now_ns, op.ino, own.detached(inode), to))
 
     def _replace_file(self, op: Rename, seq: Seq, session: SessionId, inode: Inode, target: Inode) -> None:
-        """Rule 1."""
+        """Apply rule 1: the target's name keeps its item."""
         old, new = (op.parent, op.name), place_of(op)
         own = self._take(old, inode).detached(inode)
         self._put(new, inode, self.names[new].detached(target))
@@ -180,7 +204,7 @@ class Items:
             self._depart(old, inode, Departure(seq, session, op.now_ns, op.ino, own, None))
 
     def _replace_other(self, op: Rename, seq: Seq, _session: SessionId, inode: Inode, target: Inode) -> None:
-        """Rules 2 and 4, for a name in use. No program saves in this way."""
+        """Apply rules 2 and 4 to a rename onto a name in use. No program saves in this way, so no save continues it."""
         old, new, nobody = (op.parent, op.name), place_of(op), SessionId(0)
         own, other = self._take(old, inode), self._take(new, target)
         to = old if op.flags & RENAME_EXCHANGE else None
@@ -193,25 +217,29 @@ class Items:
         self._depart(old, inode, Departure(seq, nobody, op.now_ns, op.ino, own.detached(inode), new))
 
     def _restored_over(self, op: Rename, seq: Seq, copy: Inode) -> Item | None:
-        """Rule 2 for a copy that replaces another item."""
+        """The item that rule 2 gives back to a restored copy which replaces a file of another item, if any."""
         named = self.restorable.named if self.restorable else ()
         gone = [each for each in self._items_with(op, copy) if each not in named]
         return Item(gone[-1], seq) if gone and is_restore(op) else None
 
     def _arrive(self, op: Arrival, seq: Seq, session: SessionId, inode: Inode, own: Item) -> None:
-        """Rules 2 to 4, for a free name."""
+        """Give a free name its item by rules 2 to 4. ``own`` is the item that the file brings along."""
         place, taken = place_of(op), None
         if (departures := self.departures.get(place)) and inode.is_file:
             taken = _returned(departures, op, seq, session, inode)
             if taken is None:
                 if _is_temporary(own, inode, op) and departures[0].is_prompt(session, op.now_ns):
                     taken = self._continued(departures[0], seq)
-            elif self.restorable and taken.number in self.restorable.named:  # restored under an earlier name
+            # A restore has brought the item back under an earlier name meanwhile, so this file gets a new item.
+            elif self.restorable and taken.number in self.restorable.named:
                 taken = Item(-seq, seq, taken.born_ns)
         self._put(place, inode, taken or own)
 
     def _restored(self, op: Create) -> int | None:
-        """Rule 2 for a copy of the past. A copy in another place is a new item, and so is a second copy."""
+        """The item that rule 2 gives back to a copy of a past file.
+
+        None means a new item: the copy is not at the item's last place, or the item has a name already.
+        """
         known = self.restorable or Restorable()
         number = known.sources.get((present(op.like), known.folders.get(op.parent, op.parent), op.name))
         if number is None or number in known.named:
@@ -220,14 +248,15 @@ class Items:
         return number
 
     def _continued(self, last: Departure, seq: Seq) -> Item | None:
-        """Rule 3. The backup must not have been moved, replaced or shared since."""
+        """The item that a new file takes by rule 3, or None if the backup was moved, replaced or shared since ``last``."""
         if last.to is not None:
             backup = self.names.get(last.to)
             if backup is None or backup.moved_seq != last.seq or last.to[0] in self.outside:
                 return None
             self.names[last.to] = Item(-seq, seq, backup.born_ns)
             self.backups.add(last.to)
-            # The new item hides how long the name has been in use, which emptying the trash must know.
+            # Record the backup's name as vacated. Its new item hides how long the name has been in use, and emptying
+            # the trash must know that (``namespace/trashentries``).
             self.vacated_by_others.setdefault(seq, []).append(last.to)
         return last.item
 
@@ -249,7 +278,8 @@ class Items:
             if departure.seq not in self.vacated:
                 self.vacated[departure.seq] = place, departure
                 return
-            # Without this one, rule 2 would take an item that an exchange has moved away for gone, and revive it.
+            # One rename can vacate two names. Without the second departure, rule 2 would take an item that an exchange
+            # has moved away for gone, and give it to a returning inode.
             self.second_departures[departure.seq] = departure
         self.vacated_by_others.setdefault(departure.seq, []).append(place)
 
@@ -257,7 +287,10 @@ class Items:
 def _returned(
     departures: tuple[Departure, ...], op: Arrival, seq: Seq, session: SessionId, inode: Inode
 ) -> Item | None:
-    """Rule 2 for the same inode. The last departure of its item from this name tells whether that is gone."""
+    """The item that rule 2 gives back to an inode which returns to a name that it has left, if any.
+
+    The item's last departure from this name tells whether the item is gone. Rule 6 decides its generation.
+    """
     own = next((each for each in departures if each.ino == op.ino), None)
     if own is None or isinstance(op, Create):
         return None
@@ -275,7 +308,10 @@ def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:
 
 
 def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
-    """Whether this can be the temporary file of a save. An old item stays old, also after a slow save."""
+    """Whether this file can be the temporary file of a save: it is new, and not shared.
+
+    A file that took long to write (``just_written``) counts as new, unless its item is older than its inode.
+    """
     if not isinstance(op, Create) and op.by_user:
         return False
     is_slow = not isinstance(op, Create) and op.just_written == inode.ino
@@ -284,7 +320,11 @@ def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
 
 
 def _is_thrown_away(op: Unlink | Rmdir, item: Item, inode: Inode) -> bool:
-    """Released mounts do not set ``by_user``, and also set ``trashed`` when git checkout deletes a just saved file."""
+    """Whether the user has moved this file to the trash, so that no save may continue the deletion.
+
+    ``by_user`` says so, but mounts of earlier releases set only ``trashed``. That flag is also set when a program such
+    as git checkout deletes an old file soon after a save, so it does not count in that case.
+    """
     if isinstance(op, Unlink) and op.by_user:
         return True
     was_just_saved = op.now_ns - max(inode.mtime_ns, inode.btime_ns) < NEW_NS

@@ -18,7 +18,8 @@ class KnownKeys:
         self._xattrs: set[InodeId] = set()
         self._orphans: set[InodeId] = set()
         self._made: set[InodeId] = set()
-        self._departures: set[Name] = set()  # of ``_dentries``: those that were read, and not presumed absent
+        # The names whose departures were loaded. Other names in ``_dentries`` were only presumed to be absent.
+        self._departures: set[Name] = set()
 
     @property
     def count(self) -> int:
@@ -27,7 +28,7 @@ class KnownKeys:
         return single + len(self._made) + self._span_count
 
     def add(self, keys: Keys) -> None:
-        """These keys have been looked up. For chains, the inodes found on the way up are known, too."""
+        """Remember that these keys have been looked up, whether they have rows or not."""
         self._inodes |= keys.inodes
         self._dentries |= keys.dentries
         self._xattrs |= keys.xattrs
@@ -79,7 +80,7 @@ def _without_chain(folders: Iterable[InodeId], inodes: Mapping[InodeId, Inode]) 
             if row is None or row.parent == ino:
                 whole[ino] = row is not None
             else:
-                whole[ino] = False  # until it is known better; a ring never is
+                whole[ino] = False  # for now; it stays False if the parents form a cycle
                 path.append(ino)
                 ino = row.parent
         for ino in path:

@@ -1,10 +1,12 @@
 """Loads the rows that a batch needs: one statement for each kind of row and each round.
 
-``cloudverge_protocol.keys`` defines the rounds. Rows of inodes and folders that the batch itself creates are not
-loaded: either the create is applied and there are none, or the batch ends there.
+``cloudverge_protocol.keys`` defines the rounds: the rows of the first round tell which further rows are needed. Rows of
+inodes and folders that the batch itself creates are not loaded: either the create is applied and they have no stored
+rows, or the batch ends there.
 
-Files with random writes can have more extents than fit into memory. If a batch only removes regions, because it
-deletes or truncates a file, only the size of each region is kept, and ``removedregions`` writes the result.
+Files with random writes can have more extents than fit into memory. If a batch only removes regions (64 MiB of a file
+each), because it deletes or truncates a file, only the size of each region is kept, and ``removedregions`` writes the
+result.
 
 ``lateral ... offset 0`` forces lookups by primary key. Otherwise, after the planner has seen a small table, it reads
 the whole space once per key.
@@ -41,11 +43,13 @@ _DENTRIES = f"""
         select * from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0
     ) d on true
 """  # noqa: S608
-PIECES_MAX = 1_000_000  # of the regions that one batch touches
-WRITTEN_MAX = 200_000  # the same for writes in more regions than ``manyextents`` needs at a time
+PIECES_MAX = 1_000_000  # extents in all regions that one batch loads
+# The lower limit for a batch of only writes to more than REGIONS_AT_ONCE regions, which ``manyextents`` can commit in
+# parts.
+WRITTEN_MAX = 200_000
 REGIONS_AT_ONCE = 6
 ATTRIBUTE_BYTES_MAX = 32 << 20
-MOMENTS_MAX = 100  # from which it copies files
+MOMENTS_MAX = 100  # moments from which one batch may copy files
 CHAIN_MAX = 100_000  # folders above those that are moved
 _SEND_FEWER = "a batch touches more than can be loaded at once: send fewer entries"
 
@@ -94,7 +98,7 @@ _CHAINS = f"""
 
 
 class TooMuch(ProtocolFault):
-    """The operations need more extents than can be loaded at once, but the first ``fits`` of them do not."""
+    """The operations need more extents than can be loaded at once. The first ``fits`` of them can be loaded."""
 
     def __init__(self, fits: int) -> None:
         super().__init__(Code.BAD_REQUEST, _SEND_FEWER)
@@ -102,7 +106,10 @@ class TooMuch(ProtocolFault):
 
 
 class Presumed(NamedTuple):
-    """What a batch has not loaded: these rows do not exist, and no item has left these names since this time."""
+    """What a batch presumes instead of loading it, and what its commit must check.
+
+    The rows in ``absent`` do not exist, and no item has left one of their names since ``vacated_before_ns``.
+    """
 
     absent: Keys
     vacated_before_ns: int
@@ -111,11 +118,15 @@ class Presumed(NamedTuple):
 async def load_batch(
     connection: Connection, space: SpaceId, session: SessionId, ops: Sequence[Operation], ws: BatchSet
 ) -> None:
-    """Load all rows that the rules will read for ``ops``. The orphans of ``session`` are its own. Raises TooMuch."""
+    """Load all rows that the rules will read for ``ops``. ``session`` tells the batch's own orphans from those of other
+    mounts. Raises TooMuch.
+    """
     named = named_all(ops)
     first = ws.unknown(named)
     await _load(connection, space, session, ops, Keys(inodes=first.inodes), ws)
-    first.orphans |= first.inodes & ws.nameless  # the trash may need what the batch changes in them
+    # Also load the orphan rows of inodes without a name. They tell whether the trash needs the rows that the batch
+    # replaces.
+    first.orphans |= first.inodes & ws.nameless
     first.inodes = set()
     # Only inodes that really do not exist need no lookup: a manipulated client may "create" an existing one.
     made = {op.ino for op in ops if type(op) is Create and ws.inode(op.ino) is None}
@@ -177,7 +188,7 @@ def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) 
 
 
 def _arrivals(ops: Sequence[Operation], named: Keys) -> list[Arrival]:
-    """The operations that give a free name. ``named`` has no invalid name."""
+    """The operations that give a file a free name. Those with an invalid name are left out, since ``named`` lacks it."""
     return [
         op
         for op in ops
@@ -194,12 +205,12 @@ def _with_unknown_departures(arrivals: Sequence[Arrival], made: set[InodeId], ws
 
 
 def _then(ops: Sequence[Operation], named: Keys, backups: set[Name], ws: BatchSet) -> Keys:
-    """The keys of the second round. Of the loaded names, only those of this batch count."""
+    """The keys of the second round. They follow from this batch's names only, not from names cached by earlier batches."""
     keys = then_all(ops, {name: ws.dentries[name] for name in named.dentries if name in ws.dentries})
     keys.dentries |= backups
-    keys.inodes.update(
-        folder for folder, _ in backups
-    )  # ``recentrows`` notices changes of others by the folder
+    # Load the folders of the backups, too. ``recentrows`` notices that another session has changed a name only if it
+    # has the inode of the folder.
+    keys.inodes.update(folder for folder, _ in backups)
     return keys
 
 
@@ -277,7 +288,7 @@ async def _load_orphans(
 
 
 def _past_in(keys: Keys) -> Keys:
-    """The keys of rows of the past, which are removed from ``keys``."""
+    """Remove the keys of rows in the history from ``keys``, and return them."""
     past = Keys(
         inodes={ino for ino in keys.inodes if moment_of(ino)},
         spans={span for span in keys.spans if moment_of(span[0])},
@@ -300,7 +311,7 @@ async def _load_past(connection: Connection, space: SpaceId, keys: Keys, ws: Bat
     for moment in moments:
         rows = await enter(connection, space, moment)
         if rows is None:
-            continue  # it is not kept any more
+            continue  # this moment has left the history
         inos = [present(ino) for ino in keys.inodes if moment_of(ino) == moment]
         for record in await rows.fetch(_INODES, space, inos):
             inode = inode_of(record)
@@ -368,7 +379,8 @@ async def _check_extents(connection: Connection, space: SpaceId, ops: Sequence[O
             regions = [region for region in left if region in asked] if len(asked) > len(left) else asked
             total += sum(left.pop(region, 0) for region in regions)
         if total > most:
-            raise TooMuch(index)  # an error in a variable here would keep all rows of the caller in memory
+            # Do not assign the error to a variable: its traceback would form a cycle that keeps all rows in memory.
+            raise TooMuch(index)
 
 
 def _check_load(count: int, most: int) -> None:
@@ -379,7 +391,7 @@ def _check_load(count: int, most: int) -> None:
 
 
 def merged(spans: set[Span]) -> list[Span]:
-    """The same regions, each of them once."""
+    """These spans of regions, sorted, with those that overlap or touch joined."""
     result: list[Span] = []
     for ino, low, high in sorted(spans):
         if result and result[-1][0] == ino and low <= result[-1][2] + 1:

@@ -3,9 +3,9 @@
 The writes at the beginning of the batch are put together, and applied to a few regions at a time, in one transaction.
 So a long queue of random writes costs one pass over the file. In the oplog, each write has its own entry.
 
-The writes end before one that must be refused, and the next batch begins with it. Only a full quota or a too
-fragmented region is found later, while rows are written. Then nothing is committed, and the mount sends fewer entries
-until it finds the refused one.
+The commit stops before a write that must be refused, and the next batch begins with that write. Only a full quota or a
+too fragmented region is found later, while rows are written. Then nothing is committed, and the mount sends fewer
+entries until it finds the entry that is refused.
 """
 
 import time
@@ -41,7 +41,8 @@ from cloudverge_protocol.inodes import Extents, Upload
 from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import Entry, Write
 
-REGIONS_MAX: Final = 256  # in one transaction, which takes a few seconds then; a single write may have more
+# The most regions in one transaction, which then takes a few seconds. A single write may have more.
+REGIONS_MAX: Final = 256
 
 _MARK: Final = "update meta.inodes set upload = $3 where space = $1 and ino = $2"
 _SIZE: Final = "select size from meta.inodes where space = $1 and ino = $2"
@@ -51,7 +52,7 @@ def first_writes(entries: Sequence[Entry], size: int, check: Callable[[Write], N
     """The writes at the beginning of ``entries`` that can be put together.
 
     They are from one run of a mount, and about one file, which never gets shorter. ``size`` is its size before them.
-    ``check`` raises if a write must be refused. The first one is not checked here.
+    ``check`` raises if a write must be refused. The first write is not checked here.
     """
     run: list[Entry] = []
     regions: set[int] = set()
@@ -87,7 +88,7 @@ def put_together(writes: Sequence[Write]) -> Write:
 
 
 def in_parts(write: Write) -> Iterator[Write]:
-    """The same operation, a few regions at a time. They fit into memory, however many extents they have."""
+    """Split a write into writes of a few regions each, which fit into memory however many extents they have."""
     regions = sorted(by_region(write.extents).items())
     if not regions:
         yield write
@@ -108,8 +109,8 @@ async def commit_writes(
 ) -> tuple[Applied, int] | None:
     """Commit the writes at the beginning of the batch; returns the result, and by how much the used bytes have grown.
 
-    ``chunks`` contains the chunks of the batch. Returns None if the ordinary way can commit as much, which is ``fits``
-    operations.
+    ``chunks`` contains the chunks of the batch. Returns None if that would commit no more than the ``fits`` operations
+    which ``batch`` can commit itself.
     """
     known = admitted.high_water
     entries = [entry for entry in batch.entries if entry.number > known.get(entry.incarnation, -1)]
@@ -143,7 +144,7 @@ async def commit_writes(
 async def _write_receipts(
     connection: Connection, admitted: Admitted, chunks: Mapping[ChunkId, ChunkFacts], batch: Batch
 ) -> None:
-    """Receipts count, whatever happens to the writes."""
+    """Store the receipts of the batch, which count even if its writes are refused."""
     counted = count_receipts(chunks, batch.receipts, [])
     durable = {receipt.chunk: chunks[receipt.chunk].durable for receipt in counted}
     statement = Statement(admitted.space)
@@ -201,7 +202,9 @@ async def _commit_part(
     ws = BatchSet()
     await load_batch(connection, space, standing.session, (entry.op,), ws)
     result = Applier(ws, standing, chunks, confinement).run((entry,))
-    if result.error is not None:  # not as Unavailable or Denied, after which a mount would try the same again
+    # Raise it as ProtocolFault. After Unavailable or Denied, the mount would retry the same batch instead of a shorter
+    # one.
+    if result.error is not None:
         raise ProtocolFault(result.error.code, result.error.message)
     past = replaced(ws, applied.last, time.time_ns())
     applied.delay_s += past.delay_s(ws)

@@ -1,11 +1,15 @@
-"""Keeps the state that an operation replaces, however young, if the operation asks for it (``operations.preserving``).
+"""Keeps the state that an operation replaces, however young, if the operation asks for it (I11).
+
+Moments are normally a minute apart, so a state that lasts for seconds is in none. Example: Ann saves report.odt, and
+ten seconds later restores yesterday's version over it. The restore asks to *preserve* the file
+(``operations.preserving``), so that she can get her save back.
 
 A moment is a seq between two batches. So a batch ends before such an operation if it has changed the same file, and a
 moment is recorded before the batch if no moment has the state of the file yet. Replacing any number of older files
 needs one moment at most.
 
-The moments of one day are limited. Above ``MANY``, a file that loses its last name stays only as deleted files do. A
-change in place needs a moment, so above ``MOST`` it is refused.
+The moments of one day are limited. Above ``MANY``, a file that loses its last name gets no moment, and stays only in
+the trash. A change in place cannot be preserved without a moment, so it gets one up to ``MOST``, and is refused beyond.
 """
 
 import time
@@ -25,9 +29,9 @@ from cloudverge_protocol.operations import Entry, Operation, Rmdir, Setattr, Tru
 from cloudverge_protocol.touched import inodes_met
 
 MANY: Final = 5_000
-MOST: Final = 15_000  # MOMENTS can still list all of them
+MOST: Final = 15_000  # few enough for one reply to a MOMENTS request
 
-# No row: the space keeps no history.
+# Counts the moments of the last day. It returns no row if the space keeps no history.
 _TODAY: Final = """
     select (
         select count(*) from (select at from meta.moments where space = $1 order by seq desc limit $2) m
@@ -50,7 +54,11 @@ def committable(entries: Sequence[Entry]) -> int:
 
 
 def first_part(batch: Batch, count: int) -> Batch:
-    """The first entries. A file is whole if the next entry about it preserves it: its mark is of a later save. Pure."""
+    """The batch with only its first ``count`` entries. Pure.
+
+    The upload mark of a file is dropped if the next entry about that file preserves it. The file is complete at that
+    point, and the upload mark belongs to the later save.
+    """
     following = {getattr(entry.op, "ino", 0): entry.op for entry in reversed(batch.entries[count:])}
     whole = {preserved_by(op) for op in following.values() if isinstance(op, Setattr | Truncate)}
     uploads = tuple(each for each in batch.uploads if each[0] not in whole)

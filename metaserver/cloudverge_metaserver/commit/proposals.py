@@ -1,6 +1,7 @@
 """Gets the receipts for ``Batch.proposal`` from the chunkservers, while the mount's append is still on its way.
 
-With them, the proposal is an ordinary entry, and the commit checks it as any other. Without them, it is left out.
+A *proposal* is a write that a mount sends at the same time as its bytes, which saves a round trip. If all replicas give
+their receipts in time, it becomes an ordinary entry, and the commit checks it as any other. Otherwise it is left out.
 """
 
 import asyncio
@@ -21,9 +22,9 @@ from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ChunkId
 from cloudverge_protocol.messages import Batch, FrameType, Place, Receipt, ReplicaStat, ReplicaStates
 from cloudverge_protocol.operations import Write
 
-WITHIN_S: Final = 1.0  # the other entries of the batch wait meanwhile
+WITHIN_S: Final = 1.0  # for the receipts; the other entries of the batch wait meanwhile
 CHUNKS_MAX: Final = 1024
-KNOWN_S: Final = 20.0  # well within the life of a ticket
+KNOWN_S: Final = 20.0  # how long the replicas of a chunk are cached; their tickets last much longer
 
 _PLACES: Final = f"""
     select s.server, s.host, s.frame_port from meta.chunks c
@@ -36,14 +37,14 @@ Replicas = list[tuple[Place, str]]  # each with a ticket
 
 
 class Proposals:
-    """Asks only about open chunks of the caller."""
+    """Turns proposals into entries. It asks the chunkservers only about open chunks of the caller."""
 
     def __init__(self, database: Database, links: Links, desk: TicketDesk) -> None:
         self._database, self._links, self._desk = database, links, desk
         self._known: TTLCache[tuple[int, int, int], Replicas] = TTLCache(CHUNKS_MAX, KNOWN_S, time.monotonic)
 
     async def resolve(self, identity: Identity, batch: Batch) -> Batch:
-        """The batch without a proposal. Raises Denied for a reader."""
+        """The batch with its proposal as the last entry, or else without it. Raises Denied for a reader."""
         check_writer(identity)
         entry, batch = batch.proposal, replace(batch, proposal=None)
         if entry is None or type(entry.op) is not Write or not entry.op.extents:

@@ -1,12 +1,12 @@
 """Keeps rows in memory between two batches of a session, so that a small batch needs only one round trip.
 
-A mount that calls fsync often sends many small batches about the same few rows. After a batch, this process knows
-these rows, their chunks, and the session with the lease. ``spaces.revision`` tells whether they are still current,
-because every transaction that locks the space's row raises it, in any metaserver. So a batch may be applied to the
-rows in memory and written by one statement. This statement first raises the revision from exactly the remembered
-value, and checks that the rows which the batch creates do not exist; otherwise it changes nothing.
+A mount that calls fsync often sends many small batches about the same few rows. After a batch, this process knows these
+rows, their chunks, and the session with the lease. ``spaces.revision`` tells whether they are still current, because
+every transaction that locks the space's row raises it, in any metaserver. So a batch may be applied to the rows in
+memory and written by one statement. This statement first raises the revision from exactly the remembered value, and
+checks that the rows which the batch creates do not exist; otherwise it changes nothing.
 
-Invariants: the kept rows equal the committed rows at ``revision``, or they are thrown away. Only one task at a time
+Invariants: the cached rows equal the committed rows at ``revision``, or they are thrown away. Only one task at a time
 uses them (``take``). Their size and number are limited. They are in memory only, so a restart forgets them.
 """
 
@@ -29,35 +29,37 @@ from cloudverge_protocol.operations import CloneRange, Create, Write
 SPACES_MAX: Final = 64
 SESSIONS_MAX: Final = 16  # of one space
 ROWS_MAX: Final = 1_000  # of one space; keys known to be absent count too
-BYTES_MAX: Final = 1 << 20  # of one space, about
+BYTES_MAX: Final = 1 << 20  # of one space, estimated
 CHUNKS_MAX: Final = 64
-FEW: Final = 4  # a batch with so few entries cannot add much
-WEIGH_EVERY: Final = 32  # such batches
-SHARED_FOR_S: Final = 1.0  # for how long the state of a shared quota may be remembered
-SHARED_BYTES: Final = 256 * 1024  # and how many bytes may be added in this time
+FEW: Final = 4  # a batch with at most this many entries adds little memory
+WEIGH_EVERY: Final = 32  # the memory of the rows is measured after this many such batches
+# Other spaces can use up an owner's quota without changing this space's revision. So the cached free part of it is
+# trusted only for this time, and only for the following numbers of new bytes and inodes.
+SHARED_FOR_S: Final = 1.0
+SHARED_BYTES: Final = 256 * 1024  # added within SHARED_FOR_S
 SHARED_INODES: Final = 16
 
 
 @dataclass(slots=True)
 class Kept:
-    """One space as its last batch left it."""
+    """The cached rows of one session, and the state of its space, as its last batch left them."""
 
     admitted: Admitted
     ws: BatchSet = field(default_factory=BatchSet)
     chunks: dict[ChunkId, ChunkFacts] = field(default_factory=dict)
     ids: IdRanges | None = None  # of the session; None: not loaded
-    looked_at_s: float = field(
-        default_factory=time.monotonic
-    )  # when ``admitted`` was loaded from the database
-    spent_bytes: int = 0  # since then, at most
+    # When ``admitted`` was loaded from the database.
+    looked_at_s: float = field(default_factory=time.monotonic)
+    spent_bytes: int = 0  # an upper bound of the bytes added since ``looked_at_s``
     spent_inodes: int = 0
-    # A new name had a departure. Then new names are loaded first, because each wrong presumption drops all rows.
+    # The session has created a name that an item had left before. Its new names are then loaded instead of presumed
+    # absent, because each wrong presumption costs a failed commit and all cached rows.
     reuses_names: bool = False
     unweighed: int = 0  # batches since its bytes were counted
 
     def is_for(self, identity: Identity, batch: Batch) -> bool:
-        """Whether the batch comes from the same session with the same right. After a change of rights or quotas, the
-        database is asked.
+        """Whether the cached rows may serve this batch: it comes from the same session, with the same rights and
+        quotas.
         """
         admitted = self.admitted
         return (
@@ -153,7 +155,7 @@ class KeptSpaces:
         return bool(self._spaces.get(space))
 
     def put(self, space: SpaceId, kept: Kept, changed: Collection[InodeId]) -> None:
-        """Keep the rows for the next batch. ``changed``: the inodes that the last one has met.
+        """Keep the rows for the next batch. ``changed`` has the inodes that the last batch has touched.
 
         The rows of other sessions are still valid if they have none of these inodes.
         """

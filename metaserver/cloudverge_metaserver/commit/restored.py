@@ -25,7 +25,8 @@ _NAMED: Final = """
     where exists (select from meta.dentries d where space * 1 = $1 and d.item + 0 = k.item offset 0)
 """
 _FOLDERS: Final = "select ino, meta.item_of($1, ino) from unnest($2::bigint[]) k(ino)"
-# A state belongs to the item that its name had at the time, as in the list of versions.
+# The present and past states of the items whose last name is one of the given names. A state belongs to the item that
+# its name had at the time, as in the list of versions.
 _STATES: Final = """
     select distinct k.parent, k.name, i.btime_ns, i.mtime_ns, i.size, here.item, last.is_now, last.until
     from unnest($2::bigint[], $3::bytea[]) k(parent, name)
@@ -47,7 +48,10 @@ _STATES: Final = """
 async def load_restorable(
     connection: Connection, space: SpaceId, copies: Sequence[Create], returning: set[int]
 ) -> Restorable:
-    """The items that these copies of the past may get back, and which of them and of ``returning`` have a name."""
+    """Load the items that these copies of past files may get back.
+
+    The result also tells which of those items, and of the items in ``returning``, have a name now.
+    """
     named = await connection.fetch(_NAMED, space, list(returning)) if returning else []
     if not copies:
         return Restorable(named={row["item"] for row in named})
@@ -66,9 +70,10 @@ async def load_restorable(
 async def load_states(
     connection: Connection, space: SpaceId, names: set[Name], inodes: Iterable[Inode], known: Restorable
 ) -> None:
-    """Add the states of the files at these names, which restored copies replace. ``inodes`` has their sources, or them.
+    """Add to ``known`` the states that the files at these names have had. Restored copies replace these files.
 
-    A copy does not tell its source, because an earlier batch may have made it, or it is a hard link of another copy.
+    A copy is matched with its item by its state, because the batch may not show its source: an earlier batch may have
+    made the copy, or it is a hard link of another copy. ``inodes`` must include each copy or its source.
     """
     births = list({inode.btime_ns for inode in inodes})
     for row in await connection.fetch(_STATES, space, *zip(*names, strict=True), births):
@@ -80,14 +85,15 @@ async def load_states(
 async def _made_anew(
     connection: Connection, space: SpaceId, sources: Sequence[asyncpg.Record], folders: Mapping[InodeId, int]
 ) -> dict[InodeId, int]:
-    """For each deleted folder of these sources, the item of the one among ``folders`` that has its path now.
+    """For each deleted parent folder of these sources, the item of the folder in ``folders`` that has its path now.
 
     Example: after ``rm -r docs; mkdir docs; cv restore docs/plan``, the file is in its old place, and gets its item.
     """
+    # The items of the sources count, because the same batch can restore a file's folder, too.
     known = {
         *folders.values(),
         *(row["item"] for row in sources),
-    }  # the same batch can restore the folder, too
+    }
     others = {row["parent"] for row in sources if row["folder"] not in known and not row["is_now"]}
     if not others:
         return {}

@@ -1,4 +1,4 @@
-"""SNAPSHOT: moments with a name, which stay until a user removes the name. RETENTION: how long all others stay."""
+"""SNAPSHOT adds and removes named snapshots. RETENTION reads and sets how long the automatic snapshots stay."""
 
 from typing import Final
 
@@ -56,16 +56,15 @@ _UPLOADING: Final = """
 
 
 class Snapshots:
-    """The handlers. ``policy``: of spaces without one of their own."""
+    """The handlers of SNAPSHOT and RETENTION. ``policy`` is the retention of spaces that have none of their own."""
 
     def __init__(self, database: Database, policy: str) -> None:
         self._database, self._policy = database, policy
 
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
         """Return the policy of a space, or set it for an owner."""
-        if (
-            message.dry_run and not message.policy
-        ):  # each mount asks this, so it takes no lock and measures nothing
+        # Each mount asks just for the policy, so this case takes no lock and does not measure the history.
+        if message.dry_run and not message.policy:
             check_space(identity, message.space)
             async with self._database.connection() as connection:
                 own = await connection.fetchval(_POLICY, message.space)
@@ -97,7 +96,7 @@ class Snapshots:
         return _SNAPSHOTS_TOO_LARGE if named > most else _TOO_LARGE if size - named > most else ""
 
     async def change(self, identity: Identity, message: Snapshot) -> SnapshotsReply:
-        """Add or remove a name, and return all names. Raises Refused."""
+        """Add or remove a named snapshot, and return all named snapshots. Raises Refused."""
         check_past(identity, message.space)
         warning = "" if message.remove else await self._warning(message.space)
         if message.name and warning == _SNAPSHOTS_TOO_LARGE:
@@ -137,7 +136,10 @@ class Snapshots:
 
 
 async def _unfinished(connection: Connection, message: Snapshot) -> str:
-    """A warning if the new snapshot has files only in part. It is not refused: a sleeping device would stop all."""
+    """A warning if the new snapshot contains files whose upload is not finished.
+
+    The snapshot is made nevertheless. Otherwise one device that sleeps during an upload would prevent all snapshots.
+    """
     rows = await connection.fetch(_UPLOADING, message.space)
     marks = {ino: mark for ino, mark in rows if is_partial(mark)}
     files = await inside(connection, message.space, message.folder, marks)

@@ -2,7 +2,7 @@
 
 The rules see dictionaries. A quota is checked after an entry has been applied, so ``mark`` and ``undo`` can take one
 entry back. Only rows that have changed since they were loaded are written back. Rows that were not loaded read as
-absent: loading by ``keys`` makes sure that they are.
+absent: ``load`` fetches every existing row that the rules will read.
 
 A ``BatchSet`` may outlive its transaction (``settle``). Then ``KnownKeys`` knows which keys have already been looked
 up, whether there was a row or not, and need not be loaded again.
@@ -12,8 +12,8 @@ up, whether there was a row or not, and need not be loaded again.
 A file can lose its last name while another mount has it open. For the session of the batch, its inode ends. In the
 database it stays, as an orphan of that mount.
 
-Invariants: ``undo`` restores exactly the state of the last ``mark``, including the record of changes. A changed key
-without a row means that the row was removed.
+Invariants: ``undo`` restores exactly the state at the last call of ``mark``, including the record of changes. A changed
+key without a row means that the row was removed.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -33,7 +33,8 @@ from cloudverge_protocol.keys import Keys, Name
 
 Region = tuple[InodeId, int]
 Attribute = tuple[InodeId, bytes]
-PIECES_PER_REGION: Final = 131_072  # one for each 512 bytes; as many as a LOAD can give back
+# The most extents in a region (64 MiB of a file): one for each 512 bytes, and as many as fit the reply to a LOAD.
+PIECES_PER_REGION: Final = 131_072
 _ABSENT: Final = object()
 _ROW_BYTES: Final = 300
 _EXTENT_BYTES: Final = 200
@@ -51,7 +52,7 @@ class Versions:
 
 
 class BatchSet:
-    """The rows. ``load`` and ``write`` access the dictionaries directly."""
+    """The rows that a batch reads and changes. ``load`` and ``write`` access the dictionaries directly."""
 
     def __init__(self) -> None:
         self.inodes: dict[InodeId, Inode] = {}
@@ -59,21 +60,23 @@ class BatchSet:
         self.content: dict[InodeId, dict[int, Extents]] = {}
         self.attributes: dict[InodeId, dict[bytes, bytes]] = {}
         self.orphans: dict[InodeId, Incarnation] = {}
-        self.open_elsewhere: Mapping[InodeId, Openers] = {}  # with a name; set before the entries are applied
+        # Inodes that still have a name and are open in other mounts. This is set before the entries are applied.
+        self.open_elsewhere: Mapping[InodeId, Openers] = {}
         self.orphans_elsewhere: dict[InodeId, Openers] = {}
         self.before: dict[Region, Extents] = {}  # regions as they were loaded
         self.sized: set[Region] = set()  # regions of which only the number of mapped bytes was loaded
         self.versions = Versions()
-        # files and folders that have lost their last name, or were deleted without one: when they were created
+        # The birth time of each file and folder that has lost its last name in this batch, or was deleted as an orphan.
         self.ended: dict[InodeId, int] = {}
-        self.trashed: set[InodeId] = set()  # the user has moved them to the trash
-        self.item_births: dict[InodeId, int] = {}  # of deleted files whose item is older than they are
-        self.nameless: set[InodeId] = set()  # had no name before the batch
-        self.in_trash: set[InodeId] = set()  # of these, whose last state with a name is in the trash
-        self.trash_versions: dict[InodeId, Seq] = {}  # and the version of that state
-        self.unlinked: set[Name] = set()  # names that were removed from files which have others
+        self.trashed: set[InodeId] = set()  # inodes that an operation asks to preserve, however young
+        # For deleted files whose item is older than their inode, the birth time of the item.
+        self.item_births: dict[InodeId, int] = {}
+        self.nameless: set[InodeId] = set()  # inodes that had no name before the batch
+        self.in_trash: set[InodeId] = set()  # nameless inodes whose last named state is in the trash
+        self.trash_versions: dict[InodeId, Seq] = {}  # the version of that state, by inode
+        self.unlinked: set[Name] = set()  # removed names of files that have other hard links
         self.left: dict[Name, InodeId] = {}  # what a changed name referred to before the batch
-        self.items = Items()  # without undo: it follows an entry only when that is accepted
+        self.items = Items()  # needs no undo, because it follows an entry only after that is accepted
         self.known = KnownKeys()
         # keys of the changed rows, with the seq of the last change
         self.changed_inodes: dict[InodeId, Seq] = {}
@@ -81,13 +84,14 @@ class BatchSet:
         self.changed_regions: dict[Region, Seq] = {}
         self.changed_attributes: dict[Attribute, Seq] = {}
         self.changed_orphans: dict[InodeId, Seq] = {}
-        self.left_elsewhere: dict[InodeId, Seq] = {}  # new ones in ``orphans_elsewhere``
+        # The keys that this batch has added to ``orphans_elsewhere``.
+        self.left_elsewhere: dict[InodeId, Seq] = {}
         self._seq = Seq(0)
         self._incarnation = Incarnation(0)
         self._log: list[tuple[dict[Any, Any], Any, Any]] = []
         self._regions_at_mark: dict[Region, Extents] = {}
         self._inodes_at_mark = 0
-        self.work = 0  # rows read one by one, and pieces of lists gone through, since the beginning
+        self.work = 0  # a measure of CPU time: the rows read and the extents handled so far
 
     # --- loading ---
 
@@ -186,14 +190,14 @@ class BatchSet:
     # --- one entry ---
 
     def mark(self, seq: Seq, incarnation: Incarnation) -> None:
-        """An entry of this incarnation begins. If it is applied, it gets this seq."""
+        """Begin an entry of this incarnation, and set the point to which ``undo`` returns. The entry gets this seq."""
         self._seq, self._incarnation = seq, incarnation
         self._log.clear()
         self._regions_at_mark.clear()
         self._inodes_at_mark = len(self.inodes)
 
     def undo(self) -> None:
-        """Return to the last mark."""
+        """Take back all changes of the current entry."""
         for rows, key, value in reversed(self._log):
             if value is _ABSENT:
                 rows.pop(key, None)
@@ -203,18 +207,18 @@ class BatchSet:
         self._regions_at_mark.clear()
 
     def inodes_grown(self) -> int:
-        """How many inodes more there are than at the last mark."""
+        """How many inodes the current entry has added."""
         return len(self.inodes) - self._inodes_at_mark
 
     def bytes_grown(self) -> int:
-        """How many bytes more are mapped than at the last mark."""
+        """By how many bytes the current entry has grown the extents."""
         return sum(
             bytes_in(self.extents(ino, region)) - bytes_in(old)
             for (ino, region), old in self._regions_at_mark.items()
         )
 
     def is_too_fragmented(self) -> bool:
-        """Whether a region has been given more pieces than one may have since the last mark."""
+        """Whether the current entry has added extents to a region that now has more than ``PIECES_PER_REGION``."""
         return bool(self._regions_at_mark) and any(
             len(now := self.extents(*key)) > PIECES_PER_REGION and len(now) > len(old)
             for key, old in self._regions_at_mark.items()
@@ -240,7 +244,10 @@ class BatchSet:
         self._put(self.changed_inodes, inode.ino, self._seq)
 
     def mark_uploads(self, uploads: Iterable[tuple[InodeId, int, bool]], session: int, device: str) -> None:
-        """See ``Batch.uploads``. Only files that the batch has changed count, because it had the right to."""
+        """Set or clear upload marks, as ``Batch.uploads`` says.
+
+        Only files that the batch has changed count, because only for those has the session's right been checked.
+        """
         for ino, size, is_usable in uploads:
             inode = self.inodes.get(ino)
             if ino in self.changed_inodes and inode is not None and inode.is_file:
@@ -338,7 +345,10 @@ class BatchSet:
 
 @dataclass(slots=True)
 class Usage:
-    """The change in the number of bytes that extents refer to. ``live`` includes what the past needs (``past``)."""
+    """The change in the number of bytes that extents refer to.
+
+    ``used_bytes`` counts present files. ``past`` counts the history, and ``live`` both together.
+    """
 
     used_bytes: int
     live: dict[ChunkId, int]  # per chunk, by how much
@@ -353,7 +363,10 @@ class Usage:
 
 
 def usage_of(ws: BatchSet, kept: Collection[Region]) -> Usage:
-    """The difference between the loaded regions and the current ones. The former of ``kept`` stay as history."""
+    """The difference between the loaded regions and the current ones.
+
+    For the regions in ``kept``, the loaded extents stay as history, so their bytes stay live.
+    """
     live: dict[ChunkId, int] = {}
     past: dict[ChunkId, int] = {}
     used_bytes = 0

@@ -88,7 +88,7 @@ _HIGH_WATER: Final = """update meta.incarnations i set high_water = k.number
     where i.incarnation = k.incarnation and i.session = {0}"""
 _GROWTH: Final = """update meta.leases set grown_bytes = grown_bytes + {1}, grown_inodes = grown_inodes + {2}
     where space = $1 and session = {0}"""
-# With a new moment, the numbers are those of the row that ``history`` adds.
+# Sets the last moment of the space. Its seq and number match the row that ``history`` adds to meta.moments.
 _NEW_MOMENT: Final = f"""moment_seq = seq, moment_number = {NEXT_NUMBER},
     moment_due = clock_timestamp() + moment_every_s * interval '1 s'"""
 _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {1}, used_inodes = {2},
@@ -96,11 +96,13 @@ _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {
     moment_due = moment_due + {3}::float8 * interval '1 s'"""
 _SPACES: Final = {False: _SPACE, True: _SPACE.replace("moment_due = moment_due", _NEW_MOMENT)}
 _ALWAYS: Final = " where space = $1"
-# Waiting for the lock would delay other spaces of the group, and its holder raises the revision anyway.
+# Updates the space only if it is at the expected revision and not locked. Waiting for the lock would delay the other
+# spaces of the group commit, and would be in vain, because the lock's holder raises the revision.
 _AT: Final = """, revision = revision + 1 where space = (
         select space from meta.spaces where space = $1 and revision = {4}::bigint for no key update skip locked
     ) returning space"""
-# The main query takes the space's lock before any other part runs. Without it, the division by zero undoes all parts.
+# As the main query, this makes the update of the space run, and take its lock, before any other part. If that update
+# has found no row, the division by zero undoes all parts.
 _IF_HELD: Final = "select 1 / count(*) from {before}"
 _AND_ABSENT: Final = f""" where not exists (
         select from unnest({{0}}::bigint[]) k(ino)
@@ -142,7 +144,8 @@ def _write_dentries(statement: Statement, ws: BatchSet) -> None:
             dropped.append(key)
         else:
             dentries.append((*_dentry_fields(dentry), seq, *ws.items.names[key]))
-    for key in ws.items.backups.difference(ws.changed_dentries):  # mounts see no change, so the version stays
+    # An editor's backup has only got a new item. Mounts do not see items, so the version of its name stays.
+    for key in ws.items.backups.difference(ws.changed_dentries):
         dentries.append((*_dentry_fields(ws.dentries[key]), ws.versions.dentries[key], *ws.items.names[key]))
     statement.add_rows(_PUT_DENTRIES, dentries)
     statement.add_rows(_DROP_DENTRIES, dropped)
@@ -223,7 +226,7 @@ def write_log(statement: Statement, applied: Applied, session: SessionId, items:
 
 
 def write_growth(statement: Statement, session: SessionId, grown_bytes: int, grown_inodes: int) -> None:
-    """Add what the session has added to the use of the space, because its promise is measured by that."""
+    """Add what the session has added to the use of the space, because its reservation is measured by that."""
     if grown_bytes or grown_inodes:
         statement.add(_GROWTH, session, grown_bytes, grown_inodes)
 
