@@ -22,7 +22,7 @@ LOOK_EVERY_S: Final = 1.0
 # If storing the locks of one owner takes longer than LONG_S, the report pauses REST times as long as that took.
 # Otherwise a huge report would block all other requests.
 LONG_S: Final = 0.002
-REST: Final = 10  # times as long as that took, so that others are served meanwhile
+REST: Final = 10  # a factor
 
 
 class FileLocking:

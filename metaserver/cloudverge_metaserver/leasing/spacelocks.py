@@ -102,7 +102,7 @@ class SpaceLocks:
         return self._latest[message.session] == message.number != self._noted.get(message.session)
 
     def noted(self, message: Locks) -> None:
-        """Remember that this report is stored completely. A duplicate is then ignored, or it could undo later locks."""
+        """Remember that this report is stored completely, so that a duplicate of it cannot undo later locks."""
         self._noted[message.session] = message.number
 
     def note(self, me: SessionId, owned: OwnedLocks, scope: Scope) -> bool:
