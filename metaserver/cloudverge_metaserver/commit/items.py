@@ -248,7 +248,7 @@ class Items:
         return number
 
     def _continued(self, last: Departure, seq: Seq) -> Item | None:
-        """The item that a new file takes by rule 3, or None if the backup was moved, replaced or shared since ``last``."""
+        """The item that a new file takes by rule 3; None if the backup was since moved, replaced or shared."""
         if last.to is not None:
             backup = self.names.get(last.to)
             if backup is None or backup.moved_seq != last.seq or last.to[0] in self.outside:

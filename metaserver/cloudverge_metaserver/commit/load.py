@@ -188,7 +188,7 @@ def presumed_absent(ops: Sequence[Operation], session: SessionId, ws: BatchSet) 
 
 
 def _arrivals(ops: Sequence[Operation], named: Keys) -> list[Arrival]:
-    """The operations that give a file a free name. Those with an invalid name are left out, since ``named`` lacks it."""
+    """The operations that give a file a free name. Invalid names are left out, since ``named`` lacks them."""
     return [
         op
         for op in ops
@@ -205,7 +205,7 @@ def _with_unknown_departures(arrivals: Sequence[Arrival], made: set[InodeId], ws
 
 
 def _then(ops: Sequence[Operation], named: Keys, backups: set[Name], ws: BatchSet) -> Keys:
-    """The keys of the second round. They follow from this batch's names only, not from names cached by earlier batches."""
+    """The keys of the second round. They follow from this batch's names, not from those of earlier batches."""
     keys = then_all(ops, {name: ws.dentries[name] for name in named.dentries if name in ws.dentries})
     keys.dentries |= backups
     # Load the folders of the backups, too. ``recentrows`` notices that another session has changed a name only if it
