@@ -1,7 +1,8 @@
 """CHANGED_BY: what one device, or all of them, have changed since a time. ``cv undo`` needs it.
 
-A mount reads the operations in pages, and works out the earlier states itself, so their number has no limit. For mounts
-of earlier releases, the metaserver does that in its memory, and refuses what would not fit one answer.
+A mount reads the operations in pages, and works out the earlier states itself, so the number of operations has no
+limit. For mounts of earlier releases, the metaserver does that in its memory, and refuses what would not fit one
+answer.
 """
 
 from bisect import bisect_left, bisect_right
@@ -57,13 +58,16 @@ Key = InodeId | tuple[InodeId, bytes]
 
 
 class DeviceChanges:
-    """The handler."""
+    """The handler of CHANGED_BY."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def find(self, identity: Identity, message: ChangedBy) -> ChangedByReply:
-        """Raises Refused: NOT_FOUND if the caller sees no earlier state, INVALID for an unknown device."""
+        """The changes that the request asks for, or one page of them.
+
+        Raises Refused: NOT_FOUND if the caller sees no earlier state, INVALID for an unknown device.
+        """
         space = message.space
         check_past(identity, space)
         if message.places:
@@ -84,7 +88,7 @@ class DeviceChanges:
                 return await _page(connection, message, message.after, wanted, replace(exact, end=end))
             moments = await connection.fetch(_MOMENTS, space, message.since_s, pruned)
             has_base = bool(moments) and moments[0]["at_s"] <= message.since_s
-            # A time before the space began is refused for all devices together: it would empty the space.
+            # Undoing all devices back to a time before the space began is refused, because it would empty the space.
             if not (has_base or (moments and message.exact and (is_logged or (wanted and not pruned)))):
                 raise _not_kept()
             after, numbers = (
@@ -97,7 +101,8 @@ class DeviceChanges:
                 )
             log = await _read(connection, message, after, wanted)
             shown = [*{parent for parent, _ in log.before}, *filter(log.is_edited, log.spans)]
-            shown += {*log.theirs, *log.moved, *log.before.values()} - {0, *shown}  # they may have to stay
+            # Also send the paths of files that the undo may have to leave alone.
+            shown += {*log.theirs, *log.moved, *log.before.values()} - {0, *shown}
             places = await places_of(connection, space, shown[:PLACES_MAX])
         if message.exact:
             return log.told_in(replace(exact, moment=moments[0]["number"], places=places), numbers)
@@ -147,7 +152,10 @@ async def _read(
 
 
 def _by_moments(reply: ChangedByReply, log: UndoLog, moments: Sequence[tuple[int, int]]) -> ChangedByReply:
-    """For clients that look each name up in a moment. They leave ``theirs`` alone, so it has what they would lose."""
+    """The reply for mounts of earlier releases, which look up each name in a moment.
+
+    They do not touch the files in ``theirs``. So it also gets the files of which such an undo would lose changes.
+    """
     seqs, numbers = [seq for seq, _ in moments], log.moment_numbers(moments)
     names, spared = [], log.theirs | log.moved
     for name, ino in log.before.items():

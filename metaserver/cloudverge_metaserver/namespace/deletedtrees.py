@@ -9,7 +9,8 @@ from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.messages import TrashReply
 from cloudverge_protocol.messages.past import START, Cursor
 
-LINKS_MAX: Final = cap(25_000, tiny=3)  # names in one page; with the longest ones, their links fit a frame
+# Names in one page. Even with the longest names, the reply fits a frame.
+LINKS_MAX: Final = cap(25_000, tiny=3)
 
 _FOLDERS: Final = """
     with recursive below(ino) as (
@@ -35,7 +36,10 @@ _NAMES: Final = f"""
 async def links_below(
     connection: Connection, space: SpaceId, top: InodeId, after: Cursor | None
 ) -> TrashReply:
-    """One page of the names below a deleted folder. Without a cursor, as released mounts ask, all that fits."""
+    """One page of the hard links below a deleted folder, with the number of its lost files.
+
+    Mounts of earlier releases send no cursor (``after``), and get as many links as fit one reply.
+    """
     folders = [row[0] for row in await connection.fetch(_FOLDERS, space, top)]
     links, missing, names = list[tuple[InodeId, bytes, InodeId]](), 0, 0
     last: Cursor | None = after or START

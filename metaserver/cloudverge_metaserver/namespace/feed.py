@@ -24,7 +24,7 @@ PRESENT_S: Final = 60.0  # what happened earlier is the past, which only some ca
 FEED_MAX: Final = 10_000  # entries that are examined for a guest
 PAGE_MAX: Final = cap(FEED_MAX, tiny=5)
 FEED_BYTES: Final = 4 * 1024 * 1024
-SILENCE: Final = ChunkDone(ChunkId(0))  # touches nothing
+SILENCE: Final = ChunkDone(ChunkId(0))  # an operation without effect, which only advances the mount's seq
 
 _FEED_STATE: Final = "select seq, feed_from from meta.spaces where space = $1"
 _IS_PAST: Final = """
@@ -38,7 +38,7 @@ _FEED: Final = """
 
 
 class Feeding:
-    """The handler."""
+    """The handler of FEED."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -84,25 +84,25 @@ async def _history(connection: Connection, message: Feed, limit: int) -> list[Lo
 
 
 def _told(op: Operation) -> Operation:
-    """What mounts are told. Earlier releases do not know ``Forget``."""
+    """The operation as mounts get it. ``Forget`` is replaced, because earlier releases do not know it."""
     return SILENCE if isinstance(op, Forget) else op
 
 
 async def _feed_within(
     connection: Connection, identity: Identity, since: Seq, seq: Seq, entries: list[LogEntry], limit: int
 ) -> FeedReply:
-    """The part of the first ``limit`` entries that a confined session may see. An empty entry replaces those left out
-    at the end.
+    """The part of the first ``limit`` entries that a confined session may see. If the last entries are hidden, an entry
+    without effect stands for them, so that the mount's seq advances.
 
     All entries until now are examined, whatever the limit. Whether an inode is inside is only known for the current
-    state. So with a part of the entries, the session would see changes from before a folder was moved in. If there
-    are too many entries, the answer is RESYNC.
+    state. So with a part of the entries, the session would see changes from before a folder was moved in. If there are
+    too many entries, the answer is RESYNC.
     """
     if entries and entries[-1].seq < seq:
         raise resync(since)
     try:
         found = await inside(connection, identity.space, identity.root, inodes_in(entries))
-    except ProtocolFault:  # these files have too many names; the mount cannot ask for less
+    except ProtocolFault:  # too many hard links to check, and the mount cannot ask for fewer
         raise resync(since) from None
     try:
         shown = filtered(entries, found, Scope(identity.root))

@@ -1,10 +1,13 @@
-"""Filters the oplog for a session confined to one folder. Pure.
+"""Filters the oplog for a guest, whose session is confined to one folder. Pure.
 
-The session sees a file that moves out as an unlink. It sees changes of outer names of its files as a change of the
-inode, and no other changes outside. Whether an inode is inside is known only for the current state, so ``entries``
-must reach until now. A folder that was moved in would otherwise show changes from before. In this case the filter
-raises ``Resync``, and the mount must load the namespace again. If a file got a name inside, it may have been outside
-before. Its earlier changes are not shown, and the mount learns about it with this name.
+The guest sees a file that moves out as an unlink. If a file inside has hard links outside, a change of those names is
+shown as a change of the inode, without the name. No other change outside is shown.
+
+Whether an inode is inside is known only for the current state, so ``entries`` must reach until now. Example: Ann edits
+files in /private/plans, and then moves that folder into /shared, which is Bob's grant. Her edits now seem to have
+happened inside. So for any move into the folder, the filter raises ``Resync``, and Bob's mount must load the namespace
+again. Likewise, a file that gets a hard link inside may have been outside before. Its earlier changes are not shown,
+and the mount learns of the file with this link.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Sequence
@@ -34,10 +37,10 @@ class Resync(Exception):
 def filtered(entries: Sequence[LogEntry], inside: Collection[InodeId], scope: Scope) -> list[LogEntry]:
     """The entries about inodes in ``inside``, with the numbers of ``scope``; raises Resync.
 
-    An entry that changes outer names of two inodes appears twice, once for each inode.
+    An entry that changes names of two inodes outside the folder appears twice, once for each inode.
     """
     shown: list[LogEntry] = []
-    linked: set[InodeId] = set()  # given a name here later than the entry looked at
+    linked: set[InodeId] = set()  # files that got a hard link inside after the current entry
     for entry in reversed(entries):
         seen = tuple(_seen(entry.op, inside, lambda ino: ino in inside and ino not in linked))
         shown += [replace(entry, op=scope.outward_op(op)) for op in reversed(seen)]

@@ -1,7 +1,7 @@
-"""Lists for the page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
+"""Lists for the web page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
 
-All are of the committed namespace, and of what lies below the caller's root. The lists by words and by time leave out
-what is in a vault.
+All lists show the committed namespace, and only what lies below the caller's root. The lists by words and by time leave
+out what is in a vault.
 """
 
 from collections.abc import Sequence
@@ -29,9 +29,10 @@ from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, SpaceId
 from cloudverge_protocol.typed import words_of
 
 LISTED_MAX: Final = 10_000  # files that a request may ask for
-CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a folder are looked for
-WALKED_MAX: Final = 100_000  # names, for the sizes of one request
-WALKED_MIN: Final = 500  # for each folder
+# Matches that are read from the whole space, and then filtered for those below one folder.
+CANDIDATES_MAX: Final = 50_000
+WALKED_MAX: Final = 100_000  # names that one request for folder sizes may count
+WALKED_MIN: Final = 500  # names that are counted for each folder in any case
 HARD_LINKS_MAX: Final = 10  # names that are listed for a file that is asked for by its number
 TIME_MAX_S: Final = 9_000_000_000  # its nanoseconds fit into 64 bits
 
@@ -45,7 +46,7 @@ _INDEXED: Final = f"""
 """  # noqa: S608  # our own texts
 _BY_GRAMS: Final = _INDEXED.format("n.space + 0 = $1 and n.grams @> $4::bigint[]")
 _BY_SHORT_WORDS: Final = _INDEXED.format("n.space = $1")
-# While the index is built. Upper and lower case are the same only for ASCII letters.
+# The search while the index is still being built. It ignores the case of ASCII letters only.
 _UNINDEXED: Final = f"""
     select {_COLUMNS} from meta.dentries d {_INODE} where d.space = $1 and not exists (
         select from unnest($2::bytea[]) w
@@ -61,7 +62,7 @@ _NEWEST: Final = f"""
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
     ) d limit $5
 """  # noqa: S608
-# The same for the files below the folder $6. It reads only that folder, but all of it except vaults.
+# Like _NEWEST, for the files below the folder $6. It reads all of that folder, except vaults, and nothing else.
 _NEWEST_BELOW: Final = f"""
     with recursive below(parent, name, ino, kind) as (
         select 0::bigint, ''::bytea, $6::bigint, 16384
@@ -133,7 +134,7 @@ class SizesOut(pydantic.BaseModel):
 
 
 class Finding:
-    """The handlers."""
+    """The handlers of the HTTP routes for these lists."""
 
     def __init__(self, database: Database, index: NameIndex) -> None:
         self._database, self._index = database, index
@@ -150,7 +151,7 @@ class Finding:
             way = await _way_to(connection, identity, ino)
             rows = await _named(connection, space, text, most, is_indexed=is_indexed)
             found = await _placed(connection, identity, rows, limit, way)
-            # Names in vaults can have filled the list.
+            # Names in vaults are left out, and may have used up the limit. So search again with a higher one.
             if len(found) <= limit and most <= len(rows) < CANDIDATES_MAX:
                 most = CANDIDATES_MAX
                 rows = await _named(connection, space, text, most, is_indexed=is_indexed)
@@ -178,7 +179,7 @@ class Finding:
             rows = await connection.fetch(_NEWEST, *asked, most)
             found = await _placed(connection, identity, rows, limit, way)
             if len(found) <= limit and len(rows) == most:  # newer files of other folders have filled the list
-                most += limit  # very deep files have no path, and do not count
+                most += limit  # ask for more, because very deep files have no path, and are left out
                 rows = await connection.fetch(_NEWEST_BELOW, *asked, most, real_ino(identity, ino))
                 found = await _placed(connection, identity, rows, limit, way)
         return _listed(found, limit, len(rows) < most)
@@ -209,7 +210,9 @@ class Finding:
         )
 
     async def sizes(self, identity: Identity, inos: Sequence[int], *, whole: bool = False) -> SizesOut:
-        """The bytes of the files below each of these folders. ``whole``: however many names they have."""
+        """The bytes of the files below each of these folders. With ``whole``, there is no limit on the names
+        counted.
+        """
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             found = await inside(
@@ -269,7 +272,10 @@ async def _placed(
     *,
     with_vaults: bool = False,
 ) -> _Placed:
-    """The first rows that lie below the path ``way``. They are more than ``limit`` if there are so many."""
+    """The first rows that lie below the path ``way``, by their paths.
+
+    If there are more than ``limit``, the result has more, too, so that the caller knows that its list is cut.
+    """
     folders: dict[int, list[bytes] | None] = {}
     found = _Placed()
     for start in range(0, len(rows), FOUND_MAX):

@@ -40,9 +40,10 @@ _NEXT_OPERATIONS: Final = f"""
 
 
 class Follower(ABC):
-    """Several processes may keep one index at once.
+    """The base class of indexes that follow the oplog. Several processes may update one index at once.
 
-    ``table`` has the progress of each space. ``lag``: the job leaves this many operations to the next reader.
+    ``table`` has the progress of each space. The job lets an index fall behind by up to ``lag`` operations, which the
+    next reader then applies.
     """
 
     def __init__(self, database: Database, table: str, lag: int) -> None:

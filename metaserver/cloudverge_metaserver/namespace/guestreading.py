@@ -1,6 +1,8 @@
-"""TREE and LOAD of the past for guests. ``guestpast`` decides, and all else looks as if it did not exist.
+"""TREE and LOAD of earlier states, for guests.
 
-Inodes of the past keep their real numbers for guests, because none of them stands for the root.
+``access/guestpast`` decides what a guest may see, and everything else looks as if it did not exist.
+
+Inodes of the past keep their real numbers for guests. Only the present granted folder is shown as inode 1.
 """
 
 from collections.abc import Iterable
@@ -20,8 +22,8 @@ from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
 from cloudverge_protocol.moments import DELETED, moment_of, present
 
-# The names in the folder $2 that were deleted since the grant, while the folder lay in $3. ``deleted_inside`` cannot
-# tell that for a missing file, because it needs the file's last state.
+# The names in the folder $2 that were deleted since the grant, while that folder lay below the granted folder $3.
+# ``deleted_inside`` cannot tell that for a file that has left the trash early, because it needs the file's last state.
 _NAMES_INSIDE: Final = """
     with recursive up(name, ino, at, seq) as (
         select name, ino, parent, until - 1 from meta.past_dentries
@@ -64,7 +66,7 @@ async def past_tree(connection: Connection, identity: Identity, message: Tree) -
 
 
 async def _missing(connection: Connection, identity: Identity, folder: InodeId) -> tuple[Dentry, ...]:
-    """The files that a deleted folder has lost early, as far as the guest could see their names."""
+    """The files of a deleted folder that have left the trash early, as far as the guest could see their names."""
     missing = await missing_in(connection, identity.space, [folder]) if moment_of(folder) == DELETED else ()
     if not missing:
         return ()
@@ -79,7 +81,7 @@ async def _missing(connection: Connection, identity: Identity, folder: InodeId) 
 async def with_past_rows(
     connection: Connection, identity: Identity, message: Load, reply: LoadReply
 ) -> LoadReply:
-    """``reply``, which has the rows of the present, and those of the past."""
+    """Add the requested rows of the past that the guest may see to ``reply``, which has those of the present."""
     keys = (*message.dentries, *message.regions)
     seen = await visible_past(
         connection, identity, (*message.inodes, *message.xattrs, *(key[0] for key in keys))
@@ -111,7 +113,11 @@ def load_of(message: Load, inos: set[InodeId]) -> Load:
 async def _shown(
     connection: Connection, identity: Identity, dentries: Iterable[Dentry]
 ) -> tuple[Dentry, ...]:
-    """The names in visible folders. In the trash, a folder also has what it lost before the grant, or elsewhere."""
+    """Those names of visible folders that the guest may see.
+
+    A folder in the trash also has files that were deleted before the grant, or while it lay outside. These are left
+    out.
+    """
     dentries = tuple(dentries)
     deleted = await deleted_inside(connection, identity, (each.ino for each in dentries if _is_deleted(each)))
     return tuple(

@@ -1,6 +1,12 @@
 """Finds the item of a file, and the file that has an item now: for shares of files, links and favourites (I39).
 
-A right is bound to an item and its generation (``commit/items``). Until auth has bound it, it reaches only its inode.
+A share or link must follow its file through saves and renames, and must never reach another file. So auth *binds* each
+such right: it asks here for the file's item and generation (``commit/items``), and stores them. A right that is not
+bound yet reaches only its inode.
+
+Example: Ann makes a link to report.odt, and ``bind`` gives auth its item. Her next save makes a new inode, and ``find``
+returns that inode for the link. After she has deleted the file, ``find`` says that it is gone. A restore gives the item
+a new generation, so the link stays dead, unless she undoes the deletion (``restored``).
 """
 
 from collections.abc import Sequence
@@ -20,7 +26,7 @@ from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.operations import Create
 
 HARD_LINKS_MAX: Final = 1_000
-OLD_HARD_LINK: Final = -1  # the generation, see schema/0046_items.sql
+OLD_HARD_LINK: Final = -1  # the generation of hard links from before items (schema/0046_items.sql)
 
 Number = Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)]
 
@@ -48,12 +54,13 @@ _OPERATION: Final = "select op from meta.oplog where space = $1 and seq = $2"
 _SHARE: Final = """
     update meta.dentries set moved_seq = null, is_shared = true where space = $1 and parent = $2 and name = $3
 """
-# A save that is under way must go on, or the right would stay with the backup.
+# Unlike _SHARE, this leaves ``moved_seq``. A save that has begun since the restore must still take the item from the
+# editor's backup, or the right would stay with the backup.
 _SHARE_AGAIN: Final = (
     "update meta.dentries set is_shared = true where space = $1 and parent = $2 and name = $3"
 )
-# Releases without items told auth of replaced files with a delay. This finds what they had not told before the
-# upgrade. In the audit log, the line before "replaced" is about the file that took the place.
+# Releases without items told auth with a delay which file had replaced which. This finds the replacements that they had
+# not reported before the upgrade. In the audit log, the line before "replaced" names the new file.
 _UNREPORTED: Final = """
     with recursive chain(space, first, ino, n) as (
         select space, ino, ino, 0::bigint from unnest($1::bigint[], $2::bigint[]) k(space, ino)
@@ -83,13 +90,17 @@ class SharedFile(pydantic.BaseModel):
 
 
 class ItemHolders:
-    """The handlers."""
+    """The handlers of the questions about items."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def bind(self, file: SharedFile) -> SharedFile:
-        """The item for a new right. The giver means the present name, so a save under way does not take it along."""
+        """Bind a new right to the item of its file.
+
+        The user means the file under its present name. So a save that is under way must not move the item to another
+        name (rule 5 of ``commit/items``).
+        """
         async with self._database.on_space(SpaceId(file.space)) as connection:
             names = await connection.fetch(_NAMES, [file.space], [file.ino])
             meant = await _at_path(connection, file, names) or names
@@ -99,9 +110,10 @@ class ItemHolders:
         return _bound(file, meant[0])
 
     async def restored(self, file: SharedFile) -> SharedFile:
-        """The present file of a right's item, if the restore that made ``file.ino`` has begun its generation.
+        """Bind a right again after its file's deletion was undone, and return the file that has the item now.
 
-        The inode alone does not tell the file, because a save can have made it a backup since.
+        This succeeds only if the restore that made ``file.ino`` began the item's present generation. The inode alone
+        does not identify the file, because a save since the restore can have turned that inode into an editor's backup.
         """
         async with self._database.on_space(SpaceId(file.space)) as connection:
             for name in await connection.fetch(_HOLDERS, [file.space], [file.item]):
@@ -149,7 +161,10 @@ async def _by_item(connection: Connection, files: Sequence[SharedFile]) -> list[
 
 
 async def _without_item(connection: Connection, files: list[SharedFile]) -> list[SharedFile]:
-    """Rights whose item has no name. Those that are not bound, or older than items, may still have a file."""
+    """Look again for the files of rights whose item has no name.
+
+    A right that is not bound yet, or that dates from before items, may still have a file.
+    """
     spaces, names = [file.space for file in files], dict[tuple[int, int], list[asyncpg.Record]]()
     for row in await connection.fetch(_NAMES, spaces, [file.ino for file in files]):
         names.setdefault((row["space"], row["ino"]), []).append(row)
@@ -164,9 +179,11 @@ async def _without_item(connection: Connection, files: list[SharedFile]) -> list
         if meant:
             exact = await _at_path(connection, file, meant)
             found.append(_bound(file, exact[0]) if exact else file.model_copy(update={"is_gone": False}))
+        # The file is gone. If its inode lives on with another item, hide the inode, or lists would show the right at
+        # that other file.
         elif is_old and (item := replaced.get((file.space, file.ino))):
             found += await _by_item(connection, [file.model_copy(update={"item": item})])
-        else:  # lists must not show the right at a file that has only the inode
+        else:
             found.append(file.model_copy(update={"ino": 0}) if own else file)
     return found
 

@@ -1,4 +1,7 @@
-"""The files that a deleted folder has lost before it expired (I33). ``thinning`` leaves their names."""
+"""The files of a deleted folder that were removed from the trash early, to free space (I33).
+
+``thinning`` leaves their names, so that a restore of the folder can say which files are missing.
+"""
 
 from collections.abc import Iterable
 from typing import Final
@@ -18,7 +21,7 @@ WENT_EARLY: Final = f"""d.kind <> 16384
     and not exists (select from meta.past_inodes where space = $1 and ino = d.ino and deleted offset 0)
     and not {LIVES_ELSEWHERE}
 """  # our own texts
-# If there are too many names, each folder gets its first ones, so that no folder looks whole.
+# If there are too many names, each folder gets its first ones, so that no folder with missing files looks complete.
 _NAMES: Final = f"""
     select {DENTRY} from unnest($2::bigint[]) k(parent) cross join lateral (
         select *, row_number() over () as place from meta.names_deleted d
@@ -30,7 +33,9 @@ _NAMES: Final = f"""
 async def missing_in(
     connection: Connection, space: SpaceId, folders: Iterable[InodeId]
 ) -> tuple[Dentry, ...]:
-    """The names of the missing files in these deleted folders. All inodes have the numbers of the trash."""
+    """The names of the missing files in these deleted folders. Their inode numbers are those of the moment
+    ``DELETED``.
+    """
     rows = await connection.fetch(_NAMES, space, list(map(present, folders)))
     return tuple(
         Dentry(at_moment(parent, DELETED), name, at_moment(ino, DELETED), *rest)

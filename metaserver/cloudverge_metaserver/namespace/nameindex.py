@@ -1,6 +1,6 @@
 """The index with which names are found by their parts, regardless of case, accents and Unicode form.
 
-A space that nobody searches has none. A row may be outdated: readers join it with ``meta.dentries``.
+A space that nobody searches has no index. A row may be outdated: readers join it with ``meta.dentries``.
 
 Python folds the names, so the index needs no extension of PostgreSQL, and does not depend on the database's locale.
 """
@@ -40,13 +40,16 @@ def folded_name(name: bytes) -> bytes:
 
 
 def grams_of(space: SpaceId, texts: Iterable[bytes]) -> list[int]:
-    """The keys of folded texts. A name that contains a text has all of its keys."""
+    """The index keys of folded texts: each run of three bytes, combined with the space.
+
+    A name that contains a text has all keys of that text.
+    """
     high = (space & _SPACE_BITS) << 24
     return list({high | int.from_bytes(text[at : at + 3]) for text in texts for at in range(len(text) - 2)})
 
 
 class NameIndex(Follower):
-    """Keeps the index."""
+    """Builds the index of names, and updates it from the oplog."""
 
     def __init__(self, database: Database) -> None:
         super().__init__(database, "name_indexed", lag=STEP)

@@ -34,7 +34,8 @@ from cloudverge_protocol.moments import at_moment, moment_of, present
 
 MOMENTS_MAX: Final = cap(20_000, tiny=7)  # in one page
 
-# A row was true from its version to its end, so the first one that ends after a moment is the only candidate.
+# The state of the inode $2 in each moment. A row is valid from its ``version`` until its ``until``, so only the first
+# row that ends after a moment can belong to that moment.
 _MOMENTS: Final = f"""
     select {INODE}, m.number, m.seq, extract(epoch from meta.date_of(m.at))::float8 as at_s,
         coalesce(s.name, '') as snapshot
@@ -68,7 +69,9 @@ class History:
             rows = await connection.fetch(_LATEST, message.space, ino, message.before or ID_MAX)
             older = rows[-1]["seq"] if len(rows) == MOMENTS_MAX else 0
             if not message.before:
-                if older:  # released mounts read only this page, and snapshots with a name can be older
+                # Add the older named snapshots to the first page, because mounts of earlier releases read only this
+                # page.
+                if older:
                     named = await connection.fetch(_NAMED, message.space, ino)
                     rows += [row for row in named if row["seq"] < older]
                 rows += await _inherited(connection, message.space, ino, rows)
@@ -78,7 +81,7 @@ class History:
 async def _inherited(
     connection: Connection, space: SpaceId, folder: InodeId, own: list[asyncpg.Record]
 ) -> list[asyncpg.Record]:
-    """The snapshots of deleted folders that had the path of this one, as far as their names are free."""
+    """The named snapshots of deleted folders that had this folder's path, unless it has its own of the same name."""
     deleted = await deleted_with_snapshots(connection, space)
     paths = dict(await places_of(connection, space, [folder])) if deleted else {}
     rows: dict[bytes, asyncpg.Record] = {}
@@ -97,13 +100,13 @@ def _moment(row: asyncpg.Record) -> Moment:
 
 
 def tree_present(message: Tree) -> Tree:
-    """A request about a moment with the usual numbers of the inodes."""
+    """The request about a moment, with the number of the moment removed from its inode numbers."""
     more = tuple(present(ino) for ino in message.more if moment_of(ino) == moment_of(message.ino))
     return replace(message, ino=present(message.ino), more=more)
 
 
 def tree_then(reply: TreeReply, number: int) -> TreeReply:
-    """A reply with the numbers of the inodes in a moment."""
+    """The reply, with the number of the moment added to its inode numbers."""
     return replace(
         reply,
         folders=tuple(
@@ -124,7 +127,7 @@ def names_past(message: Load) -> bool:
 
 
 def load_parts(message: Load) -> dict[int, Load]:
-    """The parts of a request for each moment, with the usual numbers of the inodes; 0: the present."""
+    """Split a request by moment (0: the present), and remove the moment from the inode numbers of each part."""
 
     def part(number: int) -> Load:
         def chosen(inos: Iterable[InodeId]) -> tuple[InodeId, ...]:
@@ -144,7 +147,7 @@ def load_parts(message: Load) -> dict[int, Load]:
 
 
 def load_then(reply: LoadReply, number: int) -> LoadReply:
-    """A reply with the numbers of the inodes in a moment."""
+    """The reply, with the number of the moment added to its inode numbers."""
     later = reply.later_regions
     return replace(
         reply,
@@ -158,7 +161,8 @@ def load_then(reply: LoadReply, number: int) -> LoadReply:
 
 def inode_then(inode: Inode, number: int) -> Inode:
     parent = at_moment(inode.parent, number) if inode.parent else inode.parent
-    if number and inode.upload:  # no device will complete an earlier state
+    # No device will complete the upload of an earlier state, so its upload mark names no device.
+    if number and inode.upload:
         mark = Upload.unpack(inode.upload)._replace(session=0, device="").pack()
         inode = replace(inode, upload=mark if is_partial(mark) else b"")
     return replace(inode, ino=at_moment(inode.ino, number), parent=parent)

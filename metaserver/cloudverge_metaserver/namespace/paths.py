@@ -68,7 +68,7 @@ async def shown_names(
 ) -> dict[InodeId, list[bytes]]:
     """The names from the caller's root to each of these inodes. Removed inodes and those outside are missing.
 
-    A very deep path begins with LEFT_OUT. Without any path, its file would count as deleted.
+    A very deep path begins with LEFT_OUT. If it were missing instead, callers would take its file for deleted.
     """
     found, deep = await whole_and_deep_names(connection, identity.space, inos, identity.root)
     visible = await inside(connection, identity.space, identity.root, deep)

@@ -24,11 +24,11 @@ from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
 from cloudverge_protocol.moments import DELETED, moment_of
 
-LOAD_MAX: Final = 10_000  # keys of each kind; a mount asks for a fifth of it
+LOAD_MAX: Final = 10_000  # keys of each kind; a mount asks for at most a fifth as many
 
 
 class Reading:
-    """The handlers."""
+    """The handlers of TREE and LOAD."""
 
     def __init__(self, database: Database) -> None:
         self._database = database

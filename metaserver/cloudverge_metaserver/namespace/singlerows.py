@@ -1,4 +1,7 @@
-"""The rows of LOAD: one statement, so they are of one state. A reply always fits a frame, or the request is refused."""
+"""Reads the rows for LOAD in one statement, so that they belong to one state.
+
+A reply always fits a frame, or the request is refused.
+"""
 
 from collections.abc import Collection, Iterable, Mapping
 from itertools import chain
@@ -15,11 +18,13 @@ from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SpaceId
 from cloudverge_protocol.messages import Load, LoadReply
 
-FILES_WITH_EXTENTS: Final = 16  # names in a LOAD; with more, the extents of their files must be asked for
+# If a LOAD finds at most this many names, the reply includes the first extents of their files unasked.
+FILES_WITH_EXTENTS: Final = 16
 LOAD_BYTES: Final = 6 * 1024 * 1024
-LATER_REGIONS: Final = cap(2000, tiny=3)  # in one page, which the files of a request share
-# Of each kind, the rows beyond the limit are not sent, except the first of them. For lateral and offset, see
-# ``commit.load``. The last column has the extents of files that were asked for by name: they will probably be read.
+LATER_REGIONS: Final = cap(2000, tiny=3)  # regions in one page, for all files of a request together
+# For each kind of row, the query stops after the first row that exceeds LOAD_BYTES, so that ``_check_size`` notices the
+# excess. For lateral and offset, see ``commit.load``. The last column has the first extents of the files that were
+# asked for by name, because these files will probably be read.
 _ROWS: Final = f"""
     with d as (
         select d.* from unnest($2::bigint[], $3::bytea[]) k(parent, name)
@@ -80,7 +85,7 @@ async def load_moments(connection: Connection, parts: Mapping[int, Load]) -> Loa
 
 
 def later_regions_of(replies: Iterable[LoadReply]) -> tuple[tuple[InodeId, int], ...] | None:
-    """The later regions of the replies to the parts of one request. None: no part has looked for them."""
+    """The ``later_regions`` of these replies together, or None if no reply has that field."""
     pages = [reply.later_regions for reply in replies if reply.later_regions is not None]
     return tuple(chain.from_iterable(pages)) if pages else None
 

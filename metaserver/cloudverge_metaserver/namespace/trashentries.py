@@ -1,21 +1,22 @@
 """Chooses the entries of the trash, for each list and for ``cv restore PATH`` (I12).
 
 A name can have been deleted many times, and not each deletion was that of a file: a save by rename deletes an inode,
-too, and its item lives on. So the entry of a name is its newest deleted item that is *gone*, and only while the name
-is free. Example: ``scan.pdf`` is deleted; a second ``scan.pdf`` is saved twice, and renamed to ``invoice.pdf``. The
-entry of ``scan.pdf`` is the first file. ``_ENTRIES`` is the only place with this rule.
+too, and its item lives on. So the entry of a name is its newest deleted item that is *gone* (has no later inode), and
+only while the name is free. Example: ``scan.pdf`` is deleted; a second ``scan.pdf`` is saved twice, and renamed to
+``invoice.pdf``. The entry of ``scan.pdf`` is the first file. ``_ENTRIES`` is the only place with this rule.
 
-The trash lists the names in folders that exist. A deleted folder is one entry, so a list reads none of the names in
-it. But when a folder has come back, or a new one has its path, the files that it lacks are listed there. The deleted
-folder is then a *source* of the present one.
+The trash lists the names in folders that exist. A deleted folder is one entry, so a list reads none of the names in it.
+But when a folder has come back, or a new one has its path, the deleted files that the present folder lacks are listed
+there. The deleted folder is then a *source* of the present one.
 
-Pages go back in time. Each name has its place at the seq of its last deletion, and a page ends at such a seq.
+Pages go back in time. Names are ordered by the seq of their last deletion, and a page ends at such a seq.
 
-*Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The history lacks
-names that lasted for less than a minute, so it cannot give that list exactly. But a deleted name can only join the list
-when something leaves that name, when its item ends, or when its file loses the last hard link. An entry with such an
-event after ``until`` is left out, because the caller deletes what it gets. A purge after ``until`` can also bring an
-earlier state of the purged item to light, and that state then goes, too.
+*Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The caller deletes
+what it gets, so it must get nothing that the user has not seen. The history lacks names that lasted for less than a
+minute, so it cannot give that list exactly. But a deleted name can only join the list when something leaves that name,
+when its item ends, or when its file loses the last hard link. An entry with such an event after ``until`` is left out.
+There is one exception: a purge after ``until`` can make an earlier state of the purged item the entry, and that state
+is then deleted, too.
 """
 
 from collections.abc import Collection, Iterator, Sequence
@@ -30,7 +31,7 @@ from cloudverge_metaserver.database.rows import INODE, Connection
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
-EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names for one page; most of them may be back
+EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names read for one page; most may be in use again
 NOW: Final = ID_MAX - 1  # later than each change; present names end at ID_MAX
 
 # SQL that tells who made the change with a seq
@@ -51,7 +52,8 @@ _EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = {} 
 _EXISTED: Final = f"""{_EXISTS} or exists (
     select from meta.past_inodes where space = $1 and ino = {{}} and until > $2 and deleted offset 0
 )"""
-# The folders of the seq $2 from which names were deleted. The index leads from one folder to the next in one step.
+# The folders that existed at the seq $2, and from which names were deleted. Each step of the recursion skips to the
+# next folder in the index, without reading the names between.
 _FOLDERS: Final = f"""
     with recursive folders(ino) as (
         select 0::bigint
@@ -64,8 +66,9 @@ _NAMESAKE: Final = """cross join lateral (
     select ino from meta.dentries
     where space = $1 and parent = {} and name = d.name and kind = 16384 and version <= $2 offset 0
 ) n"""
-# A deleted folder is a source of the folder that has its item now, or else its path. A folder that has got its
-# name after the seq $2 has no sources: other names than its own decided then which files of the source were listed.
+# Pairs of a present folder and a source. A deleted folder is a source of the folder that has its item now, or else its
+# path. A folder that got its name after the seq $2 has no sources: at that seq, it did not yet decide which files of
+# the source were listed.
 _SOURCES: Final = f"""
     with recursive folders as ({_DELETED_FOLDERS} is not null), pairs(earlier, item, folder) as (
         select d.ino, null::bigint, n.ino from folders d cross join lateral (
@@ -97,9 +100,10 @@ _CANDIDATES: Final = f"""
     group by k.folder, d.name having max(d.until) < $5
     order by seq desc fetch first ($6::bigint) rows with ties
 """  # noqa: S608
-# The entries as they were at the seq $6: what has got the name since then does not hide them. A young file can
-# have had the name then, and have left only a line in the oplog; in that doubt, the name counts as in use.
-# "case" keeps the slower test from the names that are in use. A file is no newer version of a folder.
+# The entries as they were at the seq $6: a file that has got the name since then does not hide an entry. A short-lived
+# file may have had the name at that seq, and have left only a line in the oplog. In that doubt, the name counts as in
+# use. The "case" skips the slower test for names that are in use. A file does not hide a deleted folder of the same
+# name.
 _ENTRIES: Final = f"""
     select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
@@ -148,13 +152,13 @@ _IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
 
 
 class Page(NamedTuple):
-    """Entries by their ``seq``, the highest first. ``next``: older ones lie before this seq; 0: there are none."""
+    """Entries of the trash, the highest ``seq`` first. Older entries lie before the seq ``next``; 0: there are none."""
 
     rows: list[asyncpg.Record]
     next: int
 
     def first(self, count: int) -> "Page":
-        """A shorter page. It has further entries if they share the last seq."""
+        """The page cut to ``count`` entries, or to a few more if those share the last seq."""
         rows = next(_parts(self.rows, count), [])
         return self if len(rows) == len(self.rows) else Page(rows, rows[-1]["seq"])
 
@@ -162,7 +166,10 @@ class Page(NamedTuple):
 async def trash_page(
     connection: Connection, space: SpaceId, folder: InodeId, before: int | None, until: int = 0
 ) -> Page:
-    """One page of the space's trash, or of a ``folder`` without its sources. For the seqs, see ``Trash``."""
+    """One page of the space's trash, or of one ``folder`` without its sources.
+
+    The message ``Trash`` explains ``before`` and ``until``.
+    """
     until = min(until or NOW, NOW)
     pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space, until)]
     if folder:
@@ -222,7 +229,10 @@ async def listed_among(connection: Connection, space: SpaceId, items: Collection
 
 
 def _parts(rows: Sequence[asyncpg.Record], count: int) -> Iterator[list[asyncpg.Record]]:
-    """One rename can end two names. A page that ended between them would make the next page skip one."""
+    """Split rows into parts of about ``count``, but never between two rows with the same seq.
+
+    One rename can end two names. If a page ended between them, the next page would skip the second.
+    """
     part = list[asyncpg.Record]()
     for row in rows:
         if len(part) >= count and row["seq"] != part[-1]["seq"]:

@@ -15,8 +15,8 @@ from cloudverge_protocol.messages import Folder
 
 BUDGET_MAX: Final = 10_000
 REPLY_BYTES: Final = 5 * 1024 * 1024
-EXTENTS_AT_MOST: Final = 16  # of a file whose extents come with the listing
-_ENTRY_BYTES: Final = 160  # a dentry and its inode on the wire, but for name and target
+EXTENTS_AT_MOST: Final = 16  # a file with more extents is listed without them
+_ENTRY_BYTES: Final = 160  # a dentry and its inode in a reply, without the name and the symlink's target
 _EXTENT_BYTES: Final = 32
 
 
@@ -92,8 +92,8 @@ def gather_extents(
 ) -> tuple[list[tuple[InodeId, Extents]], list[InodeId]]:
     """Complete extent lists of small files, and the files whose lists must be loaded separately.
 
-    ``regions`` are sorted by inode and region; None replaces one with too many extents. A file without regions has an
-    empty list.
+    ``regions`` are sorted by inode and region; None stands for the extents of a region that has too many. A file
+    without regions has an empty list.
     """
     found: dict[InodeId, Extents | None] = {}
     for ino, _, extents in regions:

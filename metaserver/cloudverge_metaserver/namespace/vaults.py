@@ -21,7 +21,7 @@ IS_VAULT: Final = f"""exists (
         select from meta.dentries v where v.space + 0 = $1 and v.ino + 0 = {{0}} and v.name like '%{SUFFIX}' offset 0
     ) offset 0
 )"""  # noqa: S608  # our own texts
-# The walk goes up to the folder $3.
+# Those of the folders $2 that are a vault or lie in one. The search upwards stops at the folder $3.
 _IN_VAULTS: Final = f"""
     with recursive above(start, ino) as (
         select ino, ino from unnest($2::bigint[]) k(ino)
@@ -37,7 +37,7 @@ _IN_VAULTS: Final = f"""
 async def in_vaults(
     connection: Connection, identity: Identity, folders: Mapping[InodeId, Sequence[bytes]]
 ) -> set[int]:
-    """Those of these folders that are vaults or lie in one. Each has its names from the caller's root."""
+    """Those of these folders that are vaults or lie in one. ``folders`` has the path of each from the caller's root."""
     is_guest, ending = identity.root != ROOT_INODE, SUFFIX.encode()  # a guest's root can be the vault
     asked = [
         ino for ino, names in folders.items() if is_guest or any(each.endswith(ending) for each in names)

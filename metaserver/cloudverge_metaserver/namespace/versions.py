@@ -1,8 +1,23 @@
-"""VERSIONS and TRASH: the kept versions of a file, and what was deleted. For callers who may see the past, and
-for guests as far as ``guestpast`` allows.
+"""VERSIONS and TRASH: the versions of a file that the history has, and what was deleted.
 
-A row of the past is read in a moment in which it was true, or in the trash. The oplog tells who made a version, as far
-back as it goes.
+No table lists versions. The history has rows of names and of inodes, each valid from the seq ``version`` until the seq
+``until``. One file of a user can span many inodes (each save by rename makes one) and several names. So the list for a
+name is derived in three steps:
+1. ``_VERSIONS`` finds each state of each inode while it had the name. On request, it also *follows* the items whose
+   last name this is back to their earlier names.
+2. ``_is_version`` keeps the states that can be read: the present one, the last state of a deleted inode, and a state
+   that lies in a kept moment and is not in the middle of an upload.
+3. ``_by_state`` joins neighbouring states with equal contents and attributes into one version.
+
+Example: on Monday, Ann writes draft.odt. On Tuesday, she renames it to report.odt, and on Wednesday Bob saves it by
+rename. If the item is followed, report.odt has two versions: Bob's inode, which is the present one, and Ann's, with the
+earlier path draft.odt. The rename has added a row but no version, because the contents stayed the same.
+
+The inode number of a version includes the moment in which it can be read, or ``DELETED`` for the trash. The oplog tells
+who made a version, as far back as it goes. ``trashentries`` chooses the entries of the trash.
+
+Owners and editors of the space see all of this. A guest sees only the states that lay in the granted folder since the
+grant (``access/guestpast``), and learns no path outside it and no device.
 """
 
 from bisect import bisect_right
@@ -45,13 +60,15 @@ from cloudverge_protocol.operations import Unlink, preserved_by
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = cap(5_000, tiny=3)  # in one page of versions
-PAGE_BYTES: Final = 6 * 1024 * 1024  # of the trash, so that long paths and targets fit a frame
-ENTRY_BYTES: Final = 200  # without its texts
+# The size of one page of the trash, so that it fits a frame even with long paths and symlink targets.
+PAGE_BYTES: Final = 6 * 1024 * 1024
+ENTRY_BYTES: Final = 200  # the size of one entry of the trash, without its texts
 
 _COLUMNS: Final = len(INODE_FIELDS)
-# ``holders``: the folders that have the name, or were deleted with it. A folder that was restored and has
-# moved on is none, like any folder that was renamed. ``sources``: the deleted folders from which holders were restored.
-# ``followed``: the items of files whose last name this is.
+# The states of the name $3 in the folder $2, the newest first. ``here`` has all present and past rows of that name.
+# ``holders`` are the folders that have the name, or were deleted with it; a folder that was renamed does not count,
+# even if that happened after a restore. ``sources`` are the deleted folders from which holders were restored.
+# ``followed`` has the items of the files whose last name this is, if $4 asks for them. $5 and $6 are the cursor.
 _VERSIONS: Final = f"""
     with here as (
         select * from meta.names where space = $1 and parent = $2 and name = $3
@@ -98,7 +115,8 @@ _VERSIONS: Final = f"""
     from rows i {WHO.format("i.version")}
     order by i.version desc, i.ino
 """  # noqa: S608  # column lists and our own numbers
-# When the contents or extended attributes of these files changed. Size and mtime do not always show it.
+# The seqs at which the contents or extended attributes of these files changed. Size and mtime do not always show such a
+# change.
 _CHANGES: Final = """
     select k.ino, array(
         select version from meta.extents where space = $1 and ino = k.ino
@@ -108,6 +126,7 @@ _CHANGES: Final = """
         order by 1
     ) from unnest($2::bigint[]) k(ino)
 """
+# Whether a present name of the inode $2 has an item that the inode did not have in the moment $3.
 _HAS_OTHER_ITEM: Final = """
     select exists (
         select item from meta.names_of_inode($1, $2) where is_now
@@ -120,7 +139,7 @@ _POLICY: Final = "select retention from meta.spaces where space = $1"
 
 
 class PastFiles:
-    """The handlers. ``policy``: for spaces without one of their own."""
+    """The handlers of VERSIONS and TRASH. ``policy`` is the retention of spaces that have none of their own."""
 
     def __init__(self, database: Database, policy: str) -> None:
         self._database, self._policy = database, policy
@@ -147,7 +166,11 @@ class PastFiles:
         )
 
     async def _has_other_item(self, identity: Identity, message: Versions) -> bool:
-        """Guests must learn nothing about names outside, so for them each such name counts as another file."""
+        """Whether the inode of an earlier state now has a name with an item that it did not have then.
+
+        Rewriting that inode would change another file, which may be shared. A guest must learn nothing about names
+        outside the grant, so for a guest each such name counts as another item.
+        """
         asked = message.space, present(message.state), moment_of(message.state)
         async with self._database.snapshot() as connection:
             if await connection.fetchval(_HAS_OTHER_ITEM, *asked):
@@ -213,7 +236,10 @@ def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) ->
 
 
 async def _links_below(connection: Connection, identity: Identity, message: Trash) -> TrashReply:
-    """Guests get no links, because these files may lie outside."""
+    """The hard links below a deleted folder, and the number of its lost files.
+
+    A guest gets only the number, because the linked files may lie outside the grant.
+    """
     folder = present(message.folder)
     if not identity.is_confined:
         return await links_below(connection, message.space, folder, message.after)
@@ -221,7 +247,7 @@ async def _links_below(connection: Connection, identity: Identity, message: Tras
         return TrashReply((), True)
     missing = 0
     last: Cursor | None = START
-    while last is not None:  # a cursor would tell the guest a name
+    while last is not None:  # read all pages here, because a cursor would tell the guest a name
         reply = await links_below(connection, message.space, folder, last)
         missing, last = missing + reply.missing, reply.last
     return TrashReply((), not missing, missing=missing)
@@ -234,7 +260,9 @@ async def _page_of_versions(
     start, asked = (ID_MAX, InodeId(0)), (_VERSIONS, message.space, parent, message.name, message.follows)
     before, count = message.before or start, ROWS_MAX
     while True:
-        if identity.is_confined:  # the newer rows decide which of the older ones a guest may see
+        # For a guest, read all rows, not only this page: the newer rows decide which of the older ones the guest may
+        # see.
+        if identity.is_confined:
             everything = list(filter(_is_version, await connection.fetch(*asked, *start, ID_MAX)))
             visible = await _versions_inside(connection, identity, parent, everything)
             rows = [row for row in visible if (-row["version"], row["ino"]) > (-before[0], before[1])][:count]
@@ -243,7 +271,8 @@ async def _page_of_versions(
         groups = await _by_state(connection, message.space, list(filter(_is_version, rows)))
         if len(rows) < count:
             return groups, None
-        if len(groups) > 1:  # the next page may have further rows of the last version
+        # Leave the last version to the next page, which may have further rows of it.
+        if len(groups) > 1:
             return groups[:-1], (groups[-2][-1]["version"], groups[-2][-1]["ino"])
         count *= 2
 
@@ -251,7 +280,7 @@ async def _page_of_versions(
 async def _by_state(
     connection: Connection, space: SpaceId, rows: list[asyncpg.Record]
 ) -> list[list[asyncpg.Record]]:
-    """Neighbouring rows with the same contents and attributes are one version."""
+    """Group the rows into versions: neighbouring rows with the same contents and attributes are one version."""
     alike = {one["ino"] for one, other in pairwise(rows) if _contents(one) == _contents(other)}
     changes = {row[0]: row[1] for row in await connection.fetch(_CHANGES, space, list(alike))}
 
@@ -264,7 +293,10 @@ async def _by_state(
 async def _earlier_paths(
     connection: Connection, identity: Identity, name: bytes, rows: list[asyncpg.Record]
 ) -> dict[Name, bytes]:
-    """Guests get no folders, because these may lie outside by now."""
+    """The paths to show for versions that were saved under an earlier name.
+
+    A guest gets only the name without its folder, because the folder may lie outside the grant by now.
+    """
     names = {(row["folder"], row["name"]) for row in rows if row["is_followed"] and not row["has_the_path"]}
     if identity.is_confined:
         return {each: each[1] for each in names if each[1] != name}
@@ -272,7 +304,7 @@ async def _earlier_paths(
 
 
 def _is_version(row: asyncpg.Record) -> bool:
-    """A state in the middle of an upload is none."""
+    """Whether a row is listed: it is the present state, a deleted one, or a completely uploaded one in a moment."""
     if row["is_now"] or row["deleted"]:
         return True
     return bool(row["number"]) and not is_partial(row["upload"])
@@ -285,7 +317,7 @@ def _check(identity: Identity, space: SpaceId) -> None:
 async def _trash_inside(
     connection: Connection, identity: Identity, rows: list[asyncpg.Record]
 ) -> list[asyncpg.Record]:
-    """What was deleted inside since the grant, from folders that are still inside."""
+    """The entries that a guest may see: deleted inside the grant since it began, from folders still inside it."""
     folders = await inside(connection, identity.space, identity.root, (row["folder"] for row in rows))
     rows = [row for row in rows if row["folder"] in folders]
     deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows))
@@ -295,7 +327,7 @@ async def _trash_inside(
 async def _versions_inside(
     connection: Connection, identity: Identity, parent: InodeId, rows: list[asyncpg.Record]
 ) -> list[asyncpg.Record]:
-    """The versions that lay in a folder while that was inside, since the grant."""
+    """The rows that a guest may see: states since the grant, whose folder lay inside the grant at their time."""
     is_inside = bool(await inside(connection, identity.space, identity.root, [parent]))
     deleted = await deleted_inside(connection, identity, (row["ino"] for row in rows if row["deleted"]))
     earlier = [row for row in rows if not (row["is_now"] or row["deleted"])]
@@ -312,7 +344,8 @@ async def _versions_inside(
             return is_inside if row["is_now"] else (row["ino"], row["folder"]) in deleted
         return {at_moment(row["ino"], row["number"]), at_moment(row["folder"], row["number"])} <= seen
 
-    # Earlier names must not tell which name a file has got outside.
+    # Show earlier names only for items that the guest may also see under the requested name. Otherwise a guest could
+    # guess a name outside the grant, and learn from the answer that a file has moved there.
     visible = list(filter(is_visible, rows))
     known = {row["item"] for row in visible if row["is_here"]}
     return [row for row in visible if row["is_source"] or row["item"] in known]
@@ -331,7 +364,10 @@ def _contents(row: asyncpg.Record) -> tuple[int, ...]:
 
 
 def _version(rows: list[asyncpg.Record], authors: Authors, paths: dict[Name, bytes]) -> Version:
-    """``rows`` begin with the newest, from which the contents can be read. The oldest tells who made them."""
+    """The version that these rows make up. Its contents are read from the first row, which is the newest.
+
+    The oldest row tells who made the version, and when.
+    """
     newest, oldest = rows[0], rows[-1]
     number = 0 if newest["is_now"] else DELETED if newest["deleted"] else newest["number"]
     ended_by = unpack_operation(newest["ended_by"]) if newest["ended_by"] else None
