@@ -2,7 +2,7 @@
 
 The check runs under the lock of the space, so it sees everything that was committed before.
 
-A session that does not exist, one of another space or another user, and one that has been replaced get the same
+A session that does not exist, one of another space or another user, and one that has been replaced all get the same
 answer in the same words: open it again. So callers cannot find out what exists.
 """
 
@@ -47,9 +47,10 @@ Terms = tuple[int, int, int, int, int]
 
 
 class LastMoment(NamedTuple):
-    """The last moment of a space that is kept (see ``commit.history``); -1: it keeps no history.
+    """The newest moment of a space (see ``commit.history``). ``seq`` is -1 if the space keeps no history.
 
-    ``is_new``: the next commit records it. ``every_s``: the shortest time between two moments.
+    With ``is_new``, the moment is not stored yet, and the next commit records it. ``every_s`` is the shortest time
+    between two moments.
     """
 
     seq: int
@@ -70,7 +71,7 @@ class Admitted:
     incarnation: Incarnation
     lease_epoch: Epoch
     membership_epoch: Epoch
-    revision: int  # of the space while this holds
+    revision: int  # of the space; see ``commit.recentrows``
     seq: Seq
     quota_bytes: int  # of the space, or the free part of its owner's quota
     quota_inodes: int
@@ -78,19 +79,21 @@ class Admitted:
     used_inodes: int
     replicas: int
     high_water: Mapping[Incarnation, EntryNumber]
-    terms: Terms = (0, 0, 0, 0, 0)  # ``terms_of`` the ticket
-    limits: Terms = (0, 0, 0, 0, 0)  # the lower of these and the stored ones
+    terms: Terms = (0, 0, 0, 0, 0)  # the quotas and the owner in the ticket, see ``terms_of``
+    limits: Terms = (0, 0, 0, 0, 0)  # for each quota, the lower of the ticket's and the stored value
     moment: LastMoment = NO_HISTORY
-    moment_due_s: float = math.inf  # when the next one is due, on the monotonic clock
-    device: str = ""  # its name in the ticket
+    moment_due_s: float = math.inf  # when the next moment is due, on the monotonic clock
+    device: str = ""  # the name of the device, from the ticket
 
     @property
     def shares_quota(self) -> bool:
-        """Whether other spaces count against the same quota. Then it may change without this space's lock."""
+        """Whether other spaces count against the same quota. Its free part can then change without this
+        space's lock.
+        """
         return is_shared(self.limits)
 
     def last_moment(self, *, changes: bool) -> LastMoment:
-        """The last moment before a commit that happens now. ``changes``: it has operations."""
+        """The last moment before a commit that happens now. Only a commit that ``changes`` something records one."""
         if not changes or time.monotonic() < self.moment_due_s or self.moment.seq == self.seq > 0:
             return self.moment
         return LastMoment(self.seq, True, self.moment.every_s)
@@ -124,7 +127,7 @@ def sharer_of(identity: Identity) -> UserId:
 
 
 def is_limited(terms: Terms) -> bool:
-    """Whether there is any quota, so that mounts need promises."""
+    """Whether there is any quota, so that mounts need reservations."""
     return is_shared(terms) or terms[0] + terms[1] > 0
 
 
@@ -145,7 +148,7 @@ def check_space(identity: Identity, space: SpaceId) -> None:
 
 
 def check_past(identity: Identity, space: SpaceId, what: str = "folder") -> None:
-    """The same for the past of a space. For callers who may not see it, it does not exist."""
+    """Refuse a caller who may not see the history of this space, with the answer that ``what`` does not exist."""
     check_space(identity, space)
     if not identity.sees_past:
         raise Refused(Code.NOT_FOUND, f"there is no such {what}")

@@ -21,7 +21,7 @@ from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
-WAIT_S: Final = 5.0  # short, because a dead connection looks like a waiting one
+WAIT_S: Final = 5.0  # of a long poll; short, because a dead connection looks like a waiting one
 LATE_S: Final = 1.0
 
 T = TypeVar("T")
@@ -38,7 +38,7 @@ class AuthKeys(msgspec.Struct, frozen=True):
 class Ended(msgspec.Struct, frozen=True):
     """Everything that ended recently: raised epochs by space, links, and deleted spaces whose data must be removed.
 
-    ``owners``: the users for whose quotas the spaces with raised epochs count.
+    ``owners`` has, for each space with a raised epoch, the user against whose quota it counts.
     """
 
     spaces: dict[int, int] = {}
@@ -46,7 +46,7 @@ class Ended(msgspec.Struct, frozen=True):
     links: tuple[int, ...] = ()
     deleted: tuple[int, ...] = ()
     keys: AuthKeys | None = None  # None: auth is of an older version
-    version: str = ""  # of this answer, if auth can wait for another one
+    version: str = ""  # identifies this answer for ``ended_after``; empty if auth has no long polls
 
 
 class OpenedLink(msgspec.Struct, frozen=True):
@@ -57,7 +57,7 @@ class OpenedLink(msgspec.Struct, frozen=True):
     ino: InodeId
     name: str = ""
     until: float | None = None
-    is_limited: bool = True  # in its downloads
+    is_limited: bool = True  # the link allows only a certain number of downloads
     by: str = ""
     by_name: str = ""
     item: int | None = None  # see ``namespace/itemholders``
@@ -69,7 +69,7 @@ class _History(msgspec.Struct):
 
 
 class Authority:
-    """The client for auth. ``addresses``: those that auth shall name for this metaserver, sent with each poll."""
+    """The client for auth. Each poll sends ``addresses``, so that auth can tell clients where this metaserver is."""
 
     def __init__(
         self,
@@ -79,7 +79,7 @@ class Authority:
         addresses: Callable[[], dict[str, str]] = dict,
     ) -> None:
         self._url, self._addresses = url.rstrip("/"), addresses
-        # Visitors of links can occupy all connections of their client. Revocations must not wait for them.
+        # Two HTTP clients, because visitors of links can occupy all connections of one, and revocations must not wait.
         self._own, self._for_visitors = (
             httpx.AsyncClient(
                 base_url=self._url,
@@ -101,7 +101,10 @@ class Authority:
         return await self._ask(self._own, "GET", self._poll_path(), None, Ended)
 
     async def ended_after(self, version: str) -> Ended:
-        """The same, as soon as it differs from this version, or after ``WAIT_S``. An older auth answers at once."""
+        """Like ``ended``, but wait until the answer differs from ``version``, at most for ``WAIT_S``.
+
+        An auth of an earlier release answers at once.
+        """
         path = self._poll_path(version=version, wait_s=WAIT_S)
         return await self._ask(self._own, "GET", path, None, Ended, WAIT_S + LATE_S)
 
@@ -109,7 +112,7 @@ class Authority:
         return "/v1/revocations?" + urlencode({"keys": "true", **query, **self._addresses()})
 
     async def history(self) -> str:
-        """The history id of auth's database; "" if it does not say."""
+        """The id of the database history that auth has; "" if auth does not say."""
         return (await self._ask(self._own, "GET", "/v1/keys", None, _History)).history
 
     async def purged(self, space: SpaceId) -> None:
@@ -126,11 +129,11 @@ class Authority:
     async def open_link(
         self, secret: str, password: str, address: str, *, count: bool, resume: bool = False
     ) -> OpenedLink:
-        """Return the file behind a link. ``count``: this is a new download. ``address``: used to limit attempts at
-        passwords. ``resume``: also if its downloads are used up.
+        """Return the file behind a link. With ``count``, this counts as a new download. With ``resume``, the link opens
+        even if its downloads are used up. The visitor's ``address`` serves to limit attempts at passwords.
 
-        Raises Refused(NOT_FOUND) if the link does not exist or has ended, Denied(FORBIDDEN) if the password is wrong
-        or missing, Refused(BUSY) after too many attempts.
+        Raises Refused(NOT_FOUND) if the link does not exist or has ended, Denied(FORBIDDEN) if the password is wrong or
+        missing, Refused(BUSY) after too many attempts.
         """
         body: dict[str, object] = {"secret": secret, "address": address, "count": count}
         if password:

@@ -1,7 +1,7 @@
-"""How many bytes the chunkservers still have room for.
+"""How much free space the chunkservers have for new chunks.
 
-Chunkservers on the same disk share its free space, so that no byte of it is promised twice. Apart from
-``placeable_now`` this module is pure.
+Chunkservers on the same disk share its free space, so that no byte of it is counted twice. Apart from ``placeable_now``
+this module is pure.
 """
 
 from collections.abc import Iterable, Sequence
@@ -55,14 +55,15 @@ def shares(rooms: Sequence[Room]) -> list[int]:
 def placeable_bytes(free: Iterable[int], replicas: int) -> int:
     """How many bytes can still be stored, each on ``replicas`` of the servers with these numbers of ``free`` bytes.
 
-    Without the k emptiest servers, each byte still needs R - k places on the others; the smallest result counts.
+    A server holds at most one replica of a byte. So at least R - k replicas lie outside the k servers with the most
+    free space. Each k from 0 to R - 1 gives a limit, and the smallest one counts.
     """
     most = sorted(free, reverse=True)
     return min(sum(most[aside:]) // (replicas - aside) for aside in range(replicas))
 
 
 async def placeable_now(connection: Connection, replicas: int) -> int:
-    """``placeable_bytes`` on the chunkservers that report and accept new chunks, and the room in buckets."""
+    """``placeable_bytes`` on the chunkservers that report and accept new chunks, plus the free space in buckets."""
     records = await connection.fetch(_ROOMS)
     free = shares([Room(*record[:4]) for record in records])
     on_disks = placeable_bytes(

@@ -11,7 +11,10 @@ from cloudverge_wire.databasedisk import DatabaseDisk
 
 
 def within_disk(disk: DatabaseDisk, message: Message) -> Message:
-    """The request, or the beginning of a batch: its mount sends the rest again. Raises Unavailable or NoRoom."""
+    """The request as far as the disk allows it. Raises Unavailable or NoRoom if nothing of it is allowed.
+
+    A batch may be cut short, and its mount then sends the rest again.
+    """
     if isinstance(message, Batch):
         return message if not message.entries or disk.allows_growth() else _beginning(disk, message)
     if isinstance(message, Snapshot) and message.name and not message.remove and not disk.allows_growth():

@@ -1,5 +1,9 @@
 """Decides which earlier states a guest may see and restore: those that lay in the granted folder since the grant.
 
+Example: Ann moves report.odt from /private to /shared on Tuesday, and grants /shared to Bob on Wednesday. He sees the
+state that it had at the grant, and the later ones. He does not see Monday's, which lay outside, nor a state that was
+replaced before the grant.
+
 The history has gaps between its moments. Where it cannot prove that a state lay inside, the guest does not see it.
 """
 
@@ -15,14 +19,15 @@ from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 MOMENTS_MAX: Final = 200  # in one request; each takes a few statements
 
-# The state began after the grant, or it was the present one then.
+# Whether the moment $2 began after the grant (at the time $3), or was still the present state at that time.
 _IS_SINCE: Final = """
     select meta.date_of(m.at) >= to_timestamp($3) or m.seq = (select seq from meta.spaces where space = $1) or exists (
         select from meta.oplog where space = $1 and seq = m.seq + 1 and meta.date_of(at) >= to_timestamp($3)
     ) from meta.moments m where space = $1 and number = $2
 """
-# The name with which a file was deleted, and then the folders above it as they were just before. A name that is older
-# than the file's last state was a hard link: the file may have changed elsewhere afterwards.
+# Finds the name with which each file was deleted, and walks up the folders as they were just before, to the granted
+# folder $3. A name that ended before the file's last state does not count: it was one of several hard links, and the
+# file may have changed outside the grant afterwards.
 _DELETED_INSIDE: Final = """
     with recursive up(ino, folder, at, seq) as (
         select k.ino, d.parent, d.parent, d.until - 1 from unnest($2::bigint[]) k(ino)
@@ -57,7 +62,10 @@ async def deleted_inside(
 
 
 async def visible_past(connection: Connection, identity: Identity, inos: Iterable[int]) -> set[InodeId]:
-    """Those of these inodes of the past that the guest may see. Needs a transaction, and changes its moment."""
+    """Those of these inodes of the past that the guest may see.
+
+    This needs a transaction, and changes which moment its views show (``database.past.enter``).
+    """
     by_moment: dict[int, list[InodeId]] = {}
     for ino in inos if identity.sees_own_past else ():
         if 0 < moment_of(ino) <= DELETED:

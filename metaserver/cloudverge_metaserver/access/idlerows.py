@@ -1,6 +1,6 @@
 """The table ``meta.idle_sessions``: sessions whose stored expiry does not count, because they are renewed in memory.
 
-Deleting a row stores the true expiry in the same statement, so no query ever believes an old one.
+Deleting a row stores the true expiry in the same statement, so no query ever takes the outdated expiry for true.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -37,13 +37,13 @@ _NOT_OF_OTHERS: Final = """
 
 
 class IdleRows:
-    """The rows of the metaserver ``run``. All methods raise Unavailable."""
+    """Adds and deletes the rows of one start (``run``) of a metaserver. All methods raise Unavailable."""
 
     def __init__(self, database: Database, run: str, lease_s: float) -> None:
         self._database, self._run, self._lease_s = database, run, lease_s
 
     async def add(self, number: int, space: SpaceId, ref: SessionRef) -> None:
-        """From now on, the session does not expire."""
+        """Add a row for this session, which keeps it from expiring."""
         async with self._database.connection() as connection:
             await connection.execute(
                 _ADD, self._run, number, space, ref.session, ref.incarnation, self._lease_s
@@ -54,9 +54,10 @@ class IdleRows:
         await self._end([(self._run, *each) for each in unheard_s.items()])
 
     async def end_abandoned(self, is_in_use: Callable[[int], bool]) -> None:
-        """End the rows of metaservers that are gone, and own ones whose insertion or deletion has failed.
+        """End the rows of metaservers that are gone, and this metaserver's rows whose insertion or deletion has failed.
 
-        A metaserver that was replaced without its knowledge goes on renewing for up to ``SILENT_S``.
+        A metaserver that was replaced without its knowledge goes on renewing for up to ``SILENT_S``, so its sessions
+        get that much more time.
         """
         async with self._database.connection() as connection:
             rows = await connection.fetch(_NOT_OF_OTHERS, self._run)

@@ -1,7 +1,8 @@
 """Answers the renewals of idle sessions from memory (docs/decisions/0040-idle-clusters.md).
 
 A session is *idle* when it has sent the same renewal several times, and nothing has changed its space meanwhile. It
-then gets a row (``idlerows``), which keeps it from expiring until this metaserver has missed it for a whole lease.
+then gets a row (``idlerows``), which keeps it from expiring until this metaserver has had no renewal from it for a
+whole lease time. So a cluster whose devices do nothing need not write to its database.
 
 Invariant: an answer is repeated only if the row was committed before the database gave that answer, the row has not
 been given up, and no request that could change or end the session has run since.
@@ -31,8 +32,9 @@ from cloudverge_wire.clusterclock import uptime_s
 _log = structlog.get_logger("cloudverge.metaserver")
 
 IDLE_AFTER_RENEWALS: Final = 3
-SESSIONS_MAX: Final = 200_000  # further ones are renewed in the database
-# Work in other spaces changes only the free space in an answer. The more sessions there are, the older it may be.
+SESSIONS_MAX: Final = 200_000  # further sessions are renewed in the database
+# Work in other spaces changes only the free space that an answer reports. So an answer may be repeated for a while, and
+# longer if there are many sessions, which limits the queries to REFRESHES_PER_S.
 REFRESHES_PER_S: Final = 5.0
 BUSY_AGE_MAX_S: Final = 60.0
 QUIET_AGE_MAX_S: Final = 600.0
@@ -44,7 +46,10 @@ _Scope = tuple[str, int]
 
 
 class _Version:
-    """Stands for one state of a scope. A change forgets it, so the next one is another object."""
+    """Stands for one state of a *scope*, which is a space, or all spaces of an owner.
+
+    A change of the scope discards the object. So an answer is current only while its objects are still in use.
+    """
 
 
 class _Answer(NamedTuple):
@@ -79,13 +84,13 @@ def _shares_quota(identity: Identity) -> bool:
 
 
 def _lacks_quota(message: SessionRef, renewed: SessionRenewed) -> bool:
-    """Whether other sessions keep this one from getting its claim."""
+    """Whether other sessions keep this one from getting the reservation that it asks for."""
     lacks_bytes = renewed.promised_bytes < min(message.claim_bytes, renewed.quota_bytes)
     return lacks_bytes or renewed.promised_inodes < min(message.claim_inodes, renewed.quota_inodes)
 
 
 class IdleSessions:
-    """Keep ``run`` running. ``renew``: a renewal in the database."""
+    """Answers renewals from memory where it can, and else with ``renew``. The task ``run`` must be running."""
 
     def __init__(
         self, renew: Renew, rows: IdleRows, roster: Roster, activity: Activity, lease_s: float
@@ -101,7 +106,8 @@ class IdleSessions:
 
     def begin_change(self, identity: Identity) -> None:
         """A request begins that may change this space or its sessions. ``end_change`` must follow."""
-        self._activity.note()  # so the clock is saved before this request stores a time
+        # The cluster clock is not saved while the cluster is quiet. Have it saved before this request stores a time.
+        self._activity.note()
         for scope in _scopes(identity):
             self._changing[scope] += 1
 
@@ -114,11 +120,14 @@ class IdleSessions:
         self._changed(identity)
 
     def look_for_abandoned(self) -> None:
-        """A metaserver may have gone."""
+        """Make ``run`` end the rows of metaservers that are gone, because one may just have gone."""
         self._abandoned.set()
 
     def distrust_rows(self) -> None:
-        """A failover may have lost rows, so all sessions need new ones. Nobody may be fenced for a lease from now."""
+        """Give up all rows, because a failover of the database may have lost some. The sessions get new rows.
+
+        Their stored expiries may be outdated, so the caller must ensure that no session is fenced for one lease time.
+        """
         self._rows_in_use.clear()
         for session in self._sessions.values():
             session.row = 0
@@ -131,7 +140,8 @@ class IdleSessions:
         session = self._sessions.get(key)
         if session is not None and session.request == request:
             return await self._renew_again(session, identity, message)
-        self.begin_change(identity)  # other claims or quotas change what other sessions are promised
+        # A renewal with other claims or quotas can change the reservations of other sessions.
+        self.begin_change(identity)
         try:
             renewed = await self._renew(identity, message, False)
         finally:
@@ -143,7 +153,10 @@ class IdleSessions:
         return renewed
 
     async def store_expiries(self, space: SpaceId) -> bool:
-        """Somebody needs the exact ends of the leases of a space. Returns whether the database lacked any."""
+        """Store the true expiries of a space's idle sessions, for a caller that needs them exactly.
+
+        Returns whether the space had any idle session.
+        """
         keys = [key for key, session in self._sessions.items() if key[0] == space and session.row]
         await self._forget(keys)
         return bool(keys)
@@ -175,7 +188,7 @@ class IdleSessions:
         last, members = session.answer, self._roster.members
         # Other metaservers do not tell this one about the owner's other spaces.
         sees_changes = len(members) == 1 or not _shares_quota(identity)
-        # What another session holds of a quota can become free by time alone.
+        # A session that lacks quota is not idle: another session's reservation can expire without any request.
         is_waiting = last is not None and _lacks_quota(message, last.renewed)
         is_idle = False
         if (
@@ -190,7 +203,8 @@ class IdleSessions:
             session.heard_s = uptime_s()
             if self._is_fresh(last):
                 return last.renewed
-        session.answer = last and last._replace(row=0)  # if the database fails or refuses, it is not repeated
+        # Invalidate the last answer first, so that it is not repeated if the database fails or refuses below.
+        session.answer = last and last._replace(row=0)
         session.repeats += 1
         if session.repeats >= IDLE_AFTER_RENEWALS and not session.row:
             await self._add_row(session, identity.space, message)
@@ -234,7 +248,7 @@ class IdleSessions:
         for session in sessions:
             session.is_forgotten = True
             self._rows_in_use.discard(session.row)
-            self._activity.note()  # so the clock is saved before the expiry
+            self._activity.note()  # have the cluster clock saved before the expiry is stored
         try:
             await self._rows.end({each.row: uptime_s() - each.heard_s for each in sessions if each.row})
         except BaseException:

@@ -1,8 +1,8 @@
 """The published keys of auth, which verify identity tickets. The metaserver's own keys are in ``ownkeys``.
 
-Auth's keys are fetched at start, once a minute, and when auth lists others with its revocations. They are also fetched
-when a ticket names an unknown key, but at most every few seconds. So tickets with invented key ids cause no load on
-auth. The last keys are stored in the database, so that users who are signed in can work while auth is away.
+Auth's keys are fetched at start, once a minute, and when its list of revocations names other keys. They are also
+fetched when a ticket names an unknown key, but at most every few seconds. So tickets with invented key ids cause no
+load on auth. The last keys are stored in the database, so that users who are signed in can work while auth is away.
 """
 
 import asyncio
@@ -73,7 +73,7 @@ class PublishedKeys:
         self._tokens.verify(token, time.time())
 
     async def follow(self, listed: AuthKeys | None) -> bool:
-        """A job: fetch the keys if auth has listed others."""
+        """A job: fetch the keys if auth has listed other keys than the known ones."""
         if listed is not None and listed.published != self.ring.keys.keys():
             async with self._fetching:
                 await self._adopt(await self._fetch())

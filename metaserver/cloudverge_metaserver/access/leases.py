@@ -1,16 +1,21 @@
 """Session leases: a session may send changes as long as it has one. Incarnations are the starts of a session's mount.
 
-All sessions that answer recalls can have a lease at the same time, and ``leasing`` decides what each may change. A
-session that does not answer recalls needs the space for itself.
+A session lease is a row in ``meta.leases``, and is not the lease of a unit. All sessions that answer recalls can have a
+session lease at the same time, and ``leasing`` decides which units each may change. A session that does not answer
+recalls needs the space for itself.
 
 Times are seconds on PostgreSQL's clock. To *fence* a session is to end its lease. The metaserver does this only if the
 session had a full lease time to renew it: during this time, the database and this metaserver must have answered without
 a break.
 
 An incarnation is fenced with its session, and *closed* when its journal has been sent: no entry can come any more. It
-is *released* when it is closed, or 7 days after it was fenced without contact. Then its orphans may be deleted, and
-its chunks lose their pins; if it is not closed, those with bytes keep them for a year (``upkeep/orphans``).
-Its inode numbers stay reserved for the session, because a mount may still use those that it noted earlier.
+is *released* when it is closed, or 7 days after it was fenced without contact. Then its orphans may be deleted, and its
+chunks are unpinned. If it is not closed, its journal may still arrive, so chunks that hold bytes stay pinned for a year
+(``upkeep/orphans``). Its inode numbers stay reserved for the session, because a mount may still use numbers that it got
+earlier.
+
+Example: Ann's laptop crashes with unsent changes, and its incarnation is fenced. Her next mount is a new incarnation of
+the same session. It sends the old journal, whose chunks are still pinned, and then closes the old incarnation.
 """
 
 import math
@@ -38,7 +43,7 @@ class Held:
 
 
 def in_the_way(held: Iterable[Held], session: SessionId, *, shares: bool) -> list[Held]:
-    """The leases of mounts that cannot use the space together with this one. The longest comes last."""
+    """The leases of mounts that cannot use the space together with this one. The one that expires last comes last."""
     found = [each for each in held if each.session != session and not (shares and each.shares)]
     return sorted(found, key=lambda each: each.left_s)
 
@@ -113,7 +118,7 @@ async def close_incarnation(connection: Connection, session: SessionId, incarnat
 
 
 async def release_incarnation(connection: Connection, session: SessionId, incarnation: Incarnation) -> None:
-    """Release its chunks. The job ``orphans`` finds its orphans by ``released_at``."""
+    """Unpin the chunks of an incarnation. The job ``orphans`` finds its orphans by ``released_at``."""
     await connection.execute(
         "update meta.chunks set pinned_by = null, idle_since = clock_timestamp() where pinned_by = $1",
         incarnation,

@@ -18,7 +18,10 @@ SPACES_MAX: Final = 10_000
 
 
 class _Newest(NamedTuple):
-    """``terms``: of the tickets that end at ``exp``, in the order of their first use. ``exp`` is a whole second."""
+    """The quotas (``terms``) of the newest tickets of a space, which all expire at ``exp``.
+
+    ``exp`` is a whole second, so such tickets can differ. ``terms`` is in the order of first use, and the last counts.
+    """
 
     exp: int
     terms: list[Terms]
@@ -26,7 +29,11 @@ class _Newest(NamedTuple):
 
 
 class NewestQuotas:
-    """Remembers a ticket only while older ones can be valid, so one with a wrong date delays no change for longer."""
+    """Remembers the quotas of the newest ticket of each space.
+
+    They are forgotten once all older tickets have expired. Otherwise a ticket with a wrong date, far in the future,
+    would block all later changes of the quotas.
+    """
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock

@@ -1,13 +1,14 @@
 """SESSION_OPEN: a mount gets a session, a new incarnation of it, and a lease if it may change the space.
 
 A session is one cache folder of one user on one space. Each start of its mount is an incarnation, with a lease epoch of
-its own, so requests of an earlier one are refused from then on. Incarnations that lose the lease are fenced: their
-chunks stay pinned until their journal has been sent (by the next mount with the same cache folder), or for a year.
+its own, so requests of an earlier incarnation are refused from then on. Incarnations that lose the lease are fenced:
+their chunks stay pinned until their journal has been sent (by the next mount with the same cache folder), or for a
+year.
 
 A session that only reads has no lease, either because of the user's role or because the mount asked for read access
 only. Its lease epoch is 0, which no lease has.
 
-A guest, with whom only a folder was shared, cannot use the space alone.
+A guest, with whom only a folder was shared, must answer recalls, and cannot demand the space for itself.
 
 The first session on a space creates the space.
 """
@@ -87,8 +88,8 @@ _SESSION: Final = """
 _INCARNATION: Final = """
     insert into meta.incarnations (session, space) values ($1, $2) returning incarnation
 """
-# "+ 0" keeps the planner from reading all inodes of the space. A mount clears only the marks that it is told of,
-# so the limit is well above the 100,000 unsent files that it can have.
+# The files with an upload mark of this session. "+ 0" keeps the planner from reading all inodes of the space. A mount
+# clears only the upload marks that it is told of, so the limit is well above the 100,000 unsent files that it can have.
 _UPLOADS: Final = """
     select ino from meta.inodes where upload <> '' and substr(upload, 1, 8) = int8send($2::bigint) and space + 0 = $1
     limit 200000
@@ -234,7 +235,10 @@ class SessionOpener:
     async def _take(
         self, connection: Connection, identity: Identity, session: SessionId, *, keeps: bool, shares: bool
     ) -> SessionReply:
-        """``keeps``: the session has a valid lease, and what was promised to it still counts."""
+        """Begin an incarnation, and give it the session lease.
+
+        With ``keeps``, the session's lease has not expired, so its reservation still counts.
+        """
         incarnation = await connection.fetchval(_INCARNATION, session, identity.space)
         await connection.execute(_END_EARLIER, session, incarnation)
         row = await connection.fetchrow(

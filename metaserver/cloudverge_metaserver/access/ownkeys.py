@@ -1,8 +1,8 @@
 """The metaserver's signing keys: stored in the database, and replaced without an interruption.
 
-A new key goes to the chunkservers with their heartbeats, and signs ``PUBLISH_AHEAD_S`` later. The old one stays
-published until its tickets and the cookies of links have expired. A rotation begins every ``KEY_LIFE``, and whenever
-auth has a new key. So ``cv admin rotate-keys`` needs only auth, and reaches a metaserver that was away.
+A new key goes to the chunkservers with their heartbeats, and begins to sign ``PUBLISH_AHEAD_S`` later. The old key
+stays published until its tickets and the cookies of links have expired. A rotation begins every ``KEY_LIFE``, and
+whenever auth has a new key. So ``cv admin rotate-keys`` needs only auth, and reaches a metaserver that was away.
 
 When auth has dropped its old keys, the same steps take seconds. They are still separate steps, because no server may
 get a ticket before it has the key.
@@ -28,7 +28,7 @@ KEY_LIFE: Final = timedelta(days=30)
 PUBLISH_AHEAD_S: Final = 180
 RETIRED_FOR_S: Final = LIFE_S + 60
 HURRIED_AHEAD_S: Final = 4  # longer than the pause between heartbeats
-HURRIED_FOR_S: Final = 2  # chunkservers fetch server tickets with the new key
+HURRIED_FOR_S: Final = 2  # time for chunkservers to fetch server tickets with the new key
 _SOON: Final = timedelta(seconds=HURRIED_AHEAD_S + HURRIED_FOR_S + 1)
 
 _ALONE: Final = "lock table meta.signing_keys in share row exclusive mode"
@@ -46,7 +46,8 @@ _DROP_WAITING: Final = "update meta.signing_keys set retired_at = now() where si
 _RETIRE: Final = """
     update meta.signing_keys set retired_at = least(retired_at, now() + $1::int * interval '1 s') where private <> ''
 """
-# The first key stays the first, even if the clock was set back.
+# A new key is always dated after the first key, even if the clock was set back. The id of the first key identifies the
+# database (``database_key``), so that key must stay the oldest.
 _INSERT: Final = """
     insert into meta.signing_keys (kid, private, signs_from, created_at)
     select $1, $2, now() + $3::int * interval '1 s', greatest(now(), min(created_at) + interval '1 ms')
@@ -61,7 +62,7 @@ _FOLLOW: Final = """
 
 
 class KeySet(NamedTuple):
-    """The published keys at one time, newest first. ``is_changing``: one of them ends within seconds."""
+    """The published keys at one time, newest first. With ``is_changing``, one of them ends within seconds."""
 
     signer: SigningKey
     keys: tuple[SigningKey, ...]
@@ -92,7 +93,10 @@ async def load_keys(database: Database) -> KeySet:
 
 
 class OwnKeys:
-    """``run`` is a job. ``of_auth``: auth's keys, if they are known. ``use`` gets the keys after each pass."""
+    """Rotates the signing keys, in the job ``run``.
+
+    ``of_auth`` returns auth's keys, if they are known. ``use`` is called with the current keys after each pass.
+    """
 
     def __init__(
         self,
@@ -150,7 +154,7 @@ class OwnKeys:
 
 
 async def _rotate(connection: Connection) -> None:
-    """A key that still waits is new enough."""
+    """Add a new key, unless a key is already published that has not begun to sign."""
     if not await connection.fetchval(_WAITS):
         await _add_key(connection, PUBLISH_AHEAD_S, RETIRED_FOR_S)
 

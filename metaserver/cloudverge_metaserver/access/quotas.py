@@ -2,11 +2,15 @@
 
 A space has its own quota, and counts against the quota of its owner together with the owner's other spaces. A mount
 answers its programs at once and commits later, so it must not accept more than the metaserver can store. The metaserver
-therefore gives each mount a *promise*: a level up to which the use of the space may grow by what this mount adds. The
-unused part of a promise is not available to other mounts, so all together never accept more than the quota.
+therefore gives each mount a reservation, which this module calls a *promise*: a level up to which the use of the space
+may grow by what this mount adds. The unused part of a promise is not available to other mounts, so all together never
+accept more than the quota.
 
-The session lease stores the promise as a level of the session's own growth, because other sessions change the use of
-the space, too. Mounts are told it as a level of the whole use, which is right at that moment and strict enough later.
+Example: a space has a quota of 10 GB, of which 6 GB are used. Ann's laptop is promised the level 6.25 GB, so it may
+accept 250 MB. Bob's desktop can then be promised only some of the other 3.75 GB.
+
+The session lease stores the promise as a limit for the session's own growth, because other sessions change the use of
+the space, too. A mount is told its promise as a level of the whole use, together with the use at that time.
 
 Only the mount can make a promise smaller. Each renewal contains a *claim*: the level that the mount wants, and beyond
 which it accepts nothing until the answer arrives. An idle mount claims little more than it uses, and a writing mount
@@ -22,7 +26,7 @@ from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import Seq, SessionId, SpaceId, UserId
 
-SHARE_BYTES: Final = 256 << 20  # at a time, while other spaces of the owner are active
+SHARE_BYTES: Final = 256 << 20  # the most that a renewal adds to a promise while other mounts are active
 SHARE_INODES: Final = 4096
 LEAST_BYTES: Final = 8 << 20  # smallest promise: the last free bytes are not divided further
 LEAST_INODES: Final = 256
@@ -69,7 +73,7 @@ class Measure(NamedTuple):
     owner_quota: int
     others: int  # used by the owner's other spaces
     reserved: int  # promised to other mounts of the owner's spaces, beyond what is used
-    here: int  # the part of this that belongs to other mounts of this space
+    here: int  # the part of ``reserved`` that belongs to other mounts of this space
     active: int  # how many other mounts there are
     kept: int  # promised to this mount until now
     share: int
@@ -97,7 +101,9 @@ class Measure(NamedTuple):
 
 
 class Told(NamedTuple):
-    """The quota and the promise that a mount receives. A promise is right only together with this use."""
+    """The quota and the promise that a mount receives. The promise is a level that refers to the use in the
+    same tuple.
+    """
 
     seq: Seq
     used_bytes: int
@@ -141,7 +147,7 @@ async def promise(
 ) -> Told:
     """Store a new promise with the session's lease and return it. The owner's lock must be held.
 
-    ``told``: the use of the space that the mount knew when it made the claims; -1: the present one.
+    ``told`` is the use of the space that the mount knew when it made the claims; -1 stands for the present use.
 
     ``keeps`` is False for a new lease, to which nothing was promised before.
     """
@@ -160,7 +166,10 @@ async def promise(
 
 
 async def attribute_use(connection: Connection, space: SpaceId, quota_bytes: int) -> tuple[int, int]:
-    """What its extended attributes weigh now, and did before they had a limit. Without a quota, nobody needs that."""
+    """The size of a space's extended attributes now, and at the time when their limit was introduced.
+
+    Without a quota there is no limit, and both are returned as 0.
+    """
     row = await connection.fetchrow(_ATTRIBUTES, space) if quota_bytes else None
     return (row["bytes"], row["before_bytes"]) if row else (0, 0)
 

@@ -1,14 +1,14 @@
 """Recent revocations, kept in memory. Auth answers a long poll as soon as they change.
 
-After an error, and with an auth that does not wait, they are fetched twice a second.
+After an error, and with an auth of an earlier release, which has no long polls, they are fetched twice a second.
 
-Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the
-order of its commits, and a process that has just started learns everything that still matters. An epoch is forgotten
+Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the order
+of its commits, and a process that has just started learns everything that still matters. An epoch is forgotten
 ``KEEP_S`` after auth listed it last, when all older tickets have expired. A link has no tickets, and can work again,
 such as after a handover. So it has ended only while auth lists it.
 
-A raised epoch applies here as soon as it is known. The callbacks in ``on_raised`` run beside the polling, so a slow
-one delays neither the others nor the next poll. A callback that fails is called again until it succeeds.
+A raised epoch applies here as soon as it is known. The callbacks in ``on_raised`` run beside the polling, so a slow one
+delays neither the others nor the next poll. A callback that fails is called again until it succeeds.
 """
 
 import asyncio
@@ -33,16 +33,16 @@ OnRaised = Callable[[dict[SpaceId, Epoch]], Awaitable[None]]
 
 
 class Revocations:
-    """``run`` keeps the lists up to date; all other methods only read them."""
+    """The recent revocations. ``run`` keeps them up to date; all other methods only read them."""
 
     def __init__(self, authority: Authority, on_deleted: Callable[[], None]) -> None:
         self._authority = authority
-        self._epochs: dict[SpaceId, tuple[Epoch, float]] = {}  # and the time when auth listed it last
+        self._epochs: dict[SpaceId, tuple[Epoch, float]] = {}  # with the time when auth listed the epoch last
         self._links: frozenset[int] = frozenset()
         self.deleted: frozenset[SpaceId] = frozenset()  # spaces to be purged
         self.owners: dict[int, int] = {}  # of the spaces in auth's last answer
         self.keys: AuthKeys | None = None  # in auth's last answer
-        self.learned_at_s = float("-inf")  # of the monotonic clock: the last answer
+        self.learned_at_s = float("-inf")  # when auth last answered, on the monotonic clock
         self.on_raised: list[OnRaised] = []
         self.on_keys: list[Callable[[], None]] = []  # called when ``keys`` has changed
         self._on_deleted = on_deleted
@@ -98,7 +98,7 @@ class Revocations:
         self._epochs = {space: row for space, row in self._epochs.items() if row[1] >= oldest_s}
 
     async def run(self) -> None:
-        """Until cancelled."""
+        """Poll auth and call the callbacks, until cancelled."""
         async with asyncio.TaskGroup() as tasks:
             tasks.create_task(self._poll_on())
             tasks.create_task(self._tell_on())

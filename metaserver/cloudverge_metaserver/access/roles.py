@@ -1,4 +1,4 @@
-"""The role of a ticket in ``cloudverge_wire.rights``, and the check of frames by that table. Pure."""
+"""Maps a ticket to its role in ``cloudverge_wire.rights``, and checks frames by that module's table. Pure."""
 
 from typing import Final
 
@@ -13,7 +13,7 @@ _ABOUT: Final = {FrameType.PURGE: "file", FrameType.PURGE_PREVIEW: "file", Frame
 
 
 def role_of(identity: Identity) -> Role:
-    """Exactly one role."""
+    """The role of a ticket in the table of rights. Each ticket has exactly one."""
     if not identity.is_confined:
         return _OF_MEMBERS[identity.role]
     if not identity.may_write:
@@ -22,7 +22,10 @@ def role_of(identity: Identity) -> Role:
 
 
 def check_frame(identity: Identity, kind: FrameType, message: Message) -> None:
-    """Refuse a role that the frame's row lacks. For those who may not see the past, it does not exist."""
+    """Refuse a frame that the table of rights does not allow for the caller's role.
+
+    A caller who may not see the history is told that the thing asked for does not exist.
+    """
     roles = METASERVER_FRAMES[kind]
     if role_of(identity) in roles:
         return

@@ -1,4 +1,4 @@
-"""Requests of open sessions: SESSION_RENEW, SESSION_CLOSE, INCARNATION_CLOSE, IDS (theory: ``opensession``)."""
+"""Requests of open sessions: SESSION_RENEW, SESSION_CLOSE, INCARNATION_CLOSE, IDS (see ``opensession``)."""
 
 import time
 from collections import Counter
@@ -22,8 +22,8 @@ from cloudverge_protocol.ids import UserId
 from cloudverge_protocol.messages import Ids, IdsReply, IncarnationClose, SessionRef, SessionRenewed
 
 IDS_MAX: Final = 1_000_000
-IDS_A_MINUTE: Final = 10_000_000  # of one space: all numbers last for three years
-IDS_OF_ONE_A_MINUTE: Final = 2_000_000  # so that one user cannot take those of all others
+IDS_A_MINUTE: Final = 10_000_000  # for one space; at this rate, its inode numbers last for three years
+IDS_OF_ONE_A_MINUTE: Final = 2_000_000  # for one user, who must not use up the rate of the whole space
 SPARE_IDS: Final = 200_000  # for 100,000 new files
 
 _RENEW: Final = """
@@ -62,7 +62,7 @@ class Sessions:
     async def renew(self, identity: Identity, message: SessionRef, is_idle: bool = False) -> SessionRenewed:
         """Extend the lease. This works after it has expired, too, unless the session has been fenced.
 
-        ``is_idle``: this caller's lease is extended in memory, so only the answer is needed.
+        With ``is_idle``, the lease is extended in memory (``idlesessions``), so only the answer is needed.
         """
         if not identity.may_write and message.lease_epoch != NO_LEASE:
             raise fenced()  # the user has become a reader: the mount must open a session for reading
@@ -174,7 +174,9 @@ class Sessions:
         return IdsReply(first, message.count)
 
     def _spare_ids(self, identity: Identity) -> int:
-        """A mount that opens its session again and again still gets some."""
+        """How many ids a spare incarnation gets: fewer if a mount reopens its session so often that it hits
+        the limit.
+        """
         try:
             self._count_ids(identity, SPARE_IDS, is_spare=True)
         except Unavailable:
@@ -182,7 +184,7 @@ class Sessions:
         return SPARE_IDS
 
     def _count_ids(self, identity: Identity, count: int, *, is_spare: bool = False) -> None:
-        """Raise Unavailable if a space gets numbers so fast that it would have used up all of them one day."""
+        """Raise Unavailable if a space gets numbers so fast that they could run out."""
         minute = int(time.monotonic() // 60)
         if minute != self._minute:
             self._minute, self._given = minute, Counter()

@@ -1,8 +1,14 @@
 """Decides which inodes are below the root folder of a confined session, in the current transaction.
 
+A guest's session is *confined* to the granted folder. Requests name inodes by number, so each number must be checked,
+or a guest could reach any file of the space.
+
 An inode is below a folder if one of its names is. So a file with several names is inside as long as one of them is
-inside, and it is outside as soon as the last inner name is moved or removed. The root itself counts, unless it has
-been removed. Files without a name that a session has open belong to this session.
+inside, and it is outside as soon as the last inner name is moved or removed. The root itself counts, unless it has been
+removed. Files without a name that a session has open belong to this session.
+
+Example: Bob has a grant for /shared, and report.odt has hard links in /shared and in /private. He may read and change
+it. Once Ann has removed the name in /shared, he gets the same answer as for a file that does not exist.
 
 This module remembers nothing between transactions and changes no row.
 """
@@ -143,8 +149,9 @@ class Confinement:
 
     # the number of inner names of each known inode; the root: 1
     names: dict[InodeId, int] = field(default_factory=dict)
-    own: set[InodeId] = field(default_factory=set)  # open here without a name
-    past: set[InodeId] = field(default_factory=set)  # that may be copied, see ``guestpast``
+    own: set[InodeId] = field(default_factory=set)  # orphans that this session has open
+    # Earlier states that the guest may copy, see ``guestpast``.
+    past: set[InodeId] = field(default_factory=set)
 
     def check(self, op: Operation) -> None:
         """Refuse an operation on anything outside."""

@@ -19,7 +19,7 @@ from cloudverge_protocol.messages import Folder
 from cloudverge_protocol.operations import Operation, Rename
 
 NOTHING: Final = InodeId(ID_MAX)
-# numbers, except those in quoted names
+# Matches numbers, and also whole quoted names, so that ``words`` leaves the digits in names alone.
 _NUMBERS: Final = re.compile(r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")|\d+""")
 _FIELDS: Final = ("parent", "ino", "new_parent", "src", "dst")
 

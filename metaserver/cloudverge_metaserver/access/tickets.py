@@ -1,9 +1,9 @@
 """Signs tickets: rights to chunks for mounts, and this server's own identity for chunkservers.
 
-A chunkserver must not be able to use a ticket anywhere else. So a read ticket names one server, and all others name
-one chunk and its servers. Each ticket contains the membership epoch of the identity behind it, and ends when that
-right ends. Signing takes 50 us, so read tickets are kept for a while per session and server. The caller passes the
-time. The caches are bounded; the oldest entries are removed first.
+A chunkserver must not be able to use a ticket anywhere else. So a read ticket names one server, and all other chunk
+tickets name one chunk and its servers. Each ticket contains the membership epoch of the identity behind it, and ends
+when that right ends. Signing takes 50 us, so read tickets are kept for a while per session and server. The caller
+passes the time. The caches are bounded; the oldest entries are removed first.
 """
 
 from collections import OrderedDict
@@ -38,7 +38,7 @@ class TicketDesk:
         self._own: dict[str, tuple[str, float]] = {}
 
     def use(self, key: SigningKey) -> None:
-        """Sign with this key from now on, and give out no ticket of another one."""
+        """Sign with this key from now on, and give out no cached ticket of another key."""
         if key.kid != self.key.kid:
             self.key = key
             self._read.clear()
@@ -49,7 +49,8 @@ class TicketDesk:
     ) -> tuple[str, float]:
         """A ticket to read any chunk of the caller's space on ``server``, and for how long it is still valid.
 
-        For a caller who may not see the past, this ticket only opens the connection (see ``rangetickets``).
+        For a caller who may not see the past, this ticket only opens the connection, and each read needs a range ticket
+        (see ``rangetickets``).
         """
         epoch, until = identity.membership_epoch, identity.until
         key = (
@@ -113,7 +114,7 @@ class TicketDesk:
         incarnation: Incarnation,
         now_s: float,
     ) -> str:
-        """A ticket to append to one chunk on its servers. The chain may contain only these places."""
+        """A ticket to append to one chunk on its servers. The bytes may be forwarded only to these ``places``."""
         claims = ChunkTicket(
             "append",
             identity.space,
