@@ -1,8 +1,14 @@
-"""PostgreSQL: ``database`` (connections and transactions), ``rows`` (values), ``statement`` (many changes at once),
-``grouping`` (one transaction for several spaces), ``places`` (paths), ``past`` (earlier states), ``sharedquery`` (one
-result for many requests), ``continuity`` (whether the database has lost changes), ``failovers`` (whether it may have),
-``witnesses`` and ``devicemarks`` (whether the whole cluster has), ``randomids`` (which it must not give out again),
-``authors`` (devices and their labels), ``departures`` (stored items), ``restoring`` (thinning waits for restores),
-``filetypes`` (names for SQL),
-``activelock`` (standbys), ``roster`` (the metaservers that work together), ``clusterpolicy`` (retention).
+"""PostgreSQL: connections, transactions, and the queries that several packages share.
+
+Reading order:
+- Basics: ``database`` (connections and transactions), ``rows`` (values), ``filetypes`` (names for SQL), ``statement``
+  (many changes at once), ``grouping`` (one transaction for several spaces), ``sharedquery`` (one result for many
+  requests).
+- Files: ``places`` (paths), ``departures`` (stored items), ``authors`` (devices and their labels).
+- History: ``past`` (reads earlier states), ``keptstates`` (what a retention policy keeps), ``clusterpolicy`` (the
+  default policy), ``restoring`` (thinning waits for restores), ``earlylosses`` (history that was deleted early).
+- Lost changes: ``continuity`` (notices an older database), ``failovers`` (warns after a failover), ``witnesses`` and
+  ``devicemarks`` (notice a rollback of the whole cluster), ``randomids`` (keeps ids from repeating), ``restored``
+  (prepares a restored database).
+- Several metaservers: ``activelock`` (standbys), ``roster`` (the metaservers that work together).
 """

@@ -2,7 +2,8 @@
 
 The active metaserver has an advisory lock of PostgreSQL, on a connection of its own. PostgreSQL releases the lock when
 the process has ended. If the connection is lost for another reason, the metaserver takes the lock again as soon as
-PostgreSQL answers. If another one has it then, this one must stop, because its leases are no longer valid.
+PostgreSQL answers. If another metaserver has the lock by then, this one must stop, because its leases are no longer
+valid.
 
 No lease is given twice in between: a metaserver that becomes active first waits for the sessions that the database
 knows, or for the end of their leases (``leasing``).
@@ -27,14 +28,13 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _END_OLD: Final = """
     select pg_terminate_backend(pid) from pg_stat_activity where application_name = $1 and pid <> pg_backend_pid()
 """
-_TRY: Final = (  # also true if it has the lock
-    "select pg_try_advisory_lock(hashtext('cloudverge active metaserver' || $1))"
-)
-CONNECTION_NAME: Final = "cloudverge-lock-"  # and the run
+# The result is also true if this connection has the lock already.
+_TRY: Final = "select pg_try_advisory_lock(hashtext('cloudverge active metaserver' || $1))"
+CONNECTION_NAME: Final = "cloudverge-lock-"  # followed by the id of this start of the metaserver
 ANSWER_WITHIN_S: Final = 5.0
 AGAIN_S: Final = 0.5
-PROBE_EVERY_S: Final = 5.0  # a connection can end without a word
-REFUSALS_MAX: Final = 5  # PostgreSQL may still have to end our old connection
+PROBE_EVERY_S: Final = 5.0  # a connection can be lost without any notification
+REFUSALS_MAX: Final = 5  # tries to get the lock back; our old connection may hold it for a moment
 # PostgreSQL notices within 16 s that the machine of the active metaserver is dead.
 _SETTINGS: Final = {
     "tcp_keepalives_idle": "10",
@@ -46,7 +46,8 @@ _SETTINGS: Final = {
 class ActiveLock:
     """``take`` waits until this metaserver may be active, and ``run`` keeps it so.
 
-    ``on_waiting`` is called once if another one is active. ``name``, ``run``: see ``meta.metaservers``.
+    ``on_waiting`` is called once if another metaserver is active. ``name`` is the name of this metaserver, and ``run``
+    the id of this start, as in ``meta.metaservers``.
     """
 
     def __init__(

@@ -18,7 +18,10 @@ _ALL: Final = "select distinct user_name, device, device_name, is_former from me
 
 
 class Author(NamedTuple):
-    """``is_former``: the device may have another name today, for example because this is the name of its host."""
+    """A device of a user, under one of its names.
+
+    With ``is_former``, the device may have another name today, for example because ``name`` is that of its host.
+    """
 
     user: str
     device: int
@@ -27,7 +30,7 @@ class Author(NamedTuple):
 
 
 class Authors:
-    """As the user ``viewer`` sees them. Pure."""
+    """The devices of a space, with the labels that the user ``viewer`` sees. Pure."""
 
     def __init__(self, authors: Collection[Author], viewer: str) -> None:
         self._authors, self._viewer = authors, viewer
@@ -57,5 +60,5 @@ class Authors:
 
 
 async def authors_of(connection: Connection, space: SpaceId, viewer: str) -> Authors:
-    """Read them."""
+    """Load the devices that have used a space."""
     return Authors([Author(*row) for row in await connection.fetch(_ALL, space)], viewer)

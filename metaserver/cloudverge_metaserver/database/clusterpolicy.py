@@ -15,12 +15,12 @@ _CHOOSE: Final = "update meta.cluster_trash set chosen_hours = $1"
 
 
 async def default_policy(connection: Connection) -> str:
-    """For a first metaserver without ``--retention``."""
+    """The policy that applies if the first metaserver is started without ``--retention``."""
     return with_trash(POLICY, 24 * await connection.fetchval("select default_days from meta.cluster_trash"))
 
 
 async def cluster_policy(connection: Connection, given: str = "") -> str:
-    """The policy in force. ``given``: the setting of the metaservers, if the caller has it."""
+    """The policy in force. ``given`` is the metaservers' setting, if the caller knows it."""
     given = given or await connection.fetchval(_GIVEN)
     hours = await connection.fetchval("select chosen_hours from meta.cluster_trash")
     return given if hours is None else with_trash(given, hours)
@@ -42,9 +42,10 @@ async def choose_trash(connection: Connection, hours: int) -> None:
 
 
 async def overrule_choice(connection: Connection, policy: str) -> None:
-    """Give a stored choice the time of a newer policy.
+    """If an administrator has chosen a time for the trash, replace it by the time in this newer policy.
 
-    It is not removed, because the old setting of the metaservers would then delete files until they restart.
+    The choice is not simply removed. The running metaservers would then apply their old setting until they restart, and
+    might delete files that the new policy keeps.
     """
     await connection.execute(
         f"{_CHOOSE} where chosen_hours is not null", retention_of(policy).trash_s // HOUR_S

@@ -1,8 +1,15 @@
 """Notices that the database lacks changes that it once had: an older copy was put back, or a failover lost some.
 
-Such a database would give out ids again, and would have contents deleted that newer files use. So the metaserver
-writes marks (``cloudverge_wire.marks``), and compares the database with three records: its mark file when it starts,
-its memory for each new connection, and the mark of each chunkserver.
+Such a database would give out ids again, and would have contents deleted that newer files use. So the metaserver writes
+*database marks* (``cloudverge_wire.marks``): a random ``run`` and a counter that rises after commits. The last database
+mark is also kept outside the database, in three places. The metaserver compares the database with its mark file when it
+starts, with its memory for each new connection, and with what each chunkserver reports.
+
+Example: on Friday, an operator puts Monday's copy of PostgreSQL's folder back. The mark file has Friday's database
+mark, which that copy lacks. So the metaserver refuses to start, instead of deleting the week's chunks as unknown.
+
+Without a mark file, the database is *in doubt* until the chunkservers have passed their check. Meanwhile its database
+marks are not given to anybody.
 """
 
 import asyncio
@@ -24,8 +31,11 @@ from cloudverge_wire.marks import Mark, MarkFile, Seen
 _log = structlog.get_logger("cloudverge.metaserver")
 
 MARK_EVERY_S: Final = 1.0
-NEW_RUN_EVERY_S: Final = 600.0  # a snapshot with this process's memory would catch up with the numbers
-CONFIRMED_AFTER_S: Final = 60.0  # by some chunkservers, if the others are away
+# How often the database marks get a new random run. Otherwise a machine that is rolled back together with this
+# process's memory would count up to the lost numbers again, and hide the rollback.
+NEW_RUN_EVERY_S: Final = 600.0
+# If some chunkservers stay away, the doubt ends this long after the first one has passed its check.
+CONFIRMED_AFTER_S: Final = 60.0
 OLDER: Final = (
     "the database is an older copy: it lacks changes that this cluster has stored. Put the newest database back. "
     "To go on with this one and lose the later changes, run cv new-history"
@@ -56,9 +66,10 @@ _PASSED: Final = (
 
 
 class Continuity:
-    """Call ``begin`` first. ``stop`` ends this metaserver.
+    """Writes database marks, and checks the database against them. Call ``begin`` first.
 
-    ``accept`` gets each new connection to a database that lacks nothing of ours, and may refuse it.
+    ``stop`` ends this metaserver. ``accept`` is called with each new connection that has passed the check, and may
+    still refuse it.
     """
 
     def __init__(
@@ -70,14 +81,17 @@ class Continuity:
         accept: Callable[[Connection], Awaitable[None]],
     ) -> None:
         self._database, self._file, self._stop, self._accept = database, file, stop, accept
-        self._of_others = 0  # grows with each mark of another metaserver
+        self._of_others = 0  # grows with each database mark that another metaserver writes
         self.mark = Mark(history, secrets.token_hex(16), 0)
-        # The histories that have ended here, the latest last. A restore into an empty folder ends none.
+        # The database histories that have ended on this machine, the latest last. A restore into an empty folder ends
+        # none, because it has no mark file.
         self.ended = file.seen.after(self.mark).ended if file is not None else ()
         self._run_began_s, self._writing = time.monotonic(), asyncio.Lock()
-        self._begun = self._written = 0  # the count of attempts to write a mark, and the last good one
-        self._unmarked: dict[SpaceId, int] = {}  # the seq of commits that were confirmed after the mark
-        self._last_chunk = 0  # at the start
+        # How many writes of a database mark have begun, and which of them was the last to succeed.
+        self._begun = self._written = 0
+        # For each space, the last seq that was confirmed to a mount after the last database mark.
+        self._unmarked: dict[SpaceId, int] = {}
+        self._last_chunk = 0  # the highest chunk id when this metaserver started
         self._began_at: datetime | None = None
         self._has_lost = False
         self._awaited: set[bytes] = set()  # the keys of the chunkservers that have not passed yet
@@ -85,11 +99,14 @@ class Continuity:
 
     @property
     def confirmed_mark(self) -> Mark | None:
-        """The mark to remember; None while the database is in doubt. That of a wrong one would bar the right one."""
+        """The database mark that others may remember, or None while the database is in doubt.
+
+        If they remembered the database mark of a wrong database, they would later refuse the right one.
+        """
         return self.mark if time.monotonic() >= self._confirmed_at_s else None
 
     async def begin(self) -> None:
-        """Write the first mark. Raises Unavailable if the database is older than the mark file."""
+        """Write the first database mark. Raises Unavailable if the database is older than the mark file."""
         async with self._database.connection() as connection:
             if self._file is not None and await self._lacks(connection, self._file.seen):
                 raise Unavailable(Code.UNAVAILABLE, OLDER)
@@ -105,7 +122,7 @@ class Continuity:
         self._unmarked[space] = max(seq, self._unmarked.get(space, 0))
 
     async def run(self) -> bool:
-        """Write a mark if files have changed since the last one."""
+        """Write a database mark if files have changed since the last one."""
         if self._unmarked:
             await self._write_mark()
         elif self._file is not None and self.confirmed_mark not in (None, self._file.seen.mark):
@@ -113,7 +130,7 @@ class Continuity:
         return False
 
     async def mark_now(self) -> Mark:
-        """A mark that covers all that is committed. Callers at the same time share one."""
+        """A database mark that covers all that is committed. Callers at the same time share one."""
         begun = self._begun
         async with self._writing:
             if self._written <= begun:
@@ -121,14 +138,17 @@ class Continuity:
         return self.mark
 
     async def lacks(self, mark: Mark) -> bool:
-        """Whether this history has had a mark that the database does not have."""
+        """Whether this database mark belongs to the present database history, but is missing in the database."""
         if mark.run == self.mark.run and mark.number <= self.mark.number:
             return False
         async with self._database.connection() as connection:
             return await self._lacks(connection, Seen(mark))
 
     async def cover_others(self) -> None:
-        """For the leader, whose mark the chunkservers keep: write one if another metaserver has written one."""
+        """Write a database mark if another metaserver has written one. The leader calls this.
+
+        Chunkservers keep only the leader's database mark, so it must also cover the commits of the other metaservers.
+        """
         async with self._database.connection() as connection:
             of_others = await connection.fetchval(_OF_OTHERS, self.mark.run)
         if of_others != self._of_others:
@@ -136,7 +156,7 @@ class Continuity:
             self._of_others = of_others
 
     async def trust_leader(self) -> None:
-        """For the other metaservers: a chunkserver whose heartbeat the leader has stored has passed its check."""
+        """Count the chunkservers as checked whose heartbeats the leader has stored. The other metaservers call this."""
         if self.confirmed_mark is None:
             async with self._database.connection() as connection:
                 passed = {row["receipt_key"] for row in await connection.fetch(_PASSED, self._began_at)}
@@ -146,13 +166,14 @@ class Continuity:
     async def check_server(self, receipt_key: bytes, seen: Seen, last_chunk: int) -> None:
         """Raise Denied(FORBIDDEN) if a chunkserver has seen a newer state of the database.
 
-        ``last_chunk``: the highest id on a server that has no mark.
+        A chunkserver without a database mark is judged by ``last_chunk``, the highest chunk id that it has.
         """
         server = receipt_key, self.mark.history
         async with self._database.connection() as connection:
             has_passed = await connection.fetchval(_HEARD_SINCE, receipt_key, self._began_at)
             if last_chunk > self._last_chunk and not has_passed:
-                await connection.execute(_NOTE_AHEAD, *server)  # unlike marks, the ids of chunks can catch up
+                # Store the refusal. The chunk ids of this database will catch up, and the comparison would then pass.
+                await connection.execute(_NOTE_AHEAD, *server)
                 raise Denied(Code.FORBIDDEN, OLDER)
             if await self._lacks(connection, seen) or await connection.fetchval(_IS_AHEAD, *server):
                 raise Denied(Code.FORBIDDEN, OLDER)
@@ -191,7 +212,10 @@ class Continuity:
             await asyncio.to_thread(self._file.save)
 
     async def _check_connection(self, connection: Connection) -> None:
-        """Another database can only come with a new connection, so no request ever sees one that lacks commits."""
+        """Stop this metaserver if a new connection leads to a database that lacks confirmed commits.
+
+        The database can be replaced only together with its connections, so no request ever sees such a database.
+        """
         seen, commits = Seen(self.mark), dict(self._unmarked)
         is_empty = await connection.fetchval("select to_regclass('meta.marks') is null")
         if not is_empty and await connection.fetchval(_LACKS_COMMITS, list(commits), list(commits.values())):

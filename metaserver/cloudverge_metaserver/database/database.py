@@ -33,7 +33,7 @@ from cloudverge_wire.database import UNUSED_FOR_S, connect, needs_no_reset
 _log = structlog.get_logger()
 
 STATEMENT_TIMEOUT_S: Final = 20
-STALL_S: Final = 5.0  # mounts renew their sessions more often than this
+STALL_S: Final = 5.0  # a longer time without any answer is a stall; mounts renew more often
 KEEP_TIME_EVERY_S: Final = 3.5
 ACQUIRE_TIMEOUT_S: Final = 8.0
 TURN_WITHIN_S: Final = 10.0
@@ -97,9 +97,10 @@ async def _unlock(connection: Connection, work: str) -> None:
 class Database:
     """A pool of connections.
 
-    ``steady_since_s``: since when the database has been reachable without a break. Until then, heartbeats and renewals
-    may be missing without a fault of their senders. A request that failed because others were faster is no break.
-    The end of another metaserver is one. ``run`` becomes part of the names of the connections (see ``roster``).
+    ``steady_since_s`` is the time since which the database has been reachable without a break. Earlier heartbeats and
+    renewals may be missing without a fault of their senders. The end of another metaserver counts as a break, but a
+    request that failed because of load or a lock does not. ``run``, the id of this start, becomes part of the names of
+    the connections (see ``roster``).
     """
 
     def __init__(self, dsn: str, size: int = 12, run: str = "") -> None:
@@ -108,13 +109,12 @@ class Database:
         self._pool: asyncpg.Pool[asyncpg.Record] | None = None
         self.steady_since_s = self._answered_s = time.monotonic()
         self._stalled_until_s = float("-inf")
-        self.check_connection: Callable[[Connection], Awaitable[None]] | None = (
-            None  # raises to refuse a new one
-        )
+        # This is called with each new connection, and raises to refuse it.
+        self.check_connection: Callable[[Connection], Awaitable[None]] | None = None
         self._turns: WeakValueDictionary[Hashable, asyncio.Lock] = WeakValueDictionary()
         self.grouping = Grouping(self.connection)
         self._clock = ClockKeeper("meta")
-        self.activity = Activity()  # while it is quiet, the clock need not be saved
+        self.activity = Activity()  # while the cluster is quiet, its clock need not be saved
 
     async def open(self) -> None:
         """Connect for the first time; raises Unavailable."""
@@ -140,7 +140,10 @@ class Database:
 
     @property
     def stalled_until_s(self) -> float:
-        """The end of the last time without any answer. This process may have been frozen, which raises no error."""
+        """When the last stall ended: a time of more than ``STALL_S`` without any answer from the database.
+
+        This detects a frozen process, such as in a suspended machine, which gets no error.
+        """
         now_s = time.monotonic()
         return now_s if now_s > self._answered_s + STALL_S else self._stalled_until_s
 
@@ -154,7 +157,7 @@ class Database:
         self.steady_since_s = time.monotonic()
 
     async def keep_time(self) -> bool:
-        """A job that must run within ``STALL_S``. Taking a connection reads the cluster clock and moves it on."""
+        """Take a connection, which advances the cluster clock. This job must run at least every ``STALL_S``."""
         async with self.connection():
             return False
 
@@ -214,7 +217,7 @@ class Database:
 
     @asynccontextmanager
     async def alone(self, work: str) -> AsyncIterator[bool]:
-        """Whether no other metaserver does this work before the end of the context."""
+        """Try to lock ``work`` against other metaservers until the context ends. Yields whether that succeeded."""
         async with self.connection() as connection:
             is_mine = await connection.fetchval("select pg_try_advisory_lock(hashtext($1))", work)
             try:
@@ -225,20 +228,26 @@ class Database:
 
     @asynccontextmanager
     async def on_space(self, space: SpaceId, sharer: UserId = NOBODY) -> AsyncIterator[Connection]:
-        """A transaction with the lock of ``space``, which need not exist. For the revision, see ``recentrows``.
+        """A transaction with the lock of ``space``, which need not exist. It raises the space's revision, which
+        invalidates cached rows (``commit.recentrows``).
 
-        ``sharer``: the owner whose quota will be locked, too.
+        ``sharer`` is the owner whose quota the transaction will lock, too.
         """
         lock = f"begin; update meta.spaces set revision = revision + 1 where space = {int(space)}"  # noqa: S608
         async with self.turn(space), self.sharing(sharer), self.transaction(lock) as connection:
             yield connection
 
     def turn(self, space: SpaceId) -> AbstractAsyncContextManager[None]:
-        """Wait here for other changes of ``space``, so that a busy one does not occupy all connections."""
+        """The *turn* of a space: a lock in memory that a change takes before it takes a connection.
+
+        Otherwise the changes of one busy space would occupy all connections while they wait for its row.
+        """
         return self._turn((space, NOBODY))
 
     def turn_of_past(self, space: SpaceId) -> AbstractAsyncContextManager[None]:
-        """Keeps the commits of restores out of a step of a purge. It is taken before ``turn``.
+        """A lock that keeps the commits of restores out of a step of a purge. It is taken before ``turn``.
+
+        Without it, the step could erase the versions of a file that was restored after the step's check.
 
         A lock in memory is enough, because only the home of a space answers its frames.
         """
@@ -250,7 +259,7 @@ class Database:
         return lock is not None and lock.locked()
 
     def sharing(self, owner: UserId) -> AbstractAsyncContextManager[None]:
-        """The same for the quota of an owner, which is locked after the space. NOBODY: there is none."""
+        """Like ``turn``, for the quota of an owner. It is taken after the space's turn. NOBODY takes no lock."""
         return self._turn((None, owner)) if owner else nullcontext()
 
     @asynccontextmanager
@@ -258,7 +267,7 @@ class Database:
         lock = self._turns.get(key)
         if lock is None:
             lock = self._turns[key] = asyncio.Lock()
-            await lock.acquire()  # at once, so it needs no timer
+            await lock.acquire()  # a new lock is free, so this needs no timeout
         else:
             try:
                 async with asyncio.timeout(TURN_WITHIN_S):

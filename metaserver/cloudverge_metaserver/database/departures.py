@@ -9,7 +9,7 @@ from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.keys import Name
 
-GAP_NS: Final = 2 * 10**9  # between the steps of a save
+GAP_NS: Final = 2 * 10**9  # the longest time between two steps of one save
 
 
 class Item(NamedTuple):
@@ -18,7 +18,8 @@ class Item(NamedTuple):
     number: int | None  # None: the number of the inode, because the item has never had another inode
     generation: int  # the seq that made the item, or brought it back after a deletion
     born_ns: int | None = None  # None: as old as the inode
-    moved_seq: int | None = None  # the rename to this name, while that can be the beginning of a save
+    # The seq of the rename to this name, as long as that rename can be the first step of a save.
+    moved_seq: int | None = None
     is_shared: bool | None = None
 
     def detached(self, inode: Inode) -> "Item":
@@ -34,14 +35,14 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
     """An item has left the name of a regular file. The oplog stores this beside the operation."""
 
     seq: Seq
-    session: SessionId  # 0: no save continues it
+    session: SessionId  # the session that may continue a save at this name; 0: none may
     at_ns: int
     ino: InodeId
     item: Item
-    to: Name | None  # None: the item is gone
+    to: Name | None  # the item's new name; None: the item is gone
     is_deleted: bool = False
     contents: tuple[int, int] = (0, 0)  # the size and mtime of the inode
-    deleted_by: SessionId = SessionId(0)  # also if no save continues it
+    deleted_by: SessionId = SessionId(0)  # the deleting session, even if ``session`` is 0
 
     def is_prompt(self, session: SessionId, now_ns: int) -> bool:
         """Whether an operation can belong to the same save."""
@@ -56,7 +57,7 @@ _decode: Final = msgspec.msgpack.Decoder(Departure).decode
 
 
 def departures_in(packed: Iterable[bytes]) -> tuple[Departure, ...]:
-    """Values of the column departure."""
+    """Decode values of the oplog's column ``departure``."""
     return tuple(map(_decode, packed))
 
 

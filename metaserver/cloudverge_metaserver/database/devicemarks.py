@@ -1,10 +1,11 @@
-"""Gives marks to devices, and refuses a device that has seen a later state of the database.
+"""Gives database marks to devices, and refuses a device that has seen a later state of the database.
 
-Such a device would take the numbers of other changes for those that it knows, and show stale or mixed files. So it
-stays offline, with all that it has, until the operator has decided. Marks are signed, because a witness pauses the
-backups of everybody: a user must not be able to make one up.
+After a rollback, the database gives the lost seqs to other changes. Such a device would take these changes for those
+that it knows, and show stale or mixed files. So it stays offline, with all that it has, until the operator has decided.
+The database marks are signed, because a witness pauses everybody's backups: a user must not be able to invent one.
 
-A mark also names the latest histories that had ended. So a rollback to the time before a restore is noticed, too.
+A device's database mark also names the latest database histories that had ended. So a rollback to the time before a
+restore is noticed, too.
 """
 
 import hmac
@@ -20,7 +21,7 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_wire.marks import Mark
 
 SPACES_MAX: Final = 10_000
-ENDED_MAX: Final = 12  # devices keep 256 bytes
+ENDED_MAX: Final = 12  # ended database histories that are named; a device stores at most 256 bytes
 HISTORY_DIGITS: Final = 10
 AHEAD: Final = (
     "this device has seen changes that the servers lack: they were rolled back to an older state, or are a copy. "
@@ -29,7 +30,10 @@ AHEAD: Final = (
 
 
 class DeviceMarks:
-    """``secret``: the same for all metaservers, and in all states of the cluster."""
+    """Signs and checks the database marks of devices.
+
+    ``secret`` must be the same for all metaservers, and must not change by a rollback or a restore.
+    """
 
     def __init__(self, database: Database, continuity: Continuity, secret: str) -> None:
         self._database, self._continuity = database, continuity
@@ -40,7 +44,7 @@ class DeviceMarks:
         return f"{text}:{hmac.digest(self._key, text.encode(), 'sha256').hex()[:32]}"
 
     async def covering(self, space: SpaceId, seq: int) -> str:
-        """A signed mark from after the commit of this seq; "" while the database is in doubt."""
+        """A signed database mark from after the commit of this seq; "" while the database is in doubt."""
         if self._continuity.confirmed_mark is None:
             return ""
         covered, signed = self._given.get(space, (-1, ""))
@@ -51,9 +55,9 @@ class DeviceMarks:
         return signed
 
     async def check(self, shown: str) -> None:
-        """Raise Unavailable(OLDER_STATE) if the database lacks the mark in a HELLO.
+        """Raise Unavailable(OLDER_STATE) if the database lacks the database mark that a device shows in HELLO.
 
-        The signature is all the right that this needs: a rollback also takes away the sign-ins of the lost time.
+        This requires a valid signature, but no sign-in, because a rollback also loses the sign-ins of the lost time.
         """
         text = shown.rpartition(":")[0]
         first, *ended = text.split(":")

@@ -55,7 +55,7 @@ class Outlook(Enum):
 
     SAFE = auto()
     AT_RISK = auto()  # it will be deleted early if the disks get fuller
-    STOPPED = auto()  # it would be deleted now, but the last deletion has made no room
+    STOPPED = auto()  # it would be deleted now, but the last deletion has freed no space
 
 
 class Reason(StrEnum):
@@ -66,7 +66,7 @@ class Reason(StrEnum):
 
 
 class Loss(NamedTuple):
-    """How many states, items in the trash and holds of backups went. All of them had ended before ``until_s``."""
+    """How many states, items in the trash and backup holds were deleted early. All had ended before ``until_s``."""
 
     states: int = 0
     trash: int = 0
@@ -80,7 +80,9 @@ class Loss(NamedTuple):
 
 
 async def record_loss(connection: Connection, space: SpaceId | None, reason: Reason, loss: Loss) -> None:
-    """Add to the record of a space, or of the backups. Call it in the transaction that deletes."""
+    """Add a loss to the record of a space, or with None to that of the backups. Call it in the transaction that
+    deletes.
+    """
     if not loss.is_empty:
         await connection.execute(_FORGET, space)
         await connection.execute(_RECORD, space, reason, loss.states, loss.trash, loss.holds, loss.until_s)
@@ -101,7 +103,7 @@ async def set_outlook(database: Database, ahead: Outlook) -> None:
 
 
 async def outlook(connection: Connection) -> Outlook:
-    """As the last pass of ``makingroom`` has found it."""
+    """The outlook for the history, as the last pass of ``makingroom`` has found it."""
     is_stopped = await connection.fetchval(_IS_STOPPED)
     return Outlook.SAFE if is_stopped is None else Outlook.STOPPED if is_stopped else Outlook.AT_RISK
 
@@ -124,7 +126,10 @@ async def set_keeps_history(connection: Connection, *, keeps: bool) -> None:
 
 
 async def history_problems(connection: Connection, space: SpaceId | None) -> list[str]:
-    """For the users of a space, or for the operator. Only the users of a space hear what its own quota has cost."""
+    """The warnings about early deletions, for the users of a space, or with None for the operator.
+
+    Only the users of a space are told what its own quota has deleted.
+    """
     found = []
     if not (loss := await recent_loss(connection, Reason.DISKS, space)).is_empty:
         found.append(

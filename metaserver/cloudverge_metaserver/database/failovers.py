@@ -1,7 +1,8 @@
 """Warns after each failover of PostgreSQL, because a lost revocation would let somebody in again.
 
 ``continuity`` notices lost changes of files, but nothing outside the database records those of rights. Nor can the new
-primary tell whether it was a synchronous standby. A restored dump has another *place*, and is no failover.
+primary tell whether it was a synchronous standby. A failover shows as a new timeline of PostgreSQL at the same *place*,
+which is the system identifier with the oid of a table. A restored dump has another place, and causes no warning.
 """
 
 from typing import Final

@@ -1,7 +1,7 @@
 """Group commit: small statements with the same text share one round trip, one transaction and one flush of the log.
 
-A statement is sent at once if none like it is running. Otherwise it waits for that one, with all that arrive meanwhile.
-So a single user waits for nobody, and groups grow with the load.
+A statement is sent at once if no statement with the same text is running. Otherwise it waits, and forms a group with
+all such statements that arrive meanwhile. So a single user waits for nobody, and groups grow with the load.
 
 Invariant: each caller gets the result that its statement would have had alone. If one fails, the transaction is undone,
 and each runs again by itself. Statements must not wait for locks that are held for long, and no two of one group may
@@ -19,14 +19,18 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import ProtocolFault
 
 GROUP_MAX: Final = 64
-AT_ONCE: Final = 6  # groups: a caller with many different texts must not occupy all connections
-PATIENCE_S: Final = 0.1  # for the group before, which may be waiting for a lock of one of its spaces
+AT_ONCE: Final = 6  # running groups; a caller with many different texts must not occupy all connections
+# The longest wait for the previous group, which may be blocked by a lock of one of its spaces.
+PATIENCE_S: Final = 0.1
 
 _Member = tuple[Sequence[Any], "asyncio.Future[bool]"]
 
 
 async def attempt(connection: Connection, text: str, *rows: Sequence[Any]) -> bool:
-    """Run a statement with each row of arguments, as one transaction. False: it undid itself by a division by zero."""
+    """Run a statement with each row of arguments, as one transaction.
+
+    Returns False after a division by zero, which is how a statement undoes itself if its condition does not hold.
+    """
     try:
         await (connection.execute(text, *rows[0]) if len(rows) == 1 else connection.executemany(text, rows))
     except asyncpg.DivisionByZeroError:
@@ -35,7 +39,10 @@ async def attempt(connection: Connection, text: str, *rows: Sequence[Any]) -> bo
 
 
 class Grouping:
-    """``connection`` is that of ``Database``. The callers limit the number of statements."""
+    """Forms and sends the groups. ``connection`` is ``Database.connection``.
+
+    The queue has no limit of its own, so the callers must limit the number of waiting statements.
+    """
 
     def __init__(self, connection: Callable[[], AbstractAsyncContextManager[Connection]]) -> None:
         self._connection = connection
@@ -82,7 +89,8 @@ class Grouping:
                 result = await attempt(connection, text, *(arguments for arguments, _ in group))
         except Exception as error:
             result = error
-        # After any other error, the group may be committed.
+        # Retry the members one by one only if the group was certainly rolled back. After another error, such as a lost
+        # connection, it may have been committed.
         if len(group) > 1 and (result is False or isinstance(result, asyncpg.PostgresError | ProtocolFault)):
             for member in group:
                 await self._send(text, (member,))

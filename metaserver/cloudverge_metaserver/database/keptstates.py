@@ -1,4 +1,4 @@
-"""The moments of a space with their ends, what a new policy would delete, and what snapshots take."""
+"""Queries about the history of a space: its moments, what a new policy would delete, and the size of snapshots."""
 
 import asyncio
 from collections import Counter
@@ -53,14 +53,14 @@ _SWITCH: Final = """
 
 
 class Losses(NamedTuple):
-    """How many moments, and how many deleted files and folders."""
+    """How many moments, and how many entries of the trash, a change of the policy deletes."""
 
     states: int = 0
     trash: int = 0
 
 
 async def cluster_time_s(connection: Connection) -> float:
-    """The time with which the stored ones are compared. It is not the date."""
+    """The time on the cluster clock, with which stored times are compared. It is not the date."""
     return float(await connection.fetchval("select extract(epoch from now())"))
 
 
@@ -83,7 +83,7 @@ async def losses(connection: Connection, space: SpaceId, old: str, new: str, now
 
 
 async def cluster_losses(connection: Connection, old: str, new: str, now_s: float) -> Losses:
-    """The same for all spaces that follow the policy of the cluster."""
+    """The sum of ``losses`` for all spaces that follow the policy of the cluster."""
     spaces = await connection.fetch(_WITHOUT_POLICY)
     found = [await losses(connection, space, old, new, now_s) for (space,) in spaces]
     return Losses(sum(each.states for each in found), sum(each.trash for each in found))

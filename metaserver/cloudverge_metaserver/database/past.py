@@ -18,7 +18,7 @@ from cloudverge_protocol.moments import DELETED, MOMENT_MAX
 
 _TABLE: Final = re.compile(r"\bmeta\.(inodes|dentries|extents|xattrs)\b")
 _SEQ: Final = "select seq from meta.moments where space = $1 and number = $2"
-QUOTA_SHARE: Final = 0.5  # that the past may take
+QUOTA_SHARE: Final = 0.5  # the part of the quota that the history may take
 _SIZE: Final = f"""
     select coalesce(sum(least(
         past_bytes, greatest(0, coalesce(sealed_length, durable_length) - live_bytes + past_bytes)
@@ -27,19 +27,21 @@ _SIZE: Final = f"""
         where space = $1
     )::bigint, {ID_MAX}) as most from meta.chunks where space = $1 and past_bytes > 0
 """  # noqa: S608  # our own numbers
-# SQL about the row of the space $1. A purge takes a seq without being a change, and each moment needs its own time.
+# SQL for the time at which the present state of the space $1 began. A purge takes a seq without setting ``changed_at``,
+# so the result is kept later than the last moment: no two moments may have the same time.
 BEGAN: Final = """greatest(changed_at, (
     select at + interval '10 us' from meta.moments where space = $1 order by seq desc limit 1
 ))"""
 NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
-# SQL about a past name. The name of the inode that has its item now, also in the trash.
+# SQL about the past name {0}: the name of the later inode that has its item now, which may be in the trash.
 SUCCESSOR: Final = "meta.successor($1, coalesce({0}.item, {0}.ino), {0}.until)"
-# SQL about a row of meta.names. The last names of the folders from which this one was restored.
+# SQL about the folder {0} in meta.names: the last names of the deleted folders from which it was restored.
 EARLIER_FOLDERS: Final = """(
     select distinct on (ino) * from meta.names_of_item($1, {0}.item)
     where {0}.kind = 16384 and {0}.stated is not null and ino <> {0}.ino and until < {0}.until order by ino, until desc
 )"""
-# The file was deleted together with this name, or its later names were deleted for good.
+# SQL about the past name {0}: whether it is the last name of a deleted file. Either the file was deleted together with
+# this name, or the history no longer has any name of it that was deleted later.
 WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and (version < {0}.until or not exists (
         select from meta.past_dentries later
@@ -47,7 +49,8 @@ WAS_LAST: Final = """{0}.deleted and exists (
         offset 0
     )) offset 0
 )"""
-# The next commit would record the same moment, because it is the state before that commit.
+# Records the present state as a moment, if one is due or $2 is true. The next commit would record the same moment,
+# because a moment is the state before a commit.
 _RECORD: Final = f"""
     with due as (
         select space, seq, {BEGAN} as changed_at, {NEXT_NUMBER} as number from meta.spaces s
@@ -94,7 +97,10 @@ def _over(query: str, view: str) -> str:
 
 
 async def enter(connection: Connection, space: SpaceId, number: int) -> Connection | None:
-    """The rows of this moment, for the rest of the transaction or until the next ``enter``; None: it is not kept."""
+    """A connection whose queries see the rows of this moment, or None if the moment is not kept.
+
+    It is valid for the rest of the transaction, or until the next ``enter``.
+    """
     if number == DELETED:
         return PastRows(connection, "deleted")  # type: ignore[return-value]  # has all methods that queries need
     seq = await connection.fetchval(_SEQ, space, number)
@@ -105,7 +111,7 @@ async def enter(connection: Connection, space: SpaceId, number: int) -> Connecti
 
 
 async def size_and_limit(connection: Connection, space: SpaceId) -> tuple[int, int]:
-    """The bytes on the disks that only the past of a space needs, and how many may be."""
+    """The bytes on the disks that only the past of a space needs, and the limit for them."""
     row = await connection.fetchrow(_SIZE, space)
     return (row["size"], row["most"]) if row else (0, ID_MAX)
 

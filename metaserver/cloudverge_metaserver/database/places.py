@@ -9,8 +9,10 @@ from cloudverge_protocol.keys import Name
 
 SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
 DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
-DEEP_STEPS_MAX: Final = 16  # one such path still fits a frame
-DEEP_FOLDERS_MAX: Final = 16  # each step for one of them costs as much as a thousand usual paths
+DEEP_STEPS_MAX: Final = 16  # a path of this many times DEPTH_MAX names still fits a frame
+# Folders for which ``long_names_above`` goes on beyond DEPTH_MAX. Each such step costs as much as a thousand usual
+# paths.
+DEEP_FOLDERS_MAX: Final = 16
 
 _PLACES: Final = f"""
     with recursive up(ino, at, names) as (
@@ -22,7 +24,8 @@ _PLACES: Final = f"""
     )
     select ino, names, at from up where at = $3 or cardinality(names) = {DEPTH_MAX}
 """  # noqa: S608  # our own number
-# The last name of a deleted folder that the history has, and so on up to the root.
+# The paths of deleted folders that have named snapshots. For each deleted folder on the way to the root, it takes the
+# last name that the history has.
 _OF_SNAPSHOTS: Final = """
     with recursive up(ino, at, names) as (
         select distinct folder, folder, '{}'::bytea[] from meta.snapshots s where space = $1
@@ -63,14 +66,20 @@ async def last_folder_paths(
 
 
 async def last_paths(connection: Connection, space: SpaceId, names: Collection[Name]) -> dict[Name, bytes]:
-    """For users: each name with the present or last path of its folder. If that is not kept or too long, alone."""
+    """The path to show for each name, with the present or last path of its folder.
+
+    If that path is too long, or not in the history, the name stands alone.
+    """
     paths = await last_folder_paths(connection, space, {folder for folder, _ in names})
     shown = {folder: path for folder, path in paths.items() if len(path) <= SHOWN_BYTES_MAX}
     return {(folder, name): shown.get(folder, b"") + name for folder, name in names}
 
 
 async def deleted_with_snapshots(connection: Connection, space: SpaceId) -> dict[InodeId, bytes]:
-    """The last paths of deleted folders that have snapshots. A restore gives such a folder another number."""
+    """The last paths of deleted folders that have snapshots.
+
+    A restored folder has another inode number, so only its path connects it with these snapshots.
+    """
     return {row["ino"]: b"/".join(row["names"]) for row in await connection.fetch(_OF_SNAPSHOTS, space)}
 
 
@@ -87,7 +96,10 @@ async def names_above(
 async def whole_and_deep_names(
     connection: Connection, space: SpaceId, inos: Sequence[int], root: InodeId
 ) -> tuple[dict[InodeId, list[bytes]], dict[InodeId, list[bytes]]]:
-    """The result of ``names_above``, and the last names of the inodes that are too deep. These can be outside."""
+    """The result of ``names_above``, and the last names of the inodes that are too deep.
+
+    The deep inodes may lie outside ``root``.
+    """
     rows = await connection.fetch(_PLACES, space, inos, root)
     return (
         {ino: names for ino, names, at in rows if at == root},
@@ -109,6 +121,6 @@ async def long_names_above(
 async def places_of(
     connection: Connection, space: SpaceId, inos: Sequence[int]
 ) -> tuple[tuple[InodeId, bytes], ...]:
-    """The same as paths, without the first "/"."""
+    """The path of each of these inodes from the root of the space, without the first "/". See ``names_above``."""
     found = await names_above(connection, space, inos)
     return tuple((ino, b"/".join(names)) for ino, names in found.items())

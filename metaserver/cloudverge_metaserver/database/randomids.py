@@ -4,7 +4,8 @@ A machine that returns to a snapshot has the old value of every counter, and can
 number of ids after each start, and again from time to time, because a snapshot can include a running metaserver.
 
 Chunk ids also rise by a small random step each. They last for more than a century of uninterrupted writing. The other
-counters skip less than a restore does (``restored``), so the ids of a lost time stay below those of the new history.
+counters skip less than a restore does (``restored``), so the ids that a restore has lost stay below those of the new
+database history.
 """
 
 import asyncio
@@ -29,7 +30,10 @@ _JUMP: Final = "select setval($1::text::regclass, last_value + $2) from {}"
 
 
 class Sequence(NamedTuple):
-    """``least``: more ids than other connections can take during a jump."""
+    """A sequence of PostgreSQL that jumps by ``least`` to ``most`` ids.
+
+    ``least`` must exceed what other connections can take during a jump, or the jump could set the sequence back.
+    """
 
     name: str
     least: int
@@ -41,12 +45,12 @@ INCARNATIONS: Final = Sequence("meta.incarnation_ids", 1 << 12, 1 << 24)
 
 
 def below_chunk_step() -> int:
-    """What to subtract from the next value of meta.chunk_ids."""
+    """A random number to subtract from the next value of meta.chunk_ids, so that chunk ids rise by random steps."""
     return secrets.randbelow(CHUNK_STEP)
 
 
 class Jumps:
-    """Call ``prepare`` before taking a value of the sequence, outside of that transaction."""
+    """Makes a sequence skip ids. Call ``prepare`` before taking a value, outside the transaction that takes it."""
 
     def __init__(self, database: Database, sequence: Sequence) -> None:
         self._database, self._sequence, self._turn = database, sequence, asyncio.Lock()
@@ -72,7 +76,10 @@ class InodeSkips:
         self._skipped: TTLCache[SpaceId, bool] = TTLCache(SPACES_MAX, INODES_EVERY_S, time.monotonic)
 
     def due(self, space: SpaceId) -> int:
-        """0, unless this is the first range for some time. Call ``note`` once it is committed."""
+        """How many numbers to skip: 0, unless this is the space's first range since the start, or for a day.
+
+        Call ``note`` once the range is committed.
+        """
         return 0 if space in self._skipped else secrets.randbelow(INODES_SKIPPED_MAX)
 
     def note(self, space: SpaceId) -> None:

@@ -1,15 +1,17 @@
 """Changes the metadata after a restore from a backup, so that nothing is confused with what was lost.
 
-What mounts and servers know was partly made after the backup. No number that was given out then may be used again, no
-lease or ticket of that time is valid, and no change of that time is in the oplog.
+Mounts and chunkservers still know changes from after the backup, which the restored database lacks. No number that was
+given out then may be used again, no lease or ticket of that time is valid, and no change of that time is in the oplog.
 
 Mounts may still have changes that they have not sent. So the inode numbers that were given out after the backup stay
 usable (``lost_ids``), and so do the incarnations that began after it (``ADOPT``).
 
 A row in ``meta.backups`` keeps the contents of files that users delete within a week, so that this backup, or a newer
-one, can be restored again. It gives way on full disks, like a daily backup, and replaces the rows of backups that were
-running, such as a restored daily one. What the lost changes have stored never gives way. It is in chunks that this
-database does not list (``lost_chunks``), and at the end of those that were open, which a second row keeps.
+one, can be restored again. This backup hold ends early if the disks are full, like that of a daily backup. It replaces
+the backup holds of backups that were running when the dump was made, including the restored backup itself.
+
+The contents that were written after the backup are never deleted early. They are in chunks that this database does not
+list (``lost_chunks``), and at the ends of chunks that were open, which a second row in ``meta.backups`` keeps.
 """
 
 from typing import Final
@@ -17,10 +19,11 @@ from typing import Final
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_wire.clusterid import raised
 
-# Terms must stay below 2^31, see ``leasing``. They follow the clock, by one in a second.
+# The numbers of terms must stay below 2^31, see ``leasing``. They follow the clock, and rise by one each second.
 _TERM: Final = raised("home_epoch", 1, 1 << 31, 1 << 16)
 # Ids of names must stay below 2^44, because mounts pack them into cookies of listings.
 _NEXT_ID: Final = raised("next_id", 1 << 15, 1 << 44)
+# The state 4 in the last statement is ChunkState.DELETED, which this package may not import.
 RAISE_COUNTERS: Final = f"""
     insert into meta.earlier_lost_ids select space, lost_ids, lost_ids_count from meta.spaces where lost_ids is not null
         on conflict do nothing;
@@ -50,7 +53,9 @@ ID_RANGES: Final = """
     union all select first, count from meta.earlier_lost_ids where space = $2
 """
 
-# An incarnation that was not given to any session began after the backup, unless its number was not given out yet.
+# Adds to the session $1 the incarnations in its journal that the restored database does not know, because they began
+# after the backup. It refuses numbers that were never given out, and those that the database has given to a session
+# itself.
 ADOPT: Final = """
     insert into meta.incarnations (incarnation, session, space, fenced_at, adopted)
     select k.incarnation, $1, $2, clock_timestamp(), true from unnest($3::bigint[]) k(incarnation)

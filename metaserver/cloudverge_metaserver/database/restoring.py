@@ -14,12 +14,13 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
 HOLD_S: Final = 300.0  # after the last sign of a restore
-# Restores without a pause must not keep history for ever, least of all history that takes too much space.
+# Thinning waits at most this long, or restores without a pause would keep history for ever. The shorter limit applies
+# if the history takes too much space.
 WAIT_MAX_S: Final = 86_400.0
 URGENT_WAIT_MAX_S: Final = 3_600.0
 
 _ANNOUNCE: Final = "update meta.spaces set copied_back_at = now() where space = $1"
-# A time far in the future is from a wrong clock, and holds nothing.
+# A time far in the future comes from a wrong clock, and must not make thinning wait.
 _IS_RUNNING: Final = """
     select abs(extract(epoch from now() - copied_back_at)) < $2::float8 from meta.spaces where space = $1
 """
@@ -47,12 +48,12 @@ class RunningRestores:
         return False
 
     async def notice_end(self, database: Database, space: SpaceId) -> None:
-        """Stop a wait whose restore has ended, also if its work is not needed any more."""
+        """Forget the wait if the restore has ended, even if thinning has nothing to do in the space any more."""
         if space in self._since_s:
             async with database.connection() as connection:
                 if not await connection.fetchval(_IS_RUNNING, space, HOLD_S):
                     self.stop_waiting(space)
 
     def stop_waiting(self, space: SpaceId) -> None:
-        """The next restore gets the whole time again."""
+        """Forget since when thinning has waited, so that it waits the full time for the next restore."""
         self._since_s.pop(space, None)

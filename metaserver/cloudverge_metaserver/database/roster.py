@@ -1,13 +1,15 @@
 """The list of running metaservers (``meta.metaservers``): joining it, signs of life, the leader, and fencing.
 
-A metaserver that is silent is *expelled* by the others, in three steps. Its row is marked, so that ``admit`` refuses
-its new connections. PostgreSQL ends those that it has, with their transactions and locks. When none is left, the row
-is deleted, and with it the homes. So whatever it believes when it wakes up, it can neither read nor change anything.
+A metaserver that is silent is *expelled* by the others, in three steps. Its row gets the flag ``is_expelled``, so that
+``admit`` refuses its new connections. PostgreSQL ends those that it has, with their transactions and locks. When none
+is left, the row is deleted, and with it the homes. So whatever it believes when it wakes up, it can neither read nor
+change anything.
 
-The member with the lowest rank leads. Ranks only grow, so a leader leads until its row is gone.
+The member with the lowest rank leads. A new member gets a higher rank than all others, so a leader leads until its row
+is gone. Each start of a metaserver is a new member, with a random id called its *run*.
 
 After a failover of PostgreSQL, each member must vouch that none of its commits is missing, before any of them goes on.
-If one cannot, all stop, and the first metaserver begins a new history at its next start.
+If one cannot, all stop, and the first metaserver begins a new database history at its next start.
 """
 
 import asyncio
@@ -29,15 +31,21 @@ from cloudverge_wire.database import connect, database_errors
 _log = structlog.get_logger("cloudverge.metaserver")
 
 BEAT_S: Final = 0.5
-ALONE_BEATS: Final = 4  # nobody judges a metaserver that is alone, and one that joins notifies it
-SILENT_S: Final = 4.0  # a mount must find the new home well within its lease
-STARTING_S: Final = 60.0  # the same for one without work: on a busy machine, its start blocks it for long
-VOUCH_WITHIN_S: Final = 20.0  # another one may need longer to give up on the old primary
+# A metaserver that is alone pauses this many times as long between signs of life. Nobody could expel it, and a
+# metaserver that joins wakes it.
+ALONE_BEATS: Final = 4
+# A metaserver is expelled after this time without a sign of life. A mount must find the new home well before its
+# session expires.
+SILENT_S: Final = 4.0
+# The limit for a metaserver that has no work yet. On a busy machine, its start can block it for a long time.
+STARTING_S: Final = 60.0
+VOUCH_WITHIN_S: Final = 20.0  # after a failover; another metaserver may need long to leave the old primary
 ANSWER_WITHIN_S: Final = 5.0
 _END_EVERY_S: Final = 0.02
 _END_TRIES: Final = 50
 _CHANNEL: Final = "cloudverge_roster"
-_SETTINGS: Final = {"synchronous_commit": "local"}  # a missing standby must not look like a dead metaserver
+# Do not wait for PostgreSQL's standby. If that is away, signs of life would hang, and the metaserver would look dead.
+_SETTINGS: Final = {"synchronous_commit": "local"}
 
 _INSTANCE: Final = f"{TIMELINE} || extract(epoch from pg_postmaster_start_time())::text"
 _OF_RUN: Final = "application_name like 'cloudverge-%-' || {}"
@@ -84,7 +92,9 @@ _VOUCH: Final = f"""
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One start of a metaserver. ``rank`` None: no other one has reached it yet, so it gets no work."""
+    """One start of a metaserver. ``rank`` is None until another metaserver has reached it; until then it gets
+    no work.
+    """
 
     run: str
     name: str
@@ -99,9 +109,9 @@ class Member:
 
 
 class Roster:
-    """Call ``join``, then keep ``watch`` running. ``stop`` ends this metaserver.
+    """This metaserver's view of the list. Call ``join``, then keep ``watch`` running. ``stop`` ends this metaserver.
 
-    It has a connection of its own, so that a metaserver whose pool is busy stays a member.
+    The roster has a connection of its own, so that a metaserver whose pool is busy stays a member.
     """
 
     def __init__(self, dsn: str, name: str, run: str, stop: Callable[[], None]) -> None:
@@ -117,7 +127,8 @@ class Roster:
         self.members: tuple[Member, ...] = ()  # by rank. The same object until something changes
         self.on_gone: list[Callable[[Member], None]] = []
         self.on_changed: list[Callable[[], None]] = []
-        self.on_break: list[Callable[[], None]] = []  # before a database is used that may have lost commits
+        # These are called before a database is used that may have lost commits.
+        self.on_break: list[Callable[[], None]] = []
 
     @property
     def leader(self) -> Member | None:
@@ -126,7 +137,7 @@ class Roster:
 
     @property
     def leads(self) -> bool:
-        """Whether that is this one."""
+        """Whether this metaserver is the leader."""
         return self.leader is not None and self.leader.run == self.run
 
     @property
@@ -152,7 +163,8 @@ class Roster:
     async def join(self, settings: str) -> None:
         """Take the place of the last metaserver of this name, whose ``ActiveLock`` we have. Raises Unavailable.
 
-        ``settings``: the shared ones with which it works. It stops when they change.
+        ``settings`` are the cluster's shared settings with which this metaserver has started. It stops when they
+        change.
         """
         self._settings = settings
         ((self._instance,),) = await self._ask(f"select {_INSTANCE}")
@@ -168,7 +180,7 @@ class Roster:
         await self.beat()
 
     async def announce(self, http_url: str, frames: str) -> None:
-        """This metaserver listens. Raises Unavailable."""
+        """Publish the addresses at which this metaserver listens. Raises Unavailable."""
         await self._ask(_ANNOUNCE, self.run, http_url, frames)
         await self.beat()
 
@@ -186,7 +198,10 @@ class Roster:
         self._close()
 
     async def admit(self, connection: Connection) -> None:
-        """Raise Unavailable unless this new connection may be used. Its database must lack nothing of ours."""
+        """Raise Unavailable unless this new connection may be used.
+
+        This vouches for the database, so the caller must have checked that it has all commits of this metaserver.
+        """
         await connection.execute(_VOUCH, self.run)
         ((is_member, have_vouched, instance),) = await connection.fetch(_STANDING, self.run)
         if instance != self._instance:
@@ -235,7 +250,10 @@ class Roster:
         self._beat_now.clear()
 
     async def _judge(self, rows: list[asyncpg.Record]) -> None:
-        """Only a metaserver that has reached the database all the time can know that another one could have."""
+        """Expel the silent metaservers, but only if this one has reached the database regularly for ``SILENT_S``.
+
+        Otherwise their silence may be the fault of the database.
+        """
         if self._is_out or time.monotonic() < self._regular_since_s + SILENT_S:
             return
         for row in rows:
@@ -281,7 +299,7 @@ class Roster:
             self._stop()
 
     async def _ask(self, text: str, *arguments: Any) -> list[asyncpg.Record]:  # noqa: ANN401  # any value of SQL
-        """One statement, which is a transaction: a process that is stopped must hold no lock on the list."""
+        """Run one statement as a transaction of its own, so that a frozen process holds no lock on the list."""
         async with self._asking:
             try:
                 with database_errors():

@@ -14,7 +14,8 @@ from cloudverge_metaserver.database.grouping import Grouping, attempt
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
-SHORT: Final = 3  # elements of an array; each length makes another text
+# Arrays up to this length are passed element by element. It is small, because each length makes another SQL text.
+SHORT: Final = 3
 
 
 class Statement:
@@ -25,7 +26,7 @@ class Statement:
         self._arguments: list[Any] = [space]
 
     def add(self, template: str, *arguments: Any) -> None:  # noqa: ANN401  # any type that SQL accepts
-        """Add a part. Its places {0}, {1}, ... stand for its arguments, {before} for the part before it."""
+        """Add a part. Its placeholders {0}, {1}, ... stand for its arguments, {before} for the part before it."""
         self._parts.append((template, len(arguments)))
         self._arguments.extend(arguments)
 
@@ -44,8 +45,9 @@ class Statement:
         return await attempt(connection, _text(tuple(self._parts)), self._arguments)
 
     async def commit_in(self, grouping: Grouping) -> bool:
-        """The same in a transaction that statements of other spaces may share."""
-        # asyncpg checks the type of each element of an array in Python, and that of a single value in C.
+        """Like ``commit_on``, but in a transaction that statements of other spaces may share."""
+        # Pass short arrays as single values, which is faster: asyncpg checks the type of each element of an array in
+        # Python, and that of a single value in C.
         arguments: list[Any] = []
         widths = []
         for argument in self._arguments:

@@ -1,8 +1,12 @@
 """Notices that the whole cluster has returned to a snapshot, or that a copy of it is in use.
 
-Nothing on the cluster's own machine can show that. So the cluster leaves marks outside: in its backup target, in its
-buckets, and on devices. One that shows a mark which the database lacks is a *witness*. From then on, the cluster
-changes neither its target nor its buckets, until the operator begins a new history (docs/decisions/0033-rollbacks.md).
+Nothing on the cluster's own machine can show that. So the cluster leaves database marks outside: in its backup target,
+in its buckets, and on devices. Any of these that shows a database mark which the database lacks is a *witness*. From
+then on, the cluster changes neither its target nor its buckets, until the operator begins a new database history
+(docs/decisions/0033-rollbacks.md).
+
+Example: the server's virtual machine is rolled back from Friday to Monday. Its next off-site backup finds Thursday's
+database mark in the target, and stops instead of overwriting what the lost days have stored.
 """
 
 import secrets
@@ -14,7 +18,7 @@ from cloudverge_wire.marks import Mark
 
 LEFT_MARKS_KEPT: Final = 1000
 
-# SQL: whether a witness has appeared in the present history.
+# SQL: whether a witness has appeared in the present database history.
 HAS_WITNESS: Final = (
     "exists (select from meta.witnesses where history = (select history from public.cluster))"
 )
@@ -34,7 +38,8 @@ _LEAVE: Final = """
     insert into meta.left_marks select $1, number, $2 from next
     returning (select history from public.cluster), run, number
 """
-# A mark that is older than all that are kept is from our own past, such as on a backup disk that was away for years.
+# Whether the database lacks this database mark. One that is older than all remembered ones does not count: it is from
+# this cluster's own past, such as on a backup disk that was away for years.
 _IS_LATER: Final = """
     select $2 = (select history from public.cluster)
         and not exists (select from meta.left_marks where kind = $1 and number = $4 and run = $3)
@@ -58,13 +63,13 @@ _SHOWN: Final = {
 
 
 async def new_mark(connection: Connection, kind: Witness) -> str:
-    """A mark to leave in a target or a bucket. No earlier state of the database has it, and no other copy."""
+    """A database mark to leave in a target or a bucket. No earlier state of the database has it, and no other copy."""
     (row,) = await connection.fetch(_LEAVE, kind.value, secrets.token_hex(16), LEFT_MARKS_KEPT)
     return str(Mark(*row))
 
 
 async def examine_mark(connection: Connection, kind: Witness, text: str) -> bool:
-    """Whether a target or a bucket with this mark is a witness. If so, the database remembers it."""
+    """Whether a target or a bucket with this database mark is a witness. If so, the database remembers it."""
     mark = Mark.parse(text)
     if mark is None or not await connection.fetchval(
         _IS_LATER, kind.value, mark.history, mark.run, mark.number
