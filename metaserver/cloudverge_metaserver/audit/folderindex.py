@@ -1,8 +1,9 @@
 """Finds the lines of the audit log below a folder, so that a guest need not read the log of a whole large space.
 
-Commits do not write this index. It follows the log in steps, and readers look through the lines that it lacks.
-A line counts for the folders that are above it at the time of its step. When a folder is moved, the folders that are
-above it then get its lines, too. No folder loses a line, because readers check each one.
+Commits do not write this index. It follows the log in steps, and readers look through the lines that it lacks. Each
+step stores a bitmap of its lines for each folder. A line is entered for the folders that are above its file at the time
+of the step. When a folder is moved, its lines are added to the folders above its new place. They are never removed from
+the old ones: readers check each line, so a surplus does no harm.
 """
 
 from collections import defaultdict
@@ -19,8 +20,9 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 STEP: Final = 500  # lines
 
 _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
-# A line without a name has only its inode, which may be a folder itself. If that was moved since, its next line with
-# a name has the folder that it was in, and to which it may return.
+# For each line, the inodes from which to walk up: ``near``, and ``other`` for the target of a rename. A line without a
+# name has only its inode, which may be a folder itself. If that inode has been moved since, ``other`` is the folder in
+# its next line with a name: it was there at the time, and may return there.
 _LINES: Final = """
     select n, coalesce(parent, ino) as near, case when parent is not null then new_parent else (
         select parent from meta.audit where space = $1 and ino = a.ino and n > a.n and name is not null
@@ -79,7 +81,10 @@ async def extend(connection: Connection, space: SpaceId) -> bool:
 
 
 async def follow_moves(connection: Connection, space: SpaceId, moved: Sequence[InodeId]) -> None:
-    """These files and folders have another parent now. The space's row in meta.audited must be locked."""
+    """Add the lines of moved folders to the folders above their new places.
+
+    The space's row in meta.audited must be locked.
+    """
     folders = [InodeId(row[0]) for row in await connection.fetch(_INDEXED, space, moved)]
     where, arrived = Whereabouts(connection, space), defaultdict[InodeId, list[InodeId]](list)
     await where.learn_parents(folders)
@@ -97,7 +102,7 @@ async def follow_moves(connection: Connection, space: SpaceId, moved: Sequence[I
 
 
 async def forget(connection: Connection, space: SpaceId, last_n: int) -> None:
-    """The lines up to this one were deleted."""
+    """Delete the steps that have only lines up to ``last_n``, because these lines were deleted."""
     await connection.execute(_FORGET, space, last_n - STEP + 1)
 
 

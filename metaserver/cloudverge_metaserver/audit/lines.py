@@ -87,7 +87,8 @@ class Gathering:
     def __init__(self) -> None:
         self.lines: list[Line] = []
         self._open: dict[tuple[SessionId, InodeId], Line] = {}  # lines that may get more operations
-        self._folders: set[tuple[SessionId, int]] = set()  # with changed names
+        # The folders in which each session has changed names.
+        self._folders: set[tuple[SessionId, int]] = set()
 
     def add(self, seq: int, session: SessionId, at: datetime, op: Operation) -> None:
         """Add the next operation."""
@@ -153,6 +154,7 @@ class Gathering:
     def _setattr(self, line: Line, op: Setattr) -> None:
         if op.mode is None and op.uid is None and op.gid is None and op.mtime_ns is None:
             return
+        # After changing names in a folder, a mount may correct the folder's mtime. That is no change by the user.
         if sets_only_mtime(op) and (line.session, op.ino) in self._folders:
             return
         details = self._together(line, "changed", op.ino)
@@ -174,7 +176,9 @@ class Gathering:
             details["@"] = "more attributes"
 
     def _together(self, line: Line, action: str, ino: InodeId) -> dict[str, str]:
-        """The details of the line to which this operation belongs: same session, same inode, less than a minute ago."""
+        """The details of the line to which this operation belongs: the last line of the same session and inode, if that
+        began less than a minute ago, or else a new line.
+        """
         known = self._open.get((line.session, ino))
         if known is not None and (line.at - known.at).total_seconds() <= TOGETHER_S:
             known.seq_last = line.seq_last

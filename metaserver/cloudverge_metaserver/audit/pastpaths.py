@@ -50,7 +50,7 @@ _PARENTS: Final = """
 
 
 class Moment(NamedTuple):
-    """An inode at a line of the audit log."""
+    """An inode at the time of line ``n`` of the audit log. This is not the *moment* of the history."""
 
     ino: InodeId
     n: int

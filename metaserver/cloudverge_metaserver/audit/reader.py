@@ -48,7 +48,7 @@ PAGE: Final = cap(1_000, tiny=7)
 AT_ONCE: Final = cap(100, tiny=3)  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = cap(5_000, tiny=7)
-RUN_MAX: Final = 300  # lines of one run on a brief page
+RUN_MAX: Final = 300  # lines shown of one run on a brief page, see ``runs``
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
 _DATED: Final = f"{_ROW}, meta.date_of(at) as date"
@@ -56,7 +56,8 @@ _ALL: Final = f"select {_DATED} from meta.audit where space = $1 and n < $2 orde
 _OF_ONE: Final = f"""
     select {_DATED} from meta.audit where space = $1 and ino = $4 and n < $2 order by n desc limit $3
 """  # noqa: S608
-# With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.
+# This uses "n >= ... limit 1". With "n = ...", a plan that was made while the table was small would read the whole
+# index audit_by_ino for each line.
 _NUMBERED: Final = f"""
     select a.* from unnest($2::bigint[]) k(number)
     cross join lateral (select {_DATED} from meta.audit where space = $1 and n >= k.number order by n limit 1) a
@@ -111,9 +112,10 @@ class LogOut(pydantic.BaseModel):
 
 @dataclass(frozen=True)
 class Asked:
-    """A request for a page. ``before`` 0: the newest lines.
+    """A request for a page. If ``before`` is 0, the page has the newest lines.
 
-    ``is_brief``: with only the end of each long run, and with each vault as one thing.
+    A page that ``is_brief`` shows only the end of each long run of similar changes (``runs``), and shows changes in a
+    vault as changes of the vault (``vaultchanges``).
     """
 
     ino: InodeId
@@ -161,7 +163,7 @@ class AuditLog:
             if not (deleted := await Succession(connection, space).deleted(inos)):
                 return SuccessorsOut(successors={})
             is_logged = await connection.fetchval(_IS_LOGGED, space)
-        if not is_logged:  # a pass always writes
+        if not is_logged:  # checked first, because ``catch_up`` always writes to the database
             await self.auditor.catch_up(space)
         async with self._database.snapshot() as connection:
             found = await Succession(connection, space).present(deleted)
@@ -185,7 +187,7 @@ class AuditLog:
                 if row is None:
                     raise no_path()
                 chain.append(Step(ino=row["ino"], name=name_text(name)))
-                detail = row["detail"]  # "folder" where one was removed
+                detail = row["detail"]  # "folder" if the line is about a removed folder
             mode = await connection.fetchval(_MODE, identity.space, chain[-1].ino)
         kind = detail or "file" if mode is None else kind_of(mode)
         return PathOut(ino=chain[-1].ino, kind=kind, size=0, chain=chain)
@@ -207,7 +209,7 @@ class AuditLog:
 
 @dataclass
 class _Reading:
-    """Builds one page. ``reached``: where the next page starts, None at the end."""
+    """Builds one page. ``reached`` is the line where the next page starts, or None at the end."""
 
     connection: Connection
     identity: Identity
@@ -226,7 +228,8 @@ class _Reading:
                     break
                 rows.append(row)
                 lines.append(line)
-        if self.identity.sees_past:  # labels are for cv undo, and would tell guests about other devices
+        # Only owners and editors get the labels of devices, for cv undo. They would tell a guest about other devices.
+        if self.identity.sees_past:
             authors = await authors_of(self.connection, self.identity.space, self.identity.name)
             for line in lines:
                 line.device = authors.label(line.user, line.device)

@@ -1,7 +1,8 @@
 """The files that were added or changed last.
 
-The order is that of the audit log. The times of files would need an index that each commit has to write, and an
-upload keeps the time that the file had before. Paths are those of the present, so readers may ask, too.
+The order is that of the audit log. Ordering by mtime would need an index that each commit has to write, and would miss
+uploads, which keep their old mtime. The answer has only present paths and nothing of the history, so members with the
+role reader may ask, too.
 """
 
 from typing import Final
@@ -18,7 +19,8 @@ from cloudverge_protocol.ids import ID_MAX
 PAGE: Final = cap(500, tiny=7)
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 
-# With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.
+# This uses "n >= ... limit 1". With "n = ...", a plan that was made while the table was small would read the whole
+# index audit_by_ino for each line.
 _FILES: Final = """
     select c.ino, meta.date_of(c.at) from (
         select a.ino, max(a.n) as n, max(a.at) as at from unnest($2::bigint[]) k(n)
@@ -36,7 +38,10 @@ class RecentOut(ListedOut):
 
 
 async def recent_files(connection: Connection, identity: Identity, limit: int) -> RecentOut:
-    """Those below the caller's root, the newest first. Hidden files are left out, and a vault is one entry."""
+    """The recently changed files below the caller's root, the newest first.
+
+    Hidden files are left out, and a vault is one entry.
+    """
     files, paths, times, before = list[ListedFile](), dict[int, str](), dict[int, float](), ID_MAX
     vaults = VaultChanges(connection, identity, Whereabouts(connection, identity.space))
     for _ in range(0, SCANNED_MAX, PAGE):

@@ -24,11 +24,11 @@ from cloudverge_metaserver.database.rows import Connection, unpack_operation
 from cloudverge_protocol.ids import SessionId, SpaceId
 
 QUIET_S: Final = 2.0
-WAITING_S: Final = 60.0  # at most, however busy the space is
+WAITING_S: Final = 60.0  # the longest delay of the log, however busy the space is
 BACKLOG_MAX: Final = 20_000
 PASS_MAX: Final = 20_000  # operations of one pass
-PASSES_AT_ONCE: Final = 10  # for a user who waits
-PAGE: Final = cap(1_000, tiny=7)  # handled before other tasks may run
+PASSES_AT_ONCE: Final = 10  # the most passes for which a reader of the log waits
+PAGE: Final = cap(1_000, tiny=7)  # operations or lines handled before other tasks may run
 KEEP_DAYS: Final = 730
 FORGET_EVERY_S: Final = 3600.0
 FORGET_AT_ONCE: Final = 5_000
@@ -76,7 +76,10 @@ _FORGOTTEN: Final = "update meta.audited set first_n = $2, first_prev = $3 where
 
 
 class Auditor:
-    """Runs one pass at a time. ``keep_days`` 0: keep all lines; None: the cluster's default."""
+    """Writes the audit log, and deletes lines that are older than ``keep_days``.
+
+    With 0, all lines stay. With None, the cluster's default applies.
+    """
 
     def __init__(self, database: Database, keep_days: float | None = 0) -> None:
         self._database, self._keep_days = database, keep_days
@@ -147,7 +150,7 @@ class Auditor:
     async def _forget_in(self, space: SpaceId) -> bool:
         async with self._database.transaction() as connection:
             if await connection.fetchrow(_OLD, space, self._keep_days, FORGET_AT_ONCE) is None:
-                return False  # without the lock, which is a write
+                return False  # checked before taking the lock, because locking a row is a write
             await connection.fetchrow(_HEAD, space)
             last = await connection.fetchrow(_OLD, space, self._keep_days, FORGET_AT_ONCE)
             if last is None:

@@ -1,7 +1,10 @@
-"""Decides which lines a brief page of the log leaves out.
+"""Decides which lines a brief page of the log leaves out, so that one large copy does not hide all else.
 
-A run is what one session adds, or removes, without a pause. It can hold several things that a person did. So only
+A *run* is what one session adds, or removes, without a pause. It can include several things that a person did. So only
 those lines are left out that the shown ones stand for: the same kind of change, below the same folder.
+
+Example: Ann saves report.odt, and at once copies 10,000 photos to /trip. The page shows the last few hundred photos,
+skips the others, and goes on with report.odt.
 """
 
 from typing import Final
@@ -20,7 +23,8 @@ _BEFORE_RUN: Final = """
         from meta.audit where space = $1 and n <= $2 and n >= $3 order by n desc
     ) a where session <> $4 or action <> all($5::text[]) or pause > $6::float8 * interval '1 s' limit 1
 """
-# Writing a new file is a part of creating it. Files that never got a name do not count.
+# Groups the lines of a run by kind of change and folder. Writing a new file counts as a part of creating it. Files that
+# never got a name do not count.
 _PARTS: Final = """
     select kind, coalesce(
         parent, (select d.parent from meta.dentries d where space + 0 = $1 and d.ino + 0 = f.ino limit 1), ino
@@ -44,7 +48,10 @@ _WHOLE: Final = """
 async def skip(
     connection: Connection, where: Whereabouts, row: asyncpg.Record, sample: int, most: int
 ) -> int:
-    """The line before which a page goes on after ``row``. The ``sample`` lines after it show what the run does."""
+    """Skip the rest of the run that ``row`` belongs to. Returns the number below which the page goes on.
+
+    The ``sample`` newer lines, which are shown, tell what the run does. At most ``most`` lines are skipped.
+    """
     space, n, session, lowest = row["space"], row["n"], row["session"], max(1, row["n"] - most)
     other = await connection.fetchval(_BEFORE_RUN, space, n, lowest, session, _alike(row), TOGETHER_S) or 0
     start = max(lowest, other + 1)

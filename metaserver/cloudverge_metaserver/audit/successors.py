@@ -18,7 +18,8 @@ _NAMELESS: Final = """
     select k.ino from unnest($2::bigint[]) k(ino)
     where not exists (select from meta.inodes where space = $1 and ino = k.ino and nlink > 0 offset 0)
 """
-# Some editors rename the old file before they remove it. Then its earlier name comes first.
+# The last name of each deleted inode. Some editors rename the old file to a backup just before they remove it. Then the
+# name before that rename is returned, too, and is tried first.
 _LAST_NAMES: Final = """
     select k.ino, a.parent, a.name, a.n from unnest($2::bigint[]) k(ino) cross join lateral (
         select *, lag(action) over w as next_action, lag(at) over w as next_at from meta.audit
@@ -42,18 +43,18 @@ class SuccessorsOut(pydantic.BaseModel):
 
 @dataclass
 class Succession:
-    """For one request."""
+    """Finds successors for one request, and limits its number of ``rounds``."""
 
     connection: Connection
     space: SpaceId
     rounds: int = 0
 
     async def deleted(self, inos: Collection[InodeId]) -> list[InodeId]:
-        """Those that have no name."""
+        """Those of these inodes that have no name."""
         return [row[0] for row in await self.connection.fetch(_NAMELESS, self.space, list(inos))]
 
     async def present(self, inos: Collection[InodeId]) -> dict[InodeId, InodeId]:
-        """For each inode itself, or its successor if it is deleted. Those without one are left out."""
+        """Map each inode to itself, or to its successor if it is deleted. Deleted inodes without one are left out."""
         self.rounds += 1
         if not inos or self.rounds > ROUNDS_MAX:
             return {}

@@ -1,7 +1,7 @@
-"""Finds the vault that a change belongs to, so that Recent and Activity show a vault as one thing.
+"""Finds the vault that a change belongs to, so that the web page's lists Recent and Activity show a vault as one thing.
 
-For example, saving 120 files in a vault logs 120 encrypted names, which would fill both lists. The log itself keeps
-all of its lines, and only a brief page has one line for the vault instead.
+For example, saving 120 files in a vault logs 120 encrypted names, which would fill both lists. The log itself keeps all
+of its lines, and only a brief page (``Asked.is_brief``) has one line for the vault instead.
 """
 
 from collections.abc import Collection, Sequence
@@ -35,7 +35,7 @@ _VAULTS: Final = f"""
 
 
 class VaultChanges:
-    """For one request. It looks at no folder above the caller's root."""
+    """Finds the vaults for one request. It looks at no folder above the caller's root."""
 
     def __init__(self, connection: Connection, identity: Identity, where: Whereabouts) -> None:
         self._connection, self._identity, self._where = connection, identity, where
@@ -44,7 +44,10 @@ class VaultChanges:
         self._instead: dict[int, dict[str, Any]] = {}  # by the number of the line
 
     async def shown_for(self, files: Collection[InodeId]) -> dict[InodeId, InodeId]:
-        """For each file, itself or its vault. The markers that an opening writes are missing."""
+        """Map each file to itself, or to the vault that contains it.
+
+        Files directly in a vault's folder are left out, because opening the vault changes them without any save.
+        """
         folders = await self._folders_of(files)
         vaults = await self._vaults_at(set(folders.values()))
         return {
@@ -59,7 +62,7 @@ class VaultChanges:
         kept = []
         for row, (old, new) in zip(rows, folders, strict=True):
             vault = vaults.get(old)
-            # A page reads some lines again after it has skipped a run.
+            # A line in ``_instead`` was accepted before. It comes again when a page has skipped a run.
             if vault is None or vault != vaults.get(new or old) or row["n"] in self._instead:
                 kept.append(row)
             elif not _is_marker(row, vault) and self._is_due(row, vault):
@@ -98,5 +101,8 @@ class VaultChanges:
 
 
 def _is_marker(row: asyncpg.Record, vault: InodeId) -> bool:
-    """Each opening for writing replaces the writer's file, also if nothing is saved then."""
+    """Whether a line is about the file that names a vault's writer.
+
+    Each opening for writing replaces that file, even if nothing is saved.
+    """
     return bool(row["parent"] == vault and row["name"].startswith(WRITER.encode()))

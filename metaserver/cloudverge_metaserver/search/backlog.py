@@ -1,7 +1,8 @@
 """Hands out the files that wait to be read, and stores what an owner's or editor's web server has found in them.
 
-Facts are stored only if the file has the same stamp as when it was handed out. So they are those of its contents.
-A migration has all files read again by setting ``due_at`` to -infinity, as 0058 does. Their facts count until then.
+The *facts* of a file are its words, or the date of a photo. Its *stamp* changes with its contents. Facts are stored
+only if the stamp is the same as when the file was handed out, so they never describe other contents. A migration has
+all files read again by setting ``due_at`` to -infinity, as schema/0058 does. Their facts count until then.
 """
 
 from typing import Annotated, Final, Literal
@@ -99,7 +100,7 @@ class IndexingOut(pydantic.BaseModel):
 
 
 class Backlog:
-    """The handlers."""
+    """The handlers of the routes that hand out files and take their facts."""
 
     def __init__(self, database: Database, index: FactIndex, disk: DatabaseDisk) -> None:
         self._database, self._index, self._disk = database, index, disk
@@ -120,7 +121,7 @@ class Backlog:
         return BacklogOut(is_on=True, seq=seq or 0, files=[DueFile(**row) for row in rows])
 
     async def store(self, identity: Identity, facts: FactsIn) -> bool:
-        """Returns whether the file was unchanged, and still waiting."""
+        """Store the facts of a file, or its failure. Returns False if the file has changed, or was not waiting."""
         if not self._disk.allows_growth():
             raise self._disk.refusal("words for the search")
         key = identity.space, facts.ino, facts.ending, facts.stamp
@@ -136,15 +137,15 @@ class Backlog:
             return bool(await connection.fetchval(_STORE, *key, facts.taken_s, words))
 
     async def overview(self) -> IndexingOut:
-        """For administrators."""
+        """For administrators: whether indexing is on, and how many files of each space wait or have failed."""
         async with self._database.snapshot() as connection:
             is_on = await connection.fetchval(IS_ON)
             spaces = [SpaceBacklog(**row) for row in await connection.fetch(_SPACES)] if is_on else []
         return IndexingOut(is_on=is_on, is_disk_full=not self._disk.allows_growth(), spaces=spaces)
 
     async def switch(self, *, is_on: bool) -> None:
-        """Turning it off deletes all words and dates."""
-        # All searches wait behind the lock of truncate, which a dump can delay for minutes.
+        """Turn indexing on or off for the cluster. Turning it off deletes all words and dates."""
+        # Give up after 2 s. A running dump can block the truncate for minutes, and all searches would queue behind it.
         async with self._database.transaction("begin; set local lock_timeout = '2s'") as connection:
             await connection.execute("update meta.cluster_indexing set is_on = $1", is_on)
             try:

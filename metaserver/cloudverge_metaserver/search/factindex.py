@@ -1,7 +1,8 @@
 """Keeps one row of ``meta.file_facts`` for each present document, photo and video.
 
-A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row.
-So the date in a name is not among the facts that are read: it takes the place of the mtime, in ``changed_s``.
+A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row. A
+rename can change the date in a file's name, so that date is not stored with what is read from the contents. It replaces
+the mtime in the column ``changed_s``.
 """
 
 from collections.abc import Iterable
@@ -66,7 +67,7 @@ async def forget_earlier_facts(connection: Connection, space: SpaceId, inos: Ite
 
 
 class FactIndex(Follower):
-    """Its job leaves no operation for later, because the words of deleted files must go."""
+    """Keeps the rows up to date. Its job never lags behind the oplog, because the words of deleted files must go."""
 
     def __init__(self, database: Database, disk: DatabaseDisk) -> None:
         super().__init__(database, "facts_indexed", lag=0)
@@ -77,13 +78,16 @@ class FactIndex(Follower):
         return self._disk.allows_growth() and await super().run()
 
     async def catch_up(self, space: SpaceId, within_s: float = PASS_S) -> bool:
-        """The rest of a full disk is for deletions and revocations (I23)."""
+        """Update the index, unless the database's disk is almost full.
+
+        The last free space is reserved for deletions and revocations (I23).
+        """
         if not self._disk.allows_growth():
             return await self._is_current(space)
         return await super().catch_up(space, within_s)
 
     async def _restart(self, connection: Connection, space: SpaceId) -> None:
-        self._database.activity.note()  # so the clock is saved before the build stores times
+        self._database.activity.note()  # have the cluster clock saved before the build stores times
         await connection.execute(_DROP_DELETED, space)
 
     async def _add(self, connection: Connection, space: SpaceId, dentries: list[asyncpg.Record]) -> None:

@@ -36,12 +36,14 @@ def date_by_name(name: bytes, mtime_s: int, ctime_s: int) -> int:
         with suppress(ValueError):  # there is no such day
             year, month, day = map(int, found.group("year", "month", "day"))
             day_s = int(datetime(year, month, day, tzinfo=UTC).timestamp())
-            # A clock that was never set begins at 0. A number that lay in the future at the naming is no date.
+            # Skip 1970-01-01, which comes from a clock that was never set. Also skip a day that was still in the future
+            # when the file got its name, because those digits cannot be a date.
             if day_s == 0 or day_s > ctime_s + _DAY_S:
                 continue
             if found["hour"]:
                 return day_s + _time_s(found)
-            return mtime_s if 0 <= mtime_s - day_s < _DAY_S else day_s  # it orders the pictures of that day
+            # The name has no time of day. Prefer an mtime of the same day, which orders the pictures of that day.
+            return mtime_s if 0 <= mtime_s - day_s < _DAY_S else day_s
     return mtime_s
 
 

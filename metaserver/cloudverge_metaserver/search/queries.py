@@ -1,7 +1,8 @@
 """Finds documents by their words, and lists photos and videos by their dates.
 
-A row counts only while its stamp is current, so nobody finds the words of an earlier version. For a guest, each query
-reads only the rows of the shared folder. So no flag, count or delay tells what other files contain.
+A row counts only while its stamp, which changes with the contents, is that of the file, so nobody finds the words of an
+earlier version. For a guest, each query reads only the rows of the shared folder. So no flag, count or delay tells what
+other files contain.
 """
 
 from bisect import bisect_left
@@ -78,7 +79,7 @@ class PhotosOut(IndexedOut):
 
 
 class _Scope(NamedTuple):
-    """The rows that a caller may see. ``is_whole``: the shared folder has no further names."""
+    """The rows that a caller may see. ``is_whole`` is False if a shared folder has too many names to list all."""
 
     connection: Connection
     space: SpaceId
@@ -98,12 +99,15 @@ async def _scope_of(connection: Connection, identity: Identity) -> _Scope:
 
 
 def _tsquery(space: SpaceId, terms: Sequence[Term]) -> str:
-    """Terms consist of letters, marks and digits, so the quotes need no escapes."""
+    """The query for PostgreSQL. Terms have only letters, accents and digits, so the quotes need no escapes."""
     return " & ".join(f"'{space}/{term.word}'{':*' * term.is_prefix}" for term in terms)
 
 
 async def _older_in(scope: _Scope) -> Older:
-    """Each query for a shared folder reads all its rows, so they are read only once."""
+    """A function that lists the photos before a position.
+
+    For a shared folder, each query would read all of its rows. So they are read once, and then served from memory.
+    """
 
     async def of_index(before: Position, count: int) -> list[Position]:
         return [(at_s, ino) for at_s, ino in await scope.fetch(_OLDER, *before, count)]
@@ -120,7 +124,7 @@ async def _older_in(scope: _Scope) -> Older:
 
 
 class Queries:
-    """The handlers."""
+    """The handlers of the searches for documents and photos."""
 
     def __init__(self, database: Database, index: FactIndex) -> None:
         self._database, self._index = database, index
@@ -145,7 +149,10 @@ class Queries:
             )
 
     async def photos(self, identity: Identity, before: tuple[int, int], limit: int) -> PhotosOut:
-        """Those with a lower date and inode than ``before``. A page is short if very many are left out."""
+        """A page of the photos and videos whose date and inode are lower than ``before``.
+
+        The page can be short if very many rows are skipped (see ``tiles``).
+        """
         is_on = await self._admit(identity)
         is_listed = await self._index.catch_up(identity.space)
         async with self._database.snapshot() as connection:

@@ -1,8 +1,9 @@
 """Decides which rows of the index get a tile on the timeline.
 
-The index has a row for each picture, because a folder can be left out or renamed at any time, and that must not cost
-a write for each file in it. So a query reads the rows by date, and skips those in folders that are left out. A NAS can
-have 50,000 thumbnails with one date. So the batches grow, and each folder is judged once for a request.
+The timeline leaves out some folders: vaults, those with a file such as ``.nomedia``, and those of programs. The index
+still has a row for each picture, because that can change at any time, and must not cost a write for each file. So a
+query reads the rows by date, and skips those in folders that are left out. A NAS can have 50,000 thumbnails with one
+date. So the batches grow, and each folder is judged once for a request.
 
 No folder above the caller's root counts. Else a guest would learn of a ``.nomedia`` outside the shared folder.
 """
@@ -23,11 +24,11 @@ from cloudverge_metaserver.namespace.vaults import IS_VAULT
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.photolibrary import MARKERS, Shot, is_of_program, live_videos, related_names
 
-SCANNED_MAX: Final = cap(200_000, tiny=5)  # rows for one page, and as many for its years
+SCANNED_MAX: Final = cap(200_000, tiny=5)  # rows read for one page, and as many for the list of years
 BATCH_MAX: Final = 4000
 
 Position = tuple[int, int]  # a date in seconds, and an inode
-# So many rows below a position, the newest first.
+# A function that returns up to the given number of positions before a position, the newest first.
 Older = Callable[[Position, int], Awaitable[Sequence[Position]]]
 
 _NAMES: Final = f"""
@@ -69,7 +70,7 @@ _FILES: Final = """
 
 
 class Tile(NamedTuple):
-    """Rows of ``_FILES``. ``video``: that of a Live Photo."""
+    """One photo or video on the timeline, as rows of ``_FILES``. ``video`` is the video of a Live Photo."""
 
     file: asyncpg.Record
     video: asyncpg.Record | None
@@ -162,13 +163,16 @@ class Tiles:
                     is_shown[ino] = not is_of_program(name, folders[parent]["name"])
 
     async def _tiles_of(self, names: Sequence[tuple[int, bytes]]) -> list[Tile]:
-        """Without the videos of Live Photos, and without files that have changed since their row was made."""
+        """The tiles for these names, except for videos of Live Photos and files that have changed since their
+        indexing.
+        """
         asked = {(parent, each) for parent, name in names for each in related_names(name)}
         rows = await self._fetch(_FILES, *zip(*asked, strict=True))
         files, tiles = {(row["parent"], row["name"]): row for row in rows}, list[Tile]()
         for parent, name in names:
             related = {each: files[parent, each] for each in related_names(name) if (parent, each) in files}
-            # Until their dates are read, all files that were copied together seem to be of one moment.
+            # Pair only files whose dates have been read. Until then, all files that were copied together have the same
+            # date, and an unrelated video could be taken for that of a Live Photo.
             videos = live_videos(
                 Shot(each, row["at_s"], row["size"]) for each, row in related.items() if row["is_read"]
             )
