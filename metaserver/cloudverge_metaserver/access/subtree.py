@@ -20,6 +20,7 @@ from typing import Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtreenumbers import inodes_named
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, Incarnation, InodeId, SessionId, SpaceId
@@ -66,9 +67,10 @@ _OPEN: Final = """
     cross join lateral (select ino, session from meta.orphans where space = $1 and ino = k.ino offset 0) o
     join meta.sessions ss on ss.session = o.session and ss.user_id = $3 and ss.grant_id = $4
 """
-_ROOT: Final = """
-    select exists (select from meta.inodes where space = $1 and ino = $2 and (mode & 61440) = 16384 and nlink > 0)
-"""
+_ROOT: Final = f"""
+    select exists (select from meta.inodes where space = $1 and ino = $2 \
+and (mode & {TYPE_BITS}) = {FOLDER} and nlink > 0)
+"""  # noqa: S608
 
 
 def not_here() -> Refused:

@@ -14,6 +14,7 @@ from operator import or_
 from typing import Final
 
 from cloudverge_metaserver.audit.pastpaths import Whereabouts
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 
@@ -23,14 +24,14 @@ _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
 # For each line, the inodes from which to walk up: ``near``, and ``other`` for the target of a rename. A line without a
 # name has only its inode, which may be a folder itself. If that inode has been moved since, ``other`` is the folder in
 # its next line with a name: it was there at the time, and may return there.
-_LINES: Final = """
+_LINES: Final = f"""
     select n, coalesce(parent, ino) as near, case when parent is not null then new_parent else (
         select parent from meta.audit where space = $1 and ino = a.ino and n > a.n and name is not null
         order by n limit 1
     ) end as other, parent is null and not exists (
-        select from meta.inodes where space = $1 and ino = a.ino and mode & 61440 = 16384 offset 0
+        select from meta.inodes where space = $1 and ino = a.ino and mode & {TYPE_BITS} = {FOLDER} offset 0
     ) as is_file from meta.audit a where space = $1 and n >= $2 and n <= $3 order by n
-"""
+"""  # noqa: S608
 _ADVANCE: Final = "update meta.audited set indexed_n = $3 where space = $1 and indexed_n = $2 returning true"
 _BELOW: Final = """
     select first_n, lines from meta.audit_folders where space = $1 and folder = $2 and first_n < $3

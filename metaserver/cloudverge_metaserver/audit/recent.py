@@ -12,6 +12,7 @@ from cloudverge_host.caps import cap
 from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.audit.pastpaths import Whereabouts
 from cloudverge_metaserver.audit.vaultchanges import VaultChanges
+from cloudverge_metaserver.database.filetypes import FILE, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import ListedFile, ListedOut, listed_by_number
 from cloudverge_protocol.ids import ID_MAX
@@ -21,14 +22,14 @@ SCANNED_MAX: Final = 50_000  # lines that one request looks through
 
 # This uses "n >= ... limit 1". With "n = ...", a plan that was made while the table was small would read the whole
 # index audit_by_ino for each line.
-_FILES: Final = """
+_FILES: Final = f"""
     select c.ino, meta.date_of(c.at) from (
         select a.ino, max(a.n) as n, max(a.at) as at from unnest($2::bigint[]) k(n)
         cross join lateral (select * from meta.audit where space = $1 and n >= k.n order by n limit 1) a
         where a.n = k.n and a.action in ('created', 'wrote', 'linked', 'renamed') group by a.ino
     ) c cross join lateral (select mode from meta.inodes where space = $1 and ino = c.ino offset 0) i
-    where i.mode & 61440 = 32768 order by c.n desc
-"""
+    where i.mode & {TYPE_BITS} = {FILE} order by c.n desc
+"""  # noqa: S608
 
 
 class RecentOut(ListedOut):

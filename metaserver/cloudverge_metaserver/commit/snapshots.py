@@ -7,6 +7,7 @@ from cloudverge_metaserver.access.admission import check_past, check_space
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.keptstates import (
     Losses,
     cluster_time_s,
@@ -33,9 +34,10 @@ _TOO_LARGE: Final = (
     "remove large files from them with cv purge, or ask for a larger quota"
 )
 
-_FOLDER: Final = """
-    select exists (select from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384 and nlink > 0)
-"""
+_FOLDER: Final = f"""
+    select exists (select from meta.inodes where space = $1 and ino = $2 \
+and mode & {TYPE_BITS} = {FOLDER} and nlink > 0)
+"""  # noqa: S608
 _ADD: Final = """
     insert into meta.snapshots (space, folder, name, number, made_by, by_owner) values ($1, $2, $3, $4, $5, $6)
     on conflict do nothing returning true

@@ -11,6 +11,7 @@ from typing import Any, Final
 import asyncpg
 
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, NoRoom
 from cloudverge_protocol.ids import ID_MAX, SpaceId
@@ -36,10 +37,11 @@ NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
 # SQL about the past name {0}: the name of the later inode that has its item now, which may be in the trash.
 SUCCESSOR: Final = "meta.successor($1, coalesce({0}.item, {0}.ino), {0}.until)"
 # SQL about the folder {0} in meta.names: the last names of the deleted folders from which it was restored.
-EARLIER_FOLDERS: Final = """(
-    select distinct on (ino) * from meta.names_of_item($1, {0}.item)
-    where {0}.kind = 16384 and {0}.stated is not null and ino <> {0}.ino and until < {0}.until order by ino, until desc
-)"""
+EARLIER_FOLDERS: Final = f"""(
+    select distinct on (ino) * from meta.names_of_item($1, {{0}}.item)
+    where {{0}}.kind = {FOLDER} and {{0}}.stated is not null and ino <> {{0}}.ino and until < {{0}}.until \
+order by ino, until desc
+)"""  # noqa: S608
 # SQL about the past name {0}: whether it is the last name of a deleted file. Either the file was deleted together with
 # this name, or the history no longer has any name of it that was deleted later.
 WAS_LAST: Final = """{0}.deleted and exists (

@@ -3,6 +3,7 @@
 from typing import Final
 
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
 from cloudverge_protocol.ids import InodeId, SpaceId
@@ -12,18 +13,18 @@ from cloudverge_protocol.messages.past import START, Cursor
 # Names in one page. Even with the longest names, the reply fits a frame.
 LINKS_MAX: Final = cap(25_000, tiny=3)
 
-_FOLDERS: Final = """
+_FOLDERS: Final = f"""
     with recursive below(ino) as (
         select $2::bigint
         union
         select d.ino from below b cross join lateral (
-            select ino from meta.names_deleted where space * 1 = $1 and parent - 0 = b.ino and kind = 16384 offset 0
+            select ino from meta.names_deleted where space * 1 = $1 and parent - 0 = b.ino and kind = {FOLDER} offset 0
         ) d
     ) select ino from below order by ino
-"""
+"""  # noqa: S608
 # The next names in the folders $2, after the name $4 in the folder $3. PostgreSQL takes the folders in their order.
 _NAMES: Final = f"""
-    select parent, name, ino, kind <> 16384 and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing from (
+    select parent, name, ino, kind <> {FOLDER} and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing from (
         select d.* from unnest($2::bigint[]) k(parent) cross join lateral (
             select * from meta.names_deleted
             where space = $1 and parent = k.parent and name > case when k.parent = $3 then $4::bytea else '' end

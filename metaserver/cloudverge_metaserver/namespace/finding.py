@@ -13,6 +13,7 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FILE, FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.nameindex import NameIndex, folded_name, grams_of
 from cloudverge_metaserver.namespace.paths import (
@@ -55,7 +56,7 @@ _UNINDEXED: Final = f"""
 """  # noqa: S608
 _NEWEST: Final = f"""
     select {_COLUMNS} from (
-        select * from meta.inodes where space = $1 and mode & 61440 = 32768 and mtime_ns >= $2 and mtime_ns < $3
+        select * from meta.inodes where space = $1 and mode & {TYPE_BITS} = {FILE} and mtime_ns >= $2 and mtime_ns < $3
         order by mtime_ns desc, ino offset 0
     ) i cross join lateral (
         select * from meta.dentries
@@ -65,14 +66,14 @@ _NEWEST: Final = f"""
 # Like _NEWEST, for the files below the folder $6. It reads all of that folder, except vaults, and nothing else.
 _NEWEST_BELOW: Final = f"""
     with recursive below(parent, name, ino, kind) as (
-        select 0::bigint, ''::bytea, $6::bigint, 16384
+        select 0::bigint, ''::bytea, $6::bigint, {FOLDER}
         union all
         select d.* from below b cross join lateral (
             select parent, name, ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-        ) d where b.kind = 16384 and not {IS_VAULT.format("b.ino")}
+        ) d where b.kind = {FOLDER} and not {IS_VAULT.format("b.ino")}
     )
     select {_COLUMNS} from below d {_INODE}
-    where d.kind = 32768 and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
+    where d.kind = {FILE} and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
     order by i.mtime_ns desc, i.ino limit $5
 """  # noqa: S608
 _NUMBERED: Final = f"""
@@ -81,28 +82,28 @@ _NUMBERED: Final = f"""
     ) d {_INODE} order by k.at, d.dentry
 """  # noqa: S608
 _SUBFOLDERS: Final = (
-    "select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384"
+    f"select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & {TYPE_BITS} = {FOLDER}"  # noqa: S608
 )
 _PAGE: Final = f"""
     select {_COLUMNS} from (
-        select * from meta.dentries where space = $1 and parent = $2 and (kind = 16384) = $3
+        select * from meta.dentries where space = $1 and parent = $2 and (kind = {FOLDER}) = $3
         order by name offset $4 limit $5
     ) d {_INODE} order by d.name
 """  # noqa: S608
-_SIZES: Final = """
+_SIZES: Final = f"""
     select k.ino, counted.* from unnest($2::bigint[]) k(ino) cross join lateral (
         with recursive below(ino, kind) as (
-            select k.ino, 16384
+            select k.ino, {FOLDER}
             union all
             select d.ino, d.kind from below b cross join lateral (
                 select ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-            ) d where b.kind = 16384
+            ) d where b.kind = {FOLDER}
         )
         select count(*) as names, least(coalesce(sum(
-            case when d.kind = 32768 then (select size from meta.inodes where space = $1 and ino = d.ino) end
+            case when d.kind = {FILE} then (select size from meta.inodes where space = $1 and ino = d.ino) end
         ), 0), 1e18)::bigint as size from (select * from below limit $3) d
     ) counted
-"""
+"""  # noqa: S608
 
 _Placed = dict[bytes, asyncpg.Record]  # by their paths from the caller's root
 

@@ -6,6 +6,7 @@
 from collections.abc import Iterable
 from typing import Final
 
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import DENTRY, Connection
 from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry
@@ -17,7 +18,7 @@ NAMES_MAX: Final = 4_000  # with the longest names, they fit the frame of a full
 LIVES_ELSEWHERE: Final = (
     "exists (select from meta.inodes where space = $1 and ino = d.ino and nlink > 0 offset 0)"
 )
-WENT_EARLY: Final = f"""d.kind <> 16384
+WENT_EARLY: Final = f"""d.kind <> {FOLDER}
     and not exists (select from meta.past_inodes where space = $1 and ino = d.ino and deleted offset 0)
     and not {LIVES_ELSEWHERE}
 """  # our own texts

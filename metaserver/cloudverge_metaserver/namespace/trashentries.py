@@ -26,6 +26,7 @@ import asyncpg
 
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.departures import departures_in, vacated_key
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import INODE, Connection
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
@@ -46,7 +47,7 @@ WHO: Final = """
 HAS_SUCCESSOR: Final = f"exists (select from {SUCCESSOR} offset 0)"  # our own text
 _IS_GONE: Final = f"{WAS_LAST} and not {HAS_SUCCESSOR}".format("d")
 _DELETED_NAMES: Final = "from meta.past_dentries where space * 1 = $1 and deleted"
-_DELETED_FOLDERS: Final = f"select * {_DELETED_NAMES} and kind = 16384 and parent - 0"
+_DELETED_FOLDERS: Final = f"select * {_DELETED_NAMES} and kind = {FOLDER} and parent - 0"
 _EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = {} and nlink > 0 offset 0)"
 # The folder exists, or was deleted after the seq $2.
 _EXISTED: Final = f"""{_EXISTS} or exists (
@@ -62,10 +63,10 @@ _FOLDERS: Final = f"""
         from folders f where f.ino is not null
     ) select ino from folders f where {_EXISTED.format("f.ino", "f.ino")}
 """  # noqa: S608  # our own texts
-_NAMESAKE: Final = """cross join lateral (
+_NAMESAKE: Final = f"""cross join lateral (
     select ino from meta.dentries
-    where space = $1 and parent = {} and name = d.name and kind = 16384 and version <= $2 offset 0
-) n"""
+    where space = $1 and parent = {{}} and name = d.name and kind = {FOLDER} and version <= $2 offset 0
+) n"""  # noqa: S608
 # Pairs of a present folder and a source. A deleted folder is a source of the folder that has its item now, or else its
 # path. A folder that got its name after the seq $2 has no sources: at that seq, it did not yet decide which files of
 # the source were listed.
@@ -133,7 +134,7 @@ _ENTRIES: Final = f"""
             select from meta.names n
             where n.space = $1 and n.parent = k.folder and n.name = k.name and n.until > $6
                 and least(n.generation, n.version) <= $6
-                and (n.kind = 16384 or d.kind <> 16384)
+                and (n.kind = {FOLDER} or d.kind <> {FOLDER})
             offset 0
         ) then false else {_IS_GONE} end limit 1
     ) d

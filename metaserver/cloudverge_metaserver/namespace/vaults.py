@@ -8,6 +8,7 @@ from collections.abc import Mapping, Sequence
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.database.filetypes import FILE
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.vaultlayout import CONFIG, ENCRYPTED, SUFFIX
@@ -16,7 +17,7 @@ from cloudverge_protocol.vaultlayout import CONFIG, ENCRYPTED, SUFFIX
 IS_VAULT: Final = f"""exists (
     select from meta.dentries e where e.space = $1 and e.parent = {{0}} and e.name = '{ENCRYPTED}' and exists (
         select from meta.dentries c
-        where c.space = $1 and c.parent = e.ino and c.name = '{CONFIG}' and c.kind = 32768 offset 0
+        where c.space = $1 and c.parent = e.ino and c.name = '{CONFIG}' and c.kind = {FILE} offset 0
     ) and exists (
         select from meta.dentries v where v.space + 0 = $1 and v.ino + 0 = {{0}} and v.name like '%{SUFFIX}' offset 0
     ) offset 0

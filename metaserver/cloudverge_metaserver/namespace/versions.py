@@ -36,6 +36,7 @@ from cloudverge_metaserver.access.subtreenumbers import Scope
 from cloudverge_metaserver.database.authors import Authors, authors_of
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR
 from cloudverge_metaserver.database.places import last_paths, long_names_above
 from cloudverge_metaserver.database.restoring import announce_restore
@@ -73,14 +74,14 @@ _VERSIONS: Final = f"""
     with here as (
         select * from meta.names where space = $1 and parent = $2 and name = $3
     ), holders as (
-        select * from here d where kind = 16384 and (is_now or deleted and not exists (
+        select * from here d where kind = {FOLDER} and (is_now or deleted and not exists (
             select from {SUCCESSOR.format("d")} n
             where n.name <> $3 or meta.item_of($1, n.parent) <> meta.item_of($1, $2) offset 0
         ))
     ), sources as (
         select d.* from holders h cross join lateral {EARLIER_FOLDERS.format("h")} d
     ), followed as (
-        select k.item from (select distinct item from here where $4 and kind <> 16384) k
+        select k.item from (select distinct item from here where $4 and kind <> {FOLDER}) k
         cross join lateral meta.last_name($1, k.item) last where last.parent = $2 and last.name = $3
     ), names as (
         select *, max(version) over inode as named_since, max(until) over inode as named_until,
@@ -91,7 +92,7 @@ _VERSIONS: Final = f"""
         ) found window inode as (partition by ino)
     ), rows as (
         select distinct on (i.version, i.ino) i.*, n.parent as folder, n.name, n.item, n.is_here, n.named_since,
-            n.named_until, i.deleted and n.kind <> 16384 and {HAS_SUCCESSOR.format("n")} as is_restored
+            n.named_until, i.deleted and n.kind <> {FOLDER} and {HAS_SUCCESSOR.format("n")} as is_restored
         from names n cross join lateral (
             select {KEPT_COLUMNS}, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
             from meta.inodes where space = $1 and ino = n.ino and n.is_now
@@ -105,7 +106,8 @@ _VERSIONS: Final = f"""
         i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
         i.is_here or i.name = $3 and meta.item_of($1, i.folder) = meta.item_of($1, $2) as has_the_path,
         i.ino in (select ino from sources) as is_source,
-        i.mode & 61440 = 16384 and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
+        i.mode & {TYPE_BITS} = {FOLDER} \
+and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = i.named_until and i.deleted) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (

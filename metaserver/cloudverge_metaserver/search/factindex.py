@@ -11,6 +11,7 @@ from typing import Final
 import asyncpg
 
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FILE, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX
 from cloudverge_metaserver.namespace.following import PASS_S, Follower
@@ -30,7 +31,7 @@ IS_ON: Final = "select is_on from meta.cluster_indexing"
 _FILES: Final = f"""
     select i.ino, i.mtime_ns, i.ctime_ns, d.name from unnest($2::bigint[]) k(ino) cross join lateral (
         select ino, mtime_ns, ctime_ns from meta.inodes
-        where space = $1 and ino = k.ino and mode & 61440 = 32768 and size > 0 offset 0
+        where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FILE} and size > 0 offset 0
     ) i cross join lateral (
         select name from meta.dentries where space + 0 = $1 and ino + 0 = i.ino limit {HARD_LINKS_MAX}
     ) d order by d.name

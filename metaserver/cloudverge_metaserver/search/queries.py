@@ -14,6 +14,7 @@ import pydantic
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import TIME_MAX_S, WALKED_MAX, ListedFile, listed_by_number
 from cloudverge_metaserver.namespace.paths import check_epoch
@@ -26,11 +27,11 @@ FOUND_MAX: Final = 200
 
 _WALK: Final = f"""
     with recursive below(ino, kind) as (
-        select $2::bigint, 16384
+        select $2::bigint, {FOLDER}
         union all
         select d.ino, d.kind from below b cross join lateral (
             select ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-        ) d where b.kind = 16384
+        ) d where b.kind = {FOLDER}
     )
     select array_agg(distinct ino), count(*) < {WALKED_MAX} from (select ino from below limit {WALKED_MAX}) d
 """  # noqa: S608  # our own texts

@@ -17,6 +17,7 @@ import asyncpg
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.filetypes import FILE
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX, TIME_MAX_S, ListedFile
 from cloudverge_metaserver.namespace.paths import shown_names
@@ -48,7 +49,7 @@ _FOLDERS: Final = f"""
     select up.ino, d.parent, coalesce(d.name, '') as name, exists (
         select from unnest($4::bytea[]) k(name) cross join lateral (
             select kind from meta.dentries where space = $1 and parent = up.ino and name = k.name offset 0
-        ) m where m.kind = 32768
+        ) m where m.kind = {FILE}
     ) or {IS_VAULT.format("up.ino")} as is_marked
     from up left join lateral (
         select parent, name from meta.dentries where space + 0 = $1 and ino + 0 = up.ino limit 1
