@@ -29,9 +29,9 @@ class Room(NamedTuple):
     """The free space that a chunkserver reports."""
 
     free_bytes: int  # for new chunks, as if it were alone on its disk
-    claimed_bytes: int  # by which its OPEN chunks may still grow
-    disk: str  # the same for servers that share one; "": unknown
-    disk_free_bytes: int  # without any claims subtracted
+    claimed_bytes: int  # how much its OPEN chunks may still grow
+    disk: str  # an id that is equal for servers on the same disk; "": unknown
+    disk_free_bytes: int  # the free space of the disk, before ``claimed_bytes`` are subtracted
 
 
 def shares(rooms: Sequence[Room]) -> list[int]:

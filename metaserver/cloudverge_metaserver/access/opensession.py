@@ -46,7 +46,7 @@ from cloudverge_protocol.messages import (
 CACHE_ID_BYTES: Final = 16
 TEXT_MAX: Final = 512
 IDS_AT_OPEN: Final = 16_384
-_ALL: Final = (1 << 62, 1 << 62)  # claims all that is free
+_ALL: Final = (1 << 62, 1 << 62)  # asks for a reservation of all the free quota
 _ROOT_MODE: Final = 0o755
 NO_LEASE: Final = Epoch(0)
 
@@ -176,7 +176,7 @@ class SessionOpener:
             session = await self._session(connection, identity, message)
             if message.read_only or not identity.may_write:
                 return await self._open_reader(connection, identity, session)
-            if identity.is_confined and not message.shares:  # it could lock all members out
+            if identity.is_confined and not message.shares:  # a guest could lock all members out
                 raise ProtocolFault(Code.BAD_REQUEST, "a mount of a granted folder must share the space")
             held = [Held(*row) for row in await connection.fetch(_LEASES, identity.space)]
             if others := in_the_way(held, session, shares=message.shares):

@@ -89,7 +89,8 @@ class Revocations:
             self._epochs[space] = (max(known, Epoch(epoch)), now_s)
         self._links = frozenset(ended.links)
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
-        if self.deleted != before:  # also after a purge, which has freed a part of a quota
+        # The list also shrinks when a space has been purged, which frees a part of its owner's quota.
+        if self.deleted != before:
             self._on_deleted()
         return raised
 

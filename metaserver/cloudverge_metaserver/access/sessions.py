@@ -24,7 +24,7 @@ from cloudverge_protocol.messages import Ids, IdsReply, IncarnationClose, Sessio
 IDS_MAX: Final = 1_000_000
 IDS_A_MINUTE: Final = 10_000_000  # for one space; at this rate, its inode numbers last for three years
 IDS_OF_ONE_A_MINUTE: Final = 2_000_000  # for one user, who must not use up the rate of the whole space
-SPARE_IDS: Final = 200_000  # for 100,000 new files
+SPARE_IDS: Final = 200_000  # the ids of a spare incarnation, enough for 100,000 new files
 
 _RENEW: Final = """
     update meta.leases l set expires_at = clock_timestamp() + $5::float8 * interval '1 s'

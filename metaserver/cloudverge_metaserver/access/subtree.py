@@ -37,7 +37,7 @@ from cloudverge_protocol.operations import (
     Unlink,
 )
 
-NAMES_MAX: Final = 200_000  # between the inodes asked for and the root
+NAMES_MAX: Final = 200_000  # names on the ways from the requested inodes up to the root
 
 # (inode, folder that one of its names is in), walked up until the root of the sub-tree or of the space
 _NAMES_ABOVE: Final = f"""
@@ -101,7 +101,7 @@ async def inside(
 def _check_names(found: Sequence[object]) -> None:
     if len(found) > NAMES_MAX:
         error = ProtocolFault(Code.BAD_REQUEST, "too many names at once: ask for less")
-        error.suspicious = False  # a mount does not know the names outside its folder
+        error.suspicious = False  # no misconduct: a mount does not know the names outside its folder
         raise error
 
 

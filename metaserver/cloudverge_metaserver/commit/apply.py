@@ -334,7 +334,7 @@ class Applier:
                 raise error
 
     def _count_bytes(self, most: int) -> None:
-        """Check the quota of bytes. ``most``: the number of bytes that the operation can have added."""
+        """Check the quota of bytes. The operation has added at ``most`` this many bytes."""
         quota = self._standing.quota_bytes
         if not quota:
             return

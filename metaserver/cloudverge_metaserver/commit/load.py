@@ -118,8 +118,9 @@ class Presumed(NamedTuple):
 async def load_batch(
     connection: Connection, space: SpaceId, session: SessionId, ops: Sequence[Operation], ws: BatchSet
 ) -> None:
-    """Load all rows that the rules will read for ``ops``. ``session`` tells the batch's own orphans from those of other
-    mounts. Raises TooMuch.
+    """Load all rows that the rules will read for ``ops``. Raises TooMuch.
+
+    ``session`` serves to tell the batch's own orphans from those of other mounts.
     """
     named = named_all(ops)
     first = ws.unknown(named)
@@ -128,7 +129,8 @@ async def load_batch(
     # replaces.
     first.orphans |= first.inodes & ws.nameless
     first.inodes = set()
-    # Only inodes that really do not exist need no lookup: a manipulated client may "create" an existing one.
+    # Skip the lookups only for created inodes that really do not exist: a manipulated client may "create" an existing
+    # inode.
     made = {op.ino for op in ops if type(op) is Create and ws.inode(op.ino) is None}
     arrivals = _arrivals(ops, named)
     first.dentries |= _with_unknown_departures(arrivals, made, ws)

@@ -47,7 +47,7 @@ class Kept:
     admitted: Admitted
     ws: BatchSet = field(default_factory=BatchSet)
     chunks: dict[ChunkId, ChunkFacts] = field(default_factory=dict)
-    ids: IdRanges | None = None  # of the session; None: not loaded
+    ids: IdRanges | None = None  # the id ranges of the session; None: not loaded
     # When ``admitted`` was loaded from the database.
     looked_at_s: float = field(default_factory=time.monotonic)
     spent_bytes: int = 0  # an upper bound of the bytes added since ``looked_at_s``
@@ -55,12 +55,10 @@ class Kept:
     # The session has created a name that an item had left before. Its new names are then loaded instead of presumed
     # absent, because each wrong presumption costs a failed commit and all cached rows.
     reuses_names: bool = False
-    unweighed: int = 0  # batches since its bytes were counted
+    unweighed: int = 0  # batches since the memory of the rows was measured
 
     def is_for(self, identity: Identity, batch: Batch) -> bool:
-        """Whether the cached rows may serve this batch: it comes from the same session, with the same rights and
-        quotas.
-        """
+        """Whether the cached rows may serve this batch: its session, rights and quotas are the same."""
         admitted = self.admitted
         return (
             self._may_spend(batch)

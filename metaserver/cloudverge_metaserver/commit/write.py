@@ -242,9 +242,9 @@ def write_space(statement: Statement, applied: Applied, grown_bytes: int) -> Non
 def write_space_at(
     statement: Statement, applied: Applied, grown_bytes: int, revision: int, presumed: Presumed
 ) -> None:
-    """``write_space`` for a statement that is a transaction of its own.
+    """Like ``write_space``, for a statement that is a transaction of its own.
 
-    It divides by zero, and changes nothing, unless the space is still at ``revision``, no other transaction
+    The statement divides by zero, and changes nothing, unless the space is still at ``revision``, no other transaction
     has its lock, and what is ``presumed`` is true.
     """
     write_moment(statement, applied.last)

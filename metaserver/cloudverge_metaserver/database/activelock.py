@@ -44,7 +44,7 @@ _SETTINGS: Final = {
 
 
 class ActiveLock:
-    """``take`` waits until this metaserver may be active, and ``run`` keeps it so.
+    """The lock of the active metaserver. ``take`` waits until this metaserver has it, and ``run`` keeps it.
 
     ``on_waiting`` is called once if another metaserver is active. ``name`` is the name of this metaserver, and ``run``
     the id of this start, as in ``meta.metaservers``.

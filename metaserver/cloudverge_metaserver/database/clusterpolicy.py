@@ -28,7 +28,8 @@ async def cluster_policy(connection: Connection, given: str = "") -> str:
 
 def with_trash(policy: str, hours: int) -> str:
     """The policy with this time for the trash. Pure."""
-    if retention_of(policy).trash_s == hours * HOUR_S:  # "none" must stay as it is
+    # Unchanged, so that the policy "none" is not rewritten as rules.
+    if retention_of(policy).trash_s == hours * HOUR_S:
         return policy
     # A number in a rule has at most five digits.
     units = (("d", 24), ("w", 7 * 24), ("y", 365 * 24))

@@ -43,7 +43,7 @@ EARLIER_FOLDERS: Final = f"""(
 order by ino, until desc
 )"""  # noqa: S608
 # SQL about the past name {0}: whether it is the last name of a deleted file. Either the file was deleted together with
-# this name, or the history no longer has any name of it that was deleted later.
+# this name, or the history has no name of it that was deleted later.
 WAS_LAST: Final = """{0}.deleted and exists (
     select from meta.past_inodes where space = $1 and ino = {0}.ino and deleted and (version < {0}.until or not exists (
         select from meta.past_dentries later

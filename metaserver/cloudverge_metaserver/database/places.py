@@ -7,7 +7,7 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.keys import Name
 
-SHOWN_BYTES_MAX: Final = 500  # thousands of such paths fit a frame
+SHOWN_BYTES_MAX: Final = 500  # the longest path shown; thousands of them must fit a frame
 DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
 DEEP_STEPS_MAX: Final = 16  # a path of this many times DEPTH_MAX names still fits a frame
 # Folders for which ``long_names_above`` goes on beyond DEPTH_MAX. Each such step costs as much as a thousand usual

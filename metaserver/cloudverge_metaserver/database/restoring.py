@@ -13,7 +13,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
-HOLD_S: Final = 300.0  # after the last sign of a restore
+HOLD_S: Final = 300.0  # thinning waits this long after the last sign of a restore
 # Thinning waits at most this long, or restores without a pause would keep history for ever. The shorter limit applies
 # if the history takes too much space.
 WAIT_MAX_S: Final = 86_400.0

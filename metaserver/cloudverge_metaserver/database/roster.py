@@ -49,7 +49,7 @@ _SETTINGS: Final = {"synchronous_commit": "local"}
 
 _INSTANCE: Final = f"{TIMELINE} || extract(epoch from pg_postmaster_start_time())::text"
 _OF_RUN: Final = "application_name like 'cloudverge-%-' || {}"
-# The lock makes the order of ranks that of their commits.
+# The lock makes ranks commit in their order. Otherwise a lower rank could appear later, and displace the leader.
 _NEXT_RANK: Final = (
     "(select nextval('meta.metaserver_ranks') from pg_advisory_xact_lock(hashtext('cloudverge rank')))"
 )

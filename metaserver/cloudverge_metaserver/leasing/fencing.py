@@ -66,7 +66,9 @@ class Fencing:
             late = await self._too_late(connection, space, sessions) if are_late else set[SessionId]()
         if gone or late:
             async with self._database.on_space(space) as connection:
-                await connection.execute(_HOLD, space)  # a renewal that arrives now waits, and is refused
+                # Lock the session leases, and check again. A renewal that arrives from now on waits, and is refused if
+                # its session is fenced.
+                await connection.execute(_HOLD, space)
                 gone = late | await self._gone(connection, space, leases, gone, lease_s)
                 await fence(connection, space, gone)
         for session in gone:

@@ -35,7 +35,7 @@ from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import InodeId, SessionId
 from cloudverge_protocol.messages import WHOLE_SPACE
 
-LEASES_MAX: Final = 250_000  # of one mount
+LEASES_MAX: Final = 250_000  # leases of one mount
 
 
 class Kind(IntEnum):

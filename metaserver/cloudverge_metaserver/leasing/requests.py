@@ -3,7 +3,7 @@
 The metaserver cannot send a request to a mount. So each mount always has an EVENTS request open (a long poll), and gets
 its recalls as the answer. ``spaceleases`` describes the states of a recall.
 
-Example: Ann's laptop holds /docs, and has saved report.odt. Bob's desktop wants to change the file.
+Example: Ann's laptop holds /docs, and has saved report.odt. Bob's desktop wants to change /docs, too.
 1. Bob's ACQUIRE makes a recall for Ann, and waits.
 2. Ann's EVENTS is answered with the recall. Her laptop uploads and commits report.odt, and sends RELEASE.
 3. The RELEASE wakes Bob's ACQUIRE. It is answered with the lease, and with the seq of Ann's last commit. His desktop

@@ -55,14 +55,14 @@ DECLARATIONS_S: Final = 15.0
 SILENT_S: Final = 30.0  # a mount without a request for this time is not counted as using the space
 QUIET_S: Final = 0.2  # the least wait of an EVENTS request that is answered only because of commits
 REPORT_S: Final = 2.0  # how long ``is_open_elsewhere`` waits for a mount to report its open files
-REMIND_S: Final = 5.0  # between two questions whether a mount still needs what it has kept
+REMIND_S: Final = 5.0  # the least time between two recalls of unused units, see ``remind``
 ROWS_MAX: Final = 50_000  # inodes and names in all remembered changes together
 _TERM_BITS: Final = 32
 
 
 @dataclass
 class Member:
-    """A session that uses the space, also that of a guest.
+    """A session that uses the space. Despite the name, it may be a guest's.
 
     ``epoch`` (the lease epoch) and ``membership_epoch`` are those of its last request.
     """
@@ -157,7 +157,7 @@ class SpaceLeases:
     # --- recent changes ----------------------------------------------------------------------------------
 
     def remember(self, change: Change) -> None:
-        """Remember a committed batch. Those of different sessions may be reported in the wrong order."""
+        """Remember a committed batch, in the order of seqs. Batches of different sessions can arrive out of order."""
         later = []
         while self._changes and self._changes[-1].first > change.first:
             later.append(self._changes.pop())

@@ -15,7 +15,7 @@ from cloudverge_protocol.lockrules import Claim, Key, LockRules, Outcome, Waiter
 from cloudverge_protocol.messages import Lock, LockedRange, LockOwner, Locks, OwnedLocks
 
 POLITE_S: Final = 2.0  # for this time, a reader lets an earlier waiting writer go first
-OWNERS_MAX: Final = 5_000  # of one session
+OWNERS_MAX: Final = 5_000  # lock owners of one session
 WAL_BYTE: Final = 128
 _OWNER_BITS: Final = 64
 _REFUSALS: Final = {
@@ -106,7 +106,7 @@ class SpaceLocks:
         self._noted[message.session] = message.number
 
     def note(self, me: SessionId, owned: OwnedLocks, scope: Scope) -> bool:
-        """Store the locks that a mount reports for one of its owners. Returns False if others have taken any of them."""
+        """Store the locks that a mount reports for one owner. Returns False if others have taken any of them."""
         key, owner = Key(scope.inward(owned.owner.ino), owned.owner.is_flock), _owner(me, owned.owner)
         waiter = self._waiters.pop((me, owned.ended), None)
         if waiter is not None:

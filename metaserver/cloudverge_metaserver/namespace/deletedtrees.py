@@ -52,7 +52,8 @@ async def links_below(
         last = (rows[-1]["parent"], rows[-1]["name"]) if len(rows) == LINKS_MAX else None
         if after is not None or len(links) > LINKS_MAX:
             break
-    is_complete = len(links) <= LINKS_MAX and not missing  # older mounts do not know ``missing``
+    # Mounts of earlier releases do not know ``missing``, so lost files are reported as an incomplete answer, too.
+    is_complete = len(links) <= LINKS_MAX and not missing
     return TrashReply(
         (), is_complete, links=tuple(links[:LINKS_MAX]), missing=missing, last=last, names=names
     )

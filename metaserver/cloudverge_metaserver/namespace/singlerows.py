@@ -146,5 +146,5 @@ def _columns(pairs: Collection[tuple[object, object]]) -> tuple[list[object], li
 def _check_size(size_bytes: int) -> None:
     if size_bytes > LOAD_BYTES:
         error = ProtocolFault(Code.BAD_REQUEST, "these rows do not fit one reply: ask for fewer at once")
-        error.suspicious = False  # a mount cannot know how large they are
+        error.suspicious = False  # no misconduct: a mount cannot know how large the rows are
         raise error
