@@ -1,8 +1,14 @@
 """Decides which inodes are below the root folder of a confined session, in the current transaction.
 
+A guest's session is *confined* to the granted folder. Requests name inodes by number, so each number must be checked,
+or a guest could reach any file of the space.
+
 An inode is below a folder if one of its names is. So a file with several names is inside as long as one of them is
-inside, and it is outside as soon as the last inner name is moved or removed. The root itself counts, unless it has
-been removed. Files without a name that a session has open belong to this session.
+inside, and it is outside as soon as the last inner name is moved or removed. The root itself counts, unless it has been
+removed. Files without a name that a session has open belong to this session.
+
+Example: Bob has a grant for /shared, and report.odt has hard links in /shared and in /private. He may read and change
+it. Once Ann has removed the name in /shared, he gets the same answer as for a file that does not exist.
 
 This module remembers nothing between transactions and changes no row.
 """
@@ -14,6 +20,7 @@ from typing import Final
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtreenumbers import inodes_named
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, Incarnation, InodeId, SessionId, SpaceId
@@ -30,7 +37,7 @@ from cloudverge_protocol.operations import (
     Unlink,
 )
 
-NAMES_MAX: Final = 200_000  # between the inodes asked for and the root
+NAMES_MAX: Final = 200_000  # names on the ways from the requested inodes up to the root
 
 # (inode, folder that one of its names is in), walked up until the root of the sub-tree or of the space
 _NAMES_ABOVE: Final = f"""
@@ -60,9 +67,10 @@ _OPEN: Final = """
     cross join lateral (select ino, session from meta.orphans where space = $1 and ino = k.ino offset 0) o
     join meta.sessions ss on ss.session = o.session and ss.user_id = $3 and ss.grant_id = $4
 """
-_ROOT: Final = """
-    select exists (select from meta.inodes where space = $1 and ino = $2 and (mode & 61440) = 16384 and nlink > 0)
-"""
+_ROOT: Final = f"""
+    select exists (select from meta.inodes where space = $1 and ino = $2 \
+and (mode & {TYPE_BITS}) = {FOLDER} and nlink > 0)
+"""  # noqa: S608
 
 
 def not_here() -> Refused:
@@ -93,7 +101,7 @@ async def inside(
 def _check_names(found: Sequence[object]) -> None:
     if len(found) > NAMES_MAX:
         error = ProtocolFault(Code.BAD_REQUEST, "too many names at once: ask for less")
-        error.suspicious = False  # a mount does not know the names outside its folder
+        error.suspicious = False  # no misconduct: a mount does not know the names outside its folder
         raise error
 
 
@@ -143,8 +151,9 @@ class Confinement:
 
     # the number of inner names of each known inode; the root: 1
     names: dict[InodeId, int] = field(default_factory=dict)
-    own: set[InodeId] = field(default_factory=set)  # open here without a name
-    past: set[InodeId] = field(default_factory=set)  # that may be copied, see ``guestpast``
+    own: set[InodeId] = field(default_factory=set)  # orphans that this session has open
+    # Earlier states that the guest may copy, see ``guestpast``.
+    past: set[InodeId] = field(default_factory=set)
 
     def check(self, op: Operation) -> None:
         """Refuse an operation on anything outside."""

@@ -1,7 +1,8 @@
 """The files that were added or changed last.
 
-The order is that of the audit log. The times of files would need an index that each commit has to write, and an
-upload keeps the time that the file had before. Paths are those of the present, so readers may ask, too.
+The order is that of the audit log. Ordering by mtime would need an index that each commit has to write, and would miss
+uploads, which keep their old mtime. The answer has only present paths and nothing of the history, so members with the
+role reader may ask, too.
 """
 
 from typing import Final
@@ -11,6 +12,7 @@ from cloudverge_host.caps import cap
 from cloudverge_metaserver.audit import folderindex
 from cloudverge_metaserver.audit.pastpaths import Whereabouts
 from cloudverge_metaserver.audit.vaultchanges import VaultChanges
+from cloudverge_metaserver.database.filetypes import FILE, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import ListedFile, ListedOut, listed_by_number
 from cloudverge_protocol.ids import ID_MAX
@@ -18,15 +20,16 @@ from cloudverge_protocol.ids import ID_MAX
 PAGE: Final = cap(500, tiny=7)
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 
-# With "n = ...", a plan from the time of a small table would read all of audit_by_ino for each line.
-_FILES: Final = """
+# This uses "n >= ... limit 1". With "n = ...", a plan that was made while the table was small would read the whole
+# index audit_by_ino for each line.
+_FILES: Final = f"""
     select c.ino, meta.date_of(c.at) from (
         select a.ino, max(a.n) as n, max(a.at) as at from unnest($2::bigint[]) k(n)
         cross join lateral (select * from meta.audit where space = $1 and n >= k.n order by n limit 1) a
         where a.n = k.n and a.action in ('created', 'wrote', 'linked', 'renamed') group by a.ino
     ) c cross join lateral (select mode from meta.inodes where space = $1 and ino = c.ino offset 0) i
-    where i.mode & 61440 = 32768 order by c.n desc
-"""
+    where i.mode & {TYPE_BITS} = {FILE} order by c.n desc
+"""  # noqa: S608
 
 
 class RecentOut(ListedOut):
@@ -36,7 +39,10 @@ class RecentOut(ListedOut):
 
 
 async def recent_files(connection: Connection, identity: Identity, limit: int) -> RecentOut:
-    """Those below the caller's root, the newest first. Hidden files are left out, and a vault is one entry."""
+    """The recently changed files below the caller's root, the newest first.
+
+    Hidden files are left out, and a vault is one entry.
+    """
     files, paths, times, before = list[ListedFile](), dict[int, str](), dict[int, float](), ID_MAX
     vaults = VaultChanges(connection, identity, Whereabouts(connection, identity.space))
     for _ in range(0, SCANNED_MAX, PAGE):

@@ -3,26 +3,28 @@
 from typing import Final
 
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
 from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.messages import TrashReply
 from cloudverge_protocol.messages.past import START, Cursor
 
-LINKS_MAX: Final = cap(25_000, tiny=3)  # names in one page; with the longest ones, their links fit a frame
+# Names in one page. Even with the longest names, the reply fits a frame.
+LINKS_MAX: Final = cap(25_000, tiny=3)
 
-_FOLDERS: Final = """
+_FOLDERS: Final = f"""
     with recursive below(ino) as (
         select $2::bigint
         union
         select d.ino from below b cross join lateral (
-            select ino from meta.names_deleted where space * 1 = $1 and parent - 0 = b.ino and kind = 16384 offset 0
+            select ino from meta.names_deleted where space * 1 = $1 and parent - 0 = b.ino and kind = {FOLDER} offset 0
         ) d
     ) select ino from below order by ino
-"""
+"""  # noqa: S608
 # The next names in the folders $2, after the name $4 in the folder $3. PostgreSQL takes the folders in their order.
 _NAMES: Final = f"""
-    select parent, name, ino, kind <> 16384 and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing from (
+    select parent, name, ino, kind <> {FOLDER} and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing from (
         select d.* from unnest($2::bigint[]) k(parent) cross join lateral (
             select * from meta.names_deleted
             where space = $1 and parent = k.parent and name > case when k.parent = $3 then $4::bytea else '' end
@@ -35,7 +37,10 @@ _NAMES: Final = f"""
 async def links_below(
     connection: Connection, space: SpaceId, top: InodeId, after: Cursor | None
 ) -> TrashReply:
-    """One page of the names below a deleted folder. Without a cursor, as released mounts ask, all that fits."""
+    """One page of the hard links below a deleted folder, with the number of its lost files.
+
+    Mounts of earlier releases send no cursor (``after``), and get as many links as fit one reply.
+    """
     folders = [row[0] for row in await connection.fetch(_FOLDERS, space, top)]
     links, missing, names = list[tuple[InodeId, bytes, InodeId]](), 0, 0
     last: Cursor | None = after or START
@@ -47,7 +52,8 @@ async def links_below(
         last = (rows[-1]["parent"], rows[-1]["name"]) if len(rows) == LINKS_MAX else None
         if after is not None or len(links) > LINKS_MAX:
             break
-    is_complete = len(links) <= LINKS_MAX and not missing  # older mounts do not know ``missing``
+    # Mounts of earlier releases do not know ``missing``, so lost files are reported as an incomplete answer, too.
+    is_complete = len(links) <= LINKS_MAX and not missing
     return TrashReply(
         (), is_complete, links=tuple(links[:LINKS_MAX]), missing=missing, last=last, names=names
     )

@@ -1,7 +1,7 @@
-"""Lists for the page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
+"""Lists for the web page and for apps: files by words or by time, a part of a large folder, and the sizes of folders.
 
-All are of the committed namespace, and of what lies below the caller's root. The lists by words and by time leave out
-what is in a vault.
+All lists show the committed namespace, and only what lies below the caller's root. The lists by words and by time leave
+out what is in a vault.
 """
 
 from collections.abc import Sequence
@@ -13,6 +13,7 @@ import pydantic
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FILE, FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.nameindex import NameIndex, folded_name, grams_of
 from cloudverge_metaserver.namespace.paths import (
@@ -29,9 +30,10 @@ from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, SpaceId
 from cloudverge_protocol.typed import words_of
 
 LISTED_MAX: Final = 10_000  # files that a request may ask for
-CANDIDATES_MAX: Final = 50_000  # in the whole space, among which those of a folder are looked for
-WALKED_MAX: Final = 100_000  # names, for the sizes of one request
-WALKED_MIN: Final = 500  # for each folder
+# Matches that are read from the whole space, and then filtered for those below one folder.
+CANDIDATES_MAX: Final = 50_000
+WALKED_MAX: Final = 100_000  # names that one request for folder sizes may count
+WALKED_MIN: Final = 500  # names that are counted for each folder in any case
 HARD_LINKS_MAX: Final = 10  # names that are listed for a file that is asked for by its number
 TIME_MAX_S: Final = 9_000_000_000  # its nanoseconds fit into 64 bits
 
@@ -45,7 +47,7 @@ _INDEXED: Final = f"""
 """  # noqa: S608  # our own texts
 _BY_GRAMS: Final = _INDEXED.format("n.space + 0 = $1 and n.grams @> $4::bigint[]")
 _BY_SHORT_WORDS: Final = _INDEXED.format("n.space = $1")
-# While the index is built. Upper and lower case are the same only for ASCII letters.
+# The search while the index is still being built. It ignores the case of ASCII letters only.
 _UNINDEXED: Final = f"""
     select {_COLUMNS} from meta.dentries d {_INODE} where d.space = $1 and not exists (
         select from unnest($2::bytea[]) w
@@ -54,24 +56,24 @@ _UNINDEXED: Final = f"""
 """  # noqa: S608
 _NEWEST: Final = f"""
     select {_COLUMNS} from (
-        select * from meta.inodes where space = $1 and mode & 61440 = 32768 and mtime_ns >= $2 and mtime_ns < $3
+        select * from meta.inodes where space = $1 and mode & {TYPE_BITS} = {FILE} and mtime_ns >= $2 and mtime_ns < $3
         order by mtime_ns desc, ino offset 0
     ) i cross join lateral (
         select * from meta.dentries
         where space + 0 = $1 and ino + 0 = i.ino and lower(encode(name, 'escape')) ~ $4 offset 0
     ) d limit $5
 """  # noqa: S608
-# The same for the files below the folder $6. It reads only that folder, but all of it except vaults.
+# Like _NEWEST, for the files below the folder $6. It reads all of that folder, except vaults, and nothing else.
 _NEWEST_BELOW: Final = f"""
     with recursive below(parent, name, ino, kind) as (
-        select 0::bigint, ''::bytea, $6::bigint, 16384
+        select 0::bigint, ''::bytea, $6::bigint, {FOLDER}
         union all
         select d.* from below b cross join lateral (
             select parent, name, ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-        ) d where b.kind = 16384 and not {IS_VAULT.format("b.ino")}
+        ) d where b.kind = {FOLDER} and not {IS_VAULT.format("b.ino")}
     )
     select {_COLUMNS} from below d {_INODE}
-    where d.kind = 32768 and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
+    where d.kind = {FILE} and lower(encode(d.name, 'escape')) ~ $4 and i.mtime_ns >= $2 and i.mtime_ns < $3
     order by i.mtime_ns desc, i.ino limit $5
 """  # noqa: S608
 _NUMBERED: Final = f"""
@@ -80,28 +82,28 @@ _NUMBERED: Final = f"""
     ) d {_INODE} order by k.at, d.dentry
 """  # noqa: S608
 _SUBFOLDERS: Final = (
-    "select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & 61440 = 16384"
+    f"select nlink - 2 from meta.inodes where space = $1 and ino = $2 and mode & {TYPE_BITS} = {FOLDER}"  # noqa: S608
 )
 _PAGE: Final = f"""
     select {_COLUMNS} from (
-        select * from meta.dentries where space = $1 and parent = $2 and (kind = 16384) = $3
+        select * from meta.dentries where space = $1 and parent = $2 and (kind = {FOLDER}) = $3
         order by name offset $4 limit $5
     ) d {_INODE} order by d.name
 """  # noqa: S608
-_SIZES: Final = """
+_SIZES: Final = f"""
     select k.ino, counted.* from unnest($2::bigint[]) k(ino) cross join lateral (
         with recursive below(ino, kind) as (
-            select k.ino, 16384
+            select k.ino, {FOLDER}
             union all
             select d.ino, d.kind from below b cross join lateral (
                 select ino, kind from meta.dentries where space = $1 and parent = b.ino offset 0
-            ) d where b.kind = 16384
+            ) d where b.kind = {FOLDER}
         )
         select count(*) as names, least(coalesce(sum(
-            case when d.kind = 32768 then (select size from meta.inodes where space = $1 and ino = d.ino) end
+            case when d.kind = {FILE} then (select size from meta.inodes where space = $1 and ino = d.ino) end
         ), 0), 1e18)::bigint as size from (select * from below limit $3) d
     ) counted
-"""
+"""  # noqa: S608
 
 _Placed = dict[bytes, asyncpg.Record]  # by their paths from the caller's root
 
@@ -133,7 +135,7 @@ class SizesOut(pydantic.BaseModel):
 
 
 class Finding:
-    """The handlers."""
+    """The handlers of the HTTP routes for these lists."""
 
     def __init__(self, database: Database, index: NameIndex) -> None:
         self._database, self._index = database, index
@@ -150,7 +152,7 @@ class Finding:
             way = await _way_to(connection, identity, ino)
             rows = await _named(connection, space, text, most, is_indexed=is_indexed)
             found = await _placed(connection, identity, rows, limit, way)
-            # Names in vaults can have filled the list.
+            # Names in vaults are left out, and may have used up the limit. So search again with a higher one.
             if len(found) <= limit and most <= len(rows) < CANDIDATES_MAX:
                 most = CANDIDATES_MAX
                 rows = await _named(connection, space, text, most, is_indexed=is_indexed)
@@ -178,7 +180,7 @@ class Finding:
             rows = await connection.fetch(_NEWEST, *asked, most)
             found = await _placed(connection, identity, rows, limit, way)
             if len(found) <= limit and len(rows) == most:  # newer files of other folders have filled the list
-                most += limit  # very deep files have no path, and do not count
+                most += limit  # ask for more, because very deep files have no path, and are left out
                 rows = await connection.fetch(_NEWEST_BELOW, *asked, most, real_ino(identity, ino))
                 found = await _placed(connection, identity, rows, limit, way)
         return _listed(found, limit, len(rows) < most)
@@ -209,7 +211,9 @@ class Finding:
         )
 
     async def sizes(self, identity: Identity, inos: Sequence[int], *, whole: bool = False) -> SizesOut:
-        """The bytes of the files below each of these folders. ``whole``: however many names they have."""
+        """The bytes of the files below each of these folders. With ``whole``, there is no limit on the names
+        counted.
+        """
         async with self._database.snapshot() as connection:
             await check_epoch(connection, identity)
             found = await inside(
@@ -269,7 +273,10 @@ async def _placed(
     *,
     with_vaults: bool = False,
 ) -> _Placed:
-    """The first rows that lie below the path ``way``. They are more than ``limit`` if there are so many."""
+    """The first rows that lie below the path ``way``, by their paths.
+
+    If there are more than ``limit``, the result has more, too, so that the caller knows that its list is cut.
+    """
     folders: dict[int, list[bytes] | None] = {}
     found = _Placed()
     for start in range(0, len(rows), FOUND_MAX):

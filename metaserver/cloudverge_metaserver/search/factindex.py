@@ -1,7 +1,8 @@
 """Keeps one row of ``meta.file_facts`` for each present document, photo and video.
 
-A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row.
-So the date in a name is not among the facts that are read: it takes the place of the mtime, in ``changed_s``.
+A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row. A
+rename can change the date in a file's name, so that date is not stored with what is read from the contents. It replaces
+the mtime in the column ``changed_s``.
 """
 
 from collections.abc import Iterable
@@ -10,6 +11,7 @@ from typing import Final
 import asyncpg
 
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FILE, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.finding import HARD_LINKS_MAX
 from cloudverge_metaserver.namespace.following import PASS_S, Follower
@@ -29,7 +31,7 @@ IS_ON: Final = "select is_on from meta.cluster_indexing"
 _FILES: Final = f"""
     select i.ino, i.mtime_ns, i.ctime_ns, d.name from unnest($2::bigint[]) k(ino) cross join lateral (
         select ino, mtime_ns, ctime_ns from meta.inodes
-        where space = $1 and ino = k.ino and mode & 61440 = 32768 and size > 0 offset 0
+        where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FILE} and size > 0 offset 0
     ) i cross join lateral (
         select name from meta.dentries where space + 0 = $1 and ino + 0 = i.ino limit {HARD_LINKS_MAX}
     ) d order by d.name
@@ -66,7 +68,7 @@ async def forget_earlier_facts(connection: Connection, space: SpaceId, inos: Ite
 
 
 class FactIndex(Follower):
-    """Its job leaves no operation for later, because the words of deleted files must go."""
+    """Keeps the rows up to date. Its job never lags behind the oplog, because the words of deleted files must go."""
 
     def __init__(self, database: Database, disk: DatabaseDisk) -> None:
         super().__init__(database, "facts_indexed", lag=0)
@@ -77,13 +79,16 @@ class FactIndex(Follower):
         return self._disk.allows_growth() and await super().run()
 
     async def catch_up(self, space: SpaceId, within_s: float = PASS_S) -> bool:
-        """The rest of a full disk is for deletions and revocations (I23)."""
+        """Update the index, unless the database's disk is almost full.
+
+        The last free space is reserved for deletions and revocations (I23).
+        """
         if not self._disk.allows_growth():
             return await self._is_current(space)
         return await super().catch_up(space, within_s)
 
     async def _restart(self, connection: Connection, space: SpaceId) -> None:
-        self._database.activity.note()  # so the clock is saved before the build stores times
+        self._database.activity.note()  # have the cluster clock saved before the build stores times
         await connection.execute(_DROP_DELETED, space)
 
     async def _add(self, connection: Connection, space: SpaceId, dentries: list[asyncpg.Record]) -> None:
