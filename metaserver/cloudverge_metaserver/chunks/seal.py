@@ -32,13 +32,13 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import admit, check_writer, sharer_of
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, count_receipts
-from cloudverge_metaserver.chunks.durability import ReplicaState as Membership
+from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, ReplicaState, count_receipts
 from cloudverge_metaserver.chunks.rows import load_chunks, write_receipts
 from cloudverge_metaserver.chunks.sealplan import SealPlan, plan_seal
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.statement import Statement
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SessionId, SpaceId
 from cloudverge_protocol.messages import (
@@ -48,7 +48,6 @@ from cloudverge_protocol.messages import (
     Place,
     Receipt,
     ReplicaSeal,
-    ReplicaState,
 )
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -155,11 +154,11 @@ class Sealer:
         rows = await connection.fetch(_PLACES, facts.chunk)
         return _Begun(epoch, tuple(Place(ServerId(r["server"]), r["host"], r["frame_port"]) for r in rows))
 
-    async def _stop_all(self, chunk: ChunkId, begun: _Begun) -> list[ReplicaState | None]:
+    async def _stop_all(self, chunk: ChunkId, begun: _Begun) -> list[messages.ReplicaState | None]:
         return await asyncio.gather(*(self.stop(place, chunk, begun.epoch) for place in begun.places))
 
     async def _finish(
-        self, space: SpaceId, chunk: ChunkId, begun: _Begun, answers: list[ReplicaState | None]
+        self, space: SpaceId, chunk: ChunkId, begun: _Begun, answers: list[messages.ReplicaState | None]
     ) -> ChunkSealed:
         verified = {
             place.server: None if state is None else state.length
@@ -200,11 +199,11 @@ class Sealer:
             await connection.execute(_DAMAGED, chunk)
             return plan.length
         durable = await connection.fetchval(_SEALED, chunk, plan.length, len(plan.members))
-        others = Membership.STALE if plan.members else Membership.BAD  # readers need their good blocks
+        others = ReplicaState.STALE if plan.members else ReplicaState.BAD  # readers need their good blocks
         await connection.execute(_MEMBERS, chunk, list(plan.members), int(others))
         return int(durable)
 
-    async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> ReplicaState | None:
+    async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> messages.ReplicaState | None:
         """Stop appends on one server; returns the length that it can prove, or None if it cannot be reached."""
         return await self._say(place, chunk, epoch, -1)
 
@@ -221,18 +220,23 @@ class Sealer:
                 await connection.execute(_TOLD, chunk, told)
         return told
 
-    async def _say(self, place: Place, chunk: ChunkId, epoch: Epoch, length: int) -> ReplicaState | None:
+    async def _say(
+        self, place: Place, chunk: ChunkId, epoch: Epoch, length: int
+    ) -> messages.ReplicaState | None:
         ticket = self._desk.control(place.server, time.time())
         try:
             return await self._links.call(
-                place, FrameType.REPLICA_SEAL, ReplicaSeal(ticket, chunk, epoch, length), ReplicaState
+                place,
+                FrameType.REPLICA_SEAL,
+                ReplicaSeal(ticket, chunk, epoch, length),
+                messages.ReplicaState,
             )
         except CloudVergeError as error:
             _log.info("replica not reached", chunk=chunk, place=place, reason=error.message)
             return None
 
 
-def confirms(state: ReplicaState, length: int) -> bool:
+def confirms(state: messages.ReplicaState, length: int) -> bool:
     """Whether a replica in this state has all bytes of a chunk sealed at ``length``."""
     if length == 0:
         return True

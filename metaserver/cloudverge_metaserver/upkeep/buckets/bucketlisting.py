@@ -11,6 +11,7 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -86,7 +87,8 @@ class Listing:
         async with self._database.connection() as connection:
             rows = await connection.fetch(_LISTED, bucket.name, after, last, AT_ONCE)
             await connection.execute(
-                _BACK, [row["chunk"] for row in rows if row["state"] == 4 and row["chunk"] in sizes]
+                _BACK,
+                [row["chunk"] for row in rows if row["state"] == ObjectState.BAD and row["chunk"] in sizes],
             )
             last = rows[-1]["chunk"] if len(rows) == AT_ONCE else last
             known = {row["chunk"] for row in rows}
@@ -95,7 +97,11 @@ class Listing:
                 await connection.execute(_UNKNOWN, bucket.name, [*unknown], [*unknown.values()], LOST_AFTER_S)
         if unknown:
             self._servers.copies_changed()  # they may be of chunks that have no other copy
-        relied_on = [row for row in rows if row["state"] in (3, 5) and row["sealed_length"]]
+        relied_on = [
+            row
+            for row in rows
+            if row["state"] in (ObjectState.STORED, ObjectState.RETURNING) and row["sealed_length"]
+        ]
         await self._ask(
             bucket, gateway, [row for row in relied_on if sizes.get(row["chunk"]) != row["size_bytes"]]
         )

@@ -28,8 +28,9 @@ from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import TRANSFER_WITHIN_S, Calls, is_whole
 from cloudverge_metaserver.upkeep.buckets.bucketmarks import BucketMarks
 from cloudverge_metaserver.upkeep.buckets.bucketplan import Pressure, lacks_bytes
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import CloudVergeError
-from cloudverge_protocol.messages import FrameType, Place, ReplicaFetch, ReplicaState
+from cloudverge_protocol.messages import FrameType, Place, ReplicaFetch
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -178,7 +179,7 @@ class Moving:
             if row["has_object"] and not await self._digests.is_same(gateway, chunk, is_object=True):
                 return
             state = await self._calls.links.call(
-                gateway, FrameType.REPLICA_FETCH, request, ReplicaState, TRANSFER_WITHIN_S
+                gateway, FrameType.REPLICA_FETCH, request, messages.ReplicaState, TRANSFER_WITHIN_S
             )
         except CloudVergeError as error:
             await self._note_result(bucket, f"chunk {chunk} was not uploaded: {error.message}")

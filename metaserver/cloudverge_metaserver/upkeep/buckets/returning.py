@@ -13,6 +13,7 @@ import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
 from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls, is_whole
@@ -85,7 +86,8 @@ class Returning:
     async def finish(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
         """Let go of the objects whose chunks are on the disks; returns whether there were any."""
         async with self._database.connection() as connection:
-            states = [1, 2, 4, 5] if bucket.draining else [5]
+            states = [ObjectState.SENDING, ObjectState.SENT, ObjectState.BAD] if bucket.draining else []
+            states.append(ObjectState.RETURNING)
             rows = await connection.fetch(_ON_DISKS, bucket.name, states, DRAINED_AT_ONCE)
         if rows and bucket.draining and bucket.is_ours:
             await self._marks.before_change(bucket.name, gateways)

@@ -32,6 +32,7 @@ from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.namespace.paths import LEFT_OUT, PathOut, Paths, real_ino, shown_ino
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.repairs.movedcopies import MovedCopies
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import (
     BLOCK_BYTES,
@@ -48,7 +49,6 @@ from cloudverge_protocol.messages import (
     FrameType,
     Place,
     ReplicaStat,
-    ReplicaState,
     ReplicaStates,
     ReplicaVerified,
     ReplicaVerify,
@@ -128,7 +128,7 @@ class Copy(NamedTuple):
     """One copy of a chunk, as its server describes it; None: the server does not answer."""
 
     place: Place
-    state: ReplicaState | None
+    state: messages.ReplicaState | None
     length: int  # that it should have
     bucket: str = ""  # if the server is a gateway to one
     has_file: bool = False  # it is damaged, but not in the blocks of the file in question
@@ -323,7 +323,7 @@ class FileHealth:
 
     async def _states(
         self, place: Place, chunks: Sequence[ChunkId], away: set[ServerId]
-    ) -> Sequence[ReplicaState | None]:
+    ) -> Sequence[messages.ReplicaState | None]:
         if place.server in away:
             return [None] * len(chunks)
         request = ReplicaStat(self._desk.control(place.server, time.time()), tuple(chunks))
@@ -373,7 +373,7 @@ class FileHealth:
         return sorted(found, key=lambda file: -file.lost_bytes), True
 
 
-def _copy(place: Place, row: asyncpg.Record, state: ReplicaState | None) -> Copy:
+def _copy(place: Place, row: asyncpg.Record, state: messages.ReplicaState | None) -> Copy:
     """A gateway keeps no notes, so the database adds what the last check of an object has found."""
     if state is not None and row.get("bucket"):
         word = "DAMAGED" if row["is_bad"] and state.state == "SEALED" else state.state

@@ -20,12 +20,12 @@ from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import OBJECTS_AT_ONCE, REPLICAS_AT_ONCE, ChunkId, ServerId
 from cloudverge_protocol.messages import (
     FrameType,
     ReplicaStat,
-    ReplicaState,
     ReplicaStates,
 )
 
@@ -116,7 +116,9 @@ class MovedCopies:
                     break
         return found
 
-    async def _note(self, server: ServerState, bucket: str, row: asyncpg.Record, state: ReplicaState) -> bool:
+    async def _note(
+        self, server: ServerState, bucket: str, row: asyncpg.Record, state: messages.ReplicaState
+    ) -> bool:
         """List a copy; returns whether that is news."""
         try:
             if not await self._digests.is_same(server.place, row["chunk"], is_object=bool(bucket)):

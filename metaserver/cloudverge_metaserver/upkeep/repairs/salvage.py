@@ -24,14 +24,13 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.repairs.repairplan import RepairPlan, SealedChunk
 from cloudverge_metaserver.upkeep.repairs.salvageplan import Partial, good_blocks, plan_salvage
-from cloudverge_protocol import digests
+from cloudverge_protocol import digests, messages
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId
 from cloudverge_protocol.messages import (
     FrameType,
     ReplicaFetch,
     ReplicaStat,
-    ReplicaState,
     ReplicaStates,
     ReplicaVerified,
 )
@@ -157,7 +156,7 @@ class Salvage:
             self._readings[chunk.chunk, server.server] = known
         return known
 
-    async def _state(self, chunk: SealedChunk, server: ServerState) -> ReplicaState | None:
+    async def _state(self, chunk: SealedChunk, server: ServerState) -> messages.ReplicaState | None:
         """None for a gateway: it keeps no list of damaged blocks, and each request to a bucket costs money."""
         if server.server not in chunk.replicas:
             return None
@@ -165,7 +164,9 @@ class Salvage:
         found = await self._links.call(server.place, FrameType.REPLICA_STAT, request, ReplicaStates)
         return found.states[0]
 
-    async def _restore_checksums(self, chunk: SealedChunk, server: ServerState) -> ReplicaState | None:
+    async def _restore_checksums(
+        self, chunk: SealedChunk, server: ServerState
+    ) -> messages.ReplicaState | None:
         """The file with the checksums of this replica is damaged. The digest of the chunk has them, too."""
         async with self._database.connection() as connection:
             packed = await connection.fetchval(_DIGEST, chunk.chunk)
@@ -177,12 +178,12 @@ class Salvage:
         )
         try:
             return await self._links.call(
-                server.place, FrameType.REPLICA_FETCH, request, ReplicaState, RESTORED_WITHIN_S
+                server.place, FrameType.REPLICA_FETCH, request, messages.ReplicaState, RESTORED_WITHIN_S
             )
         except CloudVergeError as error:
             _log.info("checksums not restored", chunk=chunk.chunk, server=server.server, reason=error.message)
             return None
 
 
-def _hash_of(state: ReplicaState | None) -> int:
+def _hash_of(state: messages.ReplicaState | None) -> int:
     return hash(state and (state.state, state.length, state.held_length, state.bad, state.unused))
