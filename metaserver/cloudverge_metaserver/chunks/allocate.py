@@ -27,6 +27,7 @@ from cloudverge_metaserver.access.admission import (
 )
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, Placement, ServerState, place_chunk
 from cloudverge_metaserver.chunks.rangetickets import RangeTickets
 from cloudverge_metaserver.chunks.rows import chunk_places
@@ -61,7 +62,7 @@ FREED_AFTER_S: Final = 1.0
 FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
 FIRST_EPOCH: Final = Epoch(1)
 
-_HELD: Final = """
+_HELD: Final = f"""
     select count(*) filter (where is_own and (is_open or not is_small))
             + count(*) filter (where is_own and is_small and not is_open) / $5 as pinned,
         coalesce(sum(c.unreferenced) filter (where c.space = $1), 0)::bigint as unreferenced,
@@ -73,15 +74,16 @@ _HELD: Final = """
         coalesce(sum(c.unreferenced) filter (where is_open and is_small and is_own), 0)::bigint as own_open_small
     from (select $1::bigint union select s.space from meta.spaces s where s.owner = $3 and $3 <> 0) k(space)
     cross join lateral (
-        select space, session = $2 as is_own, state = 1 as is_open, limit_bytes <= $4 as is_small,
-            session <> $2 and (state = 1 or limit_bytes > $4) as is_ignored,
-            greatest(0, case when state = 1 then limit_bytes else sealed_length end - live_bytes) as unreferenced
+        select space, session = $2 as is_own, state = {ChunkState.OPEN} as is_open, limit_bytes <= $4 as is_small,
+            session <> $2 and (state = {ChunkState.OPEN} or limit_bytes > $4) as is_ignored,
+            greatest(0, case when state = {ChunkState.OPEN} then limit_bytes else sealed_length end - live_bytes) \
+as unreferenced
         from meta.chunks where pinned_by is not null and space = k.space and not exists (
             -- a device that may be lost must not use up the quota
             select from meta.incarnations i where i.incarnation = pinned_by and i.released_at is not null
         ) offset 0
     ) c
-"""
+"""  # noqa: S608
 _ALLOCATE: Final = """
     with made as (
         insert into meta.chunks (chunk, space, session, incarnation, pinned_by, limit_bytes, wanted_replicas, epoch)
@@ -93,28 +95,31 @@ _ALLOCATE: Final = """
 """
 # Whether deleted and replaced contents still use disk space. The conditions are those of the indexes.
 _FREEABLE: Final = f"""
-    select exists (select from meta.chunks where state in (2, 3) and live_bytes = 0 and pinned_by is null)
-        or exists (select from meta.replicas where state = 6 and state in (3, 4, 5, 6))
-        or exists (select from meta.chunks where state = 2 and pinned_by is null and live_bytes > 0
+    select exists (select from meta.chunks \
+where state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and live_bytes = 0 and pinned_by is null)
+        or exists (select from meta.replicas where state = {ReplicaState.DOOMED} \
+and state in ({ReplicaState.UNTOLD}, {ReplicaState.BAD}, {ReplicaState.STALE}, {ReplicaState.DOOMED}))
+        or exists (select from meta.chunks where state = {ChunkState.SEALED} and pinned_by is null and live_bytes > 0
             and (coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8 > sealed_length)
         or (select coalesce(sum(past_bytes), 0) from meta.chunks where past_bytes > 0) >= {CHUNK_AT_LEAST_BYTES}
             and not exists (select from meta.buckets) and not exists (select from meta.keep_history)
             and not exists (select from meta.history_at_risk where is_stopped)
-        or exists (select from meta.chunks where space = $1 and pinned_by is not null and session = $2 and state = 2
+        or exists (select from meta.chunks \
+where space = $1 and pinned_by is not null and session = $2 and state = {ChunkState.SEALED}
             and (sealed_length - live_bytes) * 8 > sealed_length)
 """  # noqa: S608  # our own number
-_APPENDABLE: Final = """
+_APPENDABLE: Final = f"""
     select c.chunk, c.epoch, c.limit_bytes,
         array_agg((r.server, s.host, s.frame_port) order by r.position) as places
     from unnest($6::bigint[]) k(chunk)
-    join meta.chunks c on c.chunk = k.chunk and c.space = $1 and c.state = 1 and not c.sealing
+    join meta.chunks c on c.chunk = k.chunk and c.space = $1 and c.state = {ChunkState.OPEN} and not c.sealing
         and c.session = $2 and c.incarnation = $3
     join meta.replicas r on r.chunk = c.chunk
     join meta.servers s on s.server = r.server
     join meta.leases l on l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4
     join meta.sessions ss on ss.session = $2 and ss.user_id = $5 and ss.grant_id = $7
     group by c.chunk
-"""
+"""  # noqa: S608
 
 
 def limit_within(quota_bytes: int, used_bytes: int, unreferenced_bytes: int) -> int:

@@ -4,6 +4,7 @@ from dataclasses import dataclass
 from typing import Final, Literal
 
 from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.servers import ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
@@ -18,10 +19,10 @@ _BUCKETS: Final = f"""
         {BUCKET_HAS_ROOM} as has_room
     from meta.buckets b order by bucket
 """  # noqa: S608  # our own text
-_NEXT_DUE_S: Final = """
+_NEXT_DUE_S: Final = f"""
     select extract(epoch from min(due_at) - clock_timestamp())::float8 from meta.objects
-    where bucket || '' = $1 and state = 2
-"""
+    where bucket || '' = $1 and state = {ObjectState.SENT}
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True)

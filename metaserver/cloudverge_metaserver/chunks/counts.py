@@ -7,7 +7,7 @@ from typing import Final, NamedTuple
 import asyncpg
 
 from cloudverge_host.caps import cap
-from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES, has_all_copies_now
 from cloudverge_metaserver.chunks.partial import IS_HOLDER
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
@@ -38,23 +38,26 @@ _STEP: Final = f"""
                 select from meta.partial_chunks p where p.chunk = c.chunk and p.files is distinct from '{{}}' offset 0
             )) as is_unavailable
         from (
-            select count(*) as readable, count(*) filter (where r.state <> 4) as whole,
-                coalesce(nullif(count(*) filter (where not s.draining and r.state <> 4), 0),
+            select count(*) as readable, count(*) filter (where r.state <> {ReplicaState.BAD}) as whole,
+                coalesce(nullif(count(*) filter (where not s.draining and r.state <> {ReplicaState.BAD}), 0),
                     count(*) filter (where not s.draining)) as copies
             from meta.replicas r join meta.servers s on s.server = r.server
-            where r.chunk = c.chunk and (r.state in (1, 2, 3) or {IS_HOLDER}) and s.removed_at is null
-                and {_RUNS} and (c.state <> 3 or $5)
+            where r.chunk = c.chunk and (r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
+or {IS_HOLDER}) and s.removed_at is null
+                and {_RUNS} and (c.state <> {ChunkState.DAMAGED} or $5)
         ) on_disks, (select {has_all_copies_now(_RUNS)}::integer as in_bucket offset 0) stored
-    ) found on c.state <> 4 and c.live_bytes > 0
+    ) found on c.state <> {ChunkState.DELETED} and c.live_bytes > 0
     left join lateral (
         select
             array(
                 select server from meta.replicas r
-                where chunk = c.chunk and (state in (1, 2, 3) or {IS_HOLDER}) order by 1
+                where chunk = c.chunk \
+and (state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) or {IS_HOLDER}) order by 1
             ) as holders,
             array(
                 select server from meta.replicas r
-                where chunk = c.chunk and state in (4, 5) and not {IS_HOLDER} order by 1
+                where chunk = c.chunk and state in ({ReplicaState.BAD}, {ReplicaState.STALE}) and not {IS_HOLDER} \
+order by 1
             ) as mendable,
             c.wanted_replicas as wanted, {HAS_ALL_COPIES} as is_in_bucket
         where readable > 0 and copies < c.wanted_replicas offset 0

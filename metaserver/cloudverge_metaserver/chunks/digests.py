@@ -20,6 +20,8 @@ from cachetools import TTLCache
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import LINKS_MAX, Links
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol import digests
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, ProtocolFault
@@ -43,15 +45,18 @@ UPGRADED_WITHIN_S: Final = 600.0  # a server that does not know the request is a
 # SQL about a chunk ``c``.
 HAS_DIFFERING_COPY: Final = "exists (select from meta.differing_copies d where d.chunk = c.chunk offset 0)"
 
-_CHUNK: Final = """
-    select c.chunk, c.space, c.state = 2 as is_sealed, c.has_unique_id, d.packed,
+_CHUNK: Final = f"""
+    select c.chunk, c.space, c.state = {ChunkState.SEALED} as is_sealed, c.has_unique_id, d.packed,
         coalesce(c.sealed_length, greatest(c.durable_length, c.committed_end)) as length
-    from meta.chunks c left join meta.digests d on d.chunk = c.chunk where c.chunk = $1 and c.state <> 4
-"""
-_COPIES: Final = """
+    from meta.chunks c left join meta.digests d on d.chunk = c.chunk \
+where c.chunk = $1 and c.state <> {ChunkState.DELETED}
+"""  # noqa: S608
+_COPIES: Final = f"""
     with holders as (
-        select server as holder, true as is_listed from meta.replicas where chunk = $1 and state + 0 in (2, 3)
-        union all select 0, true from meta.objects where chunk = $1 and state + 0 in (2, 3, 5)
+        select server as holder, true as is_listed from meta.replicas \
+where chunk = $1 and state + 0 in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+        union all select 0, true from meta.objects \
+where chunk = $1 and state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.RETURNING})
         union all select server, false from meta.differing_copies where chunk = $1
     )
     select h.holder, h.is_listed, s.server, s.host, s.frame_port, s.runs
@@ -62,7 +67,7 @@ _COPIES: Final = """
             where h.holder = 0 and o.chunk = $1
         ) s where removed_at is null order by runs desc limit 1
     ) s order by h.holder = 0, h.holder
-"""
+"""  # noqa: S608
 _STORE: Final = """
     insert into meta.digests select chunk, $2, $3 from meta.chunks where chunk = $1
     on conflict (chunk) do update set packed = $3
@@ -76,21 +81,22 @@ _AGREES: Final = """
     ))
 """
 # Readers are sent neither to a STALE replica nor to a SENDING object.
-_UNLIST: Final = """
+_UNLIST: Final = f"""
     with object as (
-        update meta.objects set state = 1, due_at = null, changed_at = clock_timestamp()
-        where chunk = $1 and $2::bigint = 0 and state + 0 <> 6
-    ) update meta.replicas set state = 5, changed_at = clock_timestamp()
-    where chunk = $1 and server = $2 and state + 0 < 5
-"""
+        update meta.objects set state = {ObjectState.SENDING}, due_at = null, changed_at = clock_timestamp()
+        where chunk = $1 and $2::bigint = 0 and state + 0 <> {ObjectState.DOOMED}
+    ) update meta.replicas set state = {ReplicaState.STALE}, changed_at = clock_timestamp()
+    where chunk = $1 and server = $2 and state + 0 < {ReplicaState.STALE}
+"""  # noqa: S608
 # The next upload replaces an object that has no row. A replica's row stays noted until its server has deleted it.
-_DISCARD: Final = """
+_DISCARD: Final = f"""
     with note as (delete from meta.differing_copies where chunk = $1 and server = 0 and 0 = any($2::bigint[])),
-    object as (delete from meta.objects where chunk = $1 and state + 0 = 1 and 0 = any($2::bigint[]))
+    object as (delete from meta.objects \
+where chunk = $1 and state + 0 = {ObjectState.SENDING} and 0 = any($2::bigint[]))
     insert into meta.replicas (chunk, server, state, position)
-    select $1, server, 6, 100 from unnest($2::bigint[]) k(server) where server <> 0
-    on conflict (chunk, server) do update set state = 6, changed_at = clock_timestamp()
-"""
+    select $1, server, {ReplicaState.DOOMED}, 100 from unnest($2::bigint[]) k(server) where server <> 0
+    on conflict (chunk, server) do update set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
+"""  # noqa: S608
 
 
 class _Copy(NamedTuple):

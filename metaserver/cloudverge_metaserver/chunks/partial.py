@@ -2,16 +2,18 @@
 
 from typing import Final
 
+from cloudverge_metaserver.chunks.durability import ReplicaState
+
 # It has all blocks that are not lost.
-IS_HOLDER: Final = """(r.state = 4 and exists (
+IS_HOLDER: Final = f"""(r.state = {ReplicaState.BAD} and exists (
     select from meta.partial_chunks p where p.chunk = r.chunk and r.server = any(p.holders) offset 0
 ))"""
 # Enough servers that stay have all its good blocks. It is not deleted, because its disk may give a lost block later.
-IS_SALVAGED: Final = """(r.state in (4, 5) and exists (
+IS_SALVAGED: Final = f"""(r.state in ({ReplicaState.BAD}, {ReplicaState.STALE}) and exists (
     select from meta.partial_chunks p join meta.chunks k on k.chunk = p.chunk
     where p.chunk = r.chunk and r.server = any(p.examined) and k.wanted_replicas <= (
         select count(*) from meta.replicas h join meta.servers hs on hs.server = h.server
-        where h.chunk = p.chunk and h.state = 4 and h.server = any(p.holders) and h.server <> r.server
+        where h.chunk = p.chunk and h.state = {ReplicaState.BAD} and h.server = any(p.holders) and h.server <> r.server
             and not hs.draining and hs.removed_at is null
     ) offset 0
-))"""
+))"""  # noqa: S608

@@ -11,6 +11,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import admit, check_writer, sharer_of
 from cloudverge_metaserver.chunks.allocate import held_by
 from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import has_all_copies_now
 from cloudverge_metaserver.chunks.servers import SILENT_AFTER_S
 from cloudverge_metaserver.database.database import Database
@@ -24,12 +25,13 @@ _HEALTHY: Final = f"""
         greatest(0, c.sealed_length - c.live_bytes) as unreferenced
     from unnest($4::bigint[]) k(chunk) cross join lateral (select * from meta.chunks where chunk = k.chunk offset 0) c
     where c.space = $1 and c.session = $2 and (c.kept_bytes is null or c.has_all_pages) and not c.sealing
-        and (c.state = 2 or c.state = 1 and c.pinned_by = $3)
+        and (c.state = {ChunkState.SEALED} or c.state = {ChunkState.OPEN} and c.pinned_by = $3)
         and not {HAS_DIFFERING_COPY}
         and not exists (select from meta.partial_chunks p where p.chunk = c.chunk offset 0)
         and ({has_all_copies_now(_RUNS)} or c.wanted_replicas <= (
             select count(*) from meta.replicas r join meta.servers s on s.server = r.server
-            where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null and {_RUNS}
+            where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
+and s.removed_at is null and {_RUNS}
         ))
     order by c.chunk
 """  # noqa: S608  # our own texts

@@ -57,25 +57,28 @@ _RAISE: Final = """
         durable_length = greatest(durable_length, $2)
     where chunk = $1 returning epoch
 """
-_PLACES: Final = """
+_PLACES: Final = f"""
     select r.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
-    where s.removed_at is null and r.chunk = $1 and r.state in (1, 2, 3, 4) order by r.position
-"""
-_SEALED: Final = """
-    update meta.chunks set state = 2, sealed_length = $2, sealing = false,
+    where s.removed_at is null and r.chunk = $1 \
+and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD}) order by r.position
+"""  # noqa: S608
+_SEALED: Final = f"""
+    update meta.chunks set state = {ChunkState.SEALED}, sealed_length = $2, sealing = false,
         durable_length = case when $3 >= wanted_replicas then $2 else greatest(durable_length, committed_end) end,
         sealed_at = clock_timestamp(), idle_since = clock_timestamp(), tried_at = null
     where chunk = $1 returning durable_length
-"""
-_DAMAGED: Final = "update meta.chunks set state = 3 where chunk = $1"
-_MEMBERS: Final = """
-    update meta.replicas set state = case when server = any($2::bigint[]) then 3 else $3::smallint end,
-        changed_at = clock_timestamp() where chunk = $1 and state in (1, 2, 3, 4)
-"""
-_TOLD: Final = """
-    update meta.replicas set state = 2, changed_at = clock_timestamp()
-    where chunk = $1 and server = any($2::bigint[]) and state = 3
-"""
+"""  # noqa: S608
+_DAMAGED: Final = f"update meta.chunks set state = {ChunkState.DAMAGED} where chunk = $1"  # noqa: S608
+_MEMBERS: Final = f"""
+    update meta.replicas set state = \
+case when server = any($2::bigint[]) then {ReplicaState.UNTOLD} else $3::smallint end,
+        changed_at = clock_timestamp() \
+where chunk = $1 and state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
+"""  # noqa: S608
+_TOLD: Final = f"""
+    update meta.replicas set state = {ReplicaState.GOOD}, changed_at = clock_timestamp()
+    where chunk = $1 and server = any($2::bigint[]) and state = {ReplicaState.UNTOLD}
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True)

@@ -22,6 +22,7 @@ import structlog
 
 from cloudverge_metaserver.access.freespace import BUCKET_HAS_ROOM, Room, shares
 from cloudverge_metaserver.activity import Activity
+from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.idleservers import IdleServers
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.shortage import Disk, Shortage, disks_of, shortage_of
@@ -106,7 +107,7 @@ _SNAPSHOT: Final = f"""
             coalesce(sum(c.limit_bytes) filter (where c.created_at > least(s.last_seen, s.last_stored)), 0)::bigint
                 as promised
         from meta.replicas r join meta.chunks c on c.chunk = r.chunk
-        where r.server + 0 = s.server and r.state = 1
+        where r.server + 0 = s.server and r.state = {ReplicaState.OPEN}
     ) o where s.removed_at is null {{}} order by s.server
 """  # noqa: S608  # our own text
 _OF_ALL: Final = _SNAPSHOT.format("and s.bucket is null")

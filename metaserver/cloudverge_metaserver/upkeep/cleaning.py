@@ -32,6 +32,8 @@ import structlog
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.partial import IS_HOLDER
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -54,7 +56,7 @@ CLEAN_WITHIN_S: Final = 60.0
 _UNUSED: Final = "coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes + c.past_bytes"
 # The first condition is that of the index. After random writes, each page of a chunk is freed by itself, which is slow:
 # so it waits until more of the chunk is unused.
-_UNCLEAN: Final = f"""c.state = 2 and c.pinned_by is null and c.live_bytes > 0
+_UNCLEAN: Final = f"""c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0
     and ({_UNUSED}) * 8 > c.sealed_length and ({_UNUSED}) > $3::float8 * c.sealed_length"""
 _SPACES: Final = f"""
     select c.space from meta.chunks c join meta.spaces s on s.space = c.space where {_UNCLEAN}
@@ -81,10 +83,10 @@ _STORE: Final = """
 """
 _DUE: Final = f"""
     select u.chunk, u.found_at, u.pages, u.waits_for, c.sealed_length from meta.unused_pages u
-    join meta.chunks c on c.chunk = u.chunk and c.state = 2
+    join meta.chunks c on c.chunk = u.chunk and c.state = {ChunkState.SEALED}
     where u.found_at < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("u.found_at")}
         and (u.waits_for is null or u.waits_for && $3::bigint[])
-        and not exists (select from meta.objects o where o.chunk = u.chunk and o.state <> 1)
+        and not exists (select from meta.objects o where o.chunk = u.chunk and o.state <> {ObjectState.SENDING})
         and not {HAS_DIFFERING_COPY}
     order by u.waits_for is not null, u.found_at limit $2
 """  # noqa: S608
@@ -102,7 +104,7 @@ _WAITS: Final = """
 _PLACES: Final = f"""
     select s.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
         and s.removed_at is null
-    where r.chunk = $1 and (r.state in (2, 3) or {IS_HOLDER})
+    where r.chunk = $1 and (r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) or {IS_HOLDER})
         and s.server = any(coalesce($2::bigint[], array[s.server]))
 """  # noqa: S608
 

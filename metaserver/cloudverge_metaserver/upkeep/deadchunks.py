@@ -15,6 +15,7 @@ import structlog
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
@@ -30,32 +31,36 @@ REMEMBER_S: Final = 24 * 3600.0
 
 _DEAD: Final = f"""
     select c.space, c.chunk from meta.chunks c
-    where c.state in (2, 3) and c.live_bytes = 0 and c.pinned_by is null
+    where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.live_bytes = 0 and c.pinned_by is null
         and c.idle_since < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("c.idle_since")}
     order by c.idle_since limit $2
 """  # noqa: S608
-_DELETE: Final = """
+_DELETE: Final = f"""
     with gone as (
-        update meta.chunks set state = 4, idle_since = clock_timestamp()
-        where chunk = any($2::bigint[]) and space = $1 and state in (2, 3) and live_bytes = 0
+        update meta.chunks set state = {ChunkState.DELETED}, idle_since = clock_timestamp()
+        where chunk = any($2::bigint[]) and space = $1 and state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) \
+and live_bytes = 0
             and pinned_by is null
         returning chunk
     )
-    update meta.replicas set state = 6, changed_at = clock_timestamp()
+    update meta.replicas set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
     where chunk in (select chunk from gone)
-"""
-_DOOMED: Final = """
-    select r.chunk from meta.replicas r where r.server + 0 = $1 and r.state = 6 limit $2
-"""
-_REMOVED: Final = "delete from meta.replicas where server = $1 and chunk = any($2::bigint[]) and state = 6"
-_FORGET: Final = """
+"""  # noqa: S608
+_DOOMED: Final = f"""
+    select r.chunk from meta.replicas r where r.server + 0 = $1 and r.state = {ReplicaState.DOOMED} limit $2
+"""  # noqa: S608
+_REMOVED: Final = (
+    "delete from meta.replicas "  # noqa: S608
+    f"where server = $1 and chunk = any($2::bigint[]) and state = {ReplicaState.DOOMED}"
+)
+_FORGET: Final = f"""
     with gone as (
-        delete from meta.chunks c where c.state = 4
+        delete from meta.chunks c where c.state = {ChunkState.DELETED}
             and c.idle_since < clock_timestamp() - $1::float8 * interval '1 s'
             and not exists (select from meta.replicas r where r.chunk = c.chunk)
             and not exists (select from meta.objects o where o.chunk = c.chunk) returning chunk
     ) delete from meta.unused_pages where chunk in (select chunk from gone)
-"""
+"""  # noqa: S608
 
 
 class Deletion:

@@ -17,6 +17,7 @@ import structlog
 
 from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.activity import Activity
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.wakeups import Wakeup
@@ -32,8 +33,8 @@ PAUSE_S: Final = 0.2  # between passes that follow each other
 
 _ABANDONED: Final = f"""
     select c.space, c.chunk from meta.chunks c join meta.incarnations i on i.incarnation = c.incarnation
-    where c.state in (1, 3)
-        and (c.state = 3 or c.sealing or c.pinned_by is null or i.fenced_at is not null or exists (
+    where c.state in ({ChunkState.OPEN}, {ChunkState.DAMAGED})
+        and (c.state = {ChunkState.DAMAGED} or c.sealing or c.pinned_by is null or i.fenced_at is not null or exists (
             select from meta.leases l where l.space = c.space and l.session = c.session
                 and extract(epoch from clock_timestamp() - {EXPIRY}) > $3::float8
         ) or exists (

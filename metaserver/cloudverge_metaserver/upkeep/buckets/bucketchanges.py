@@ -7,6 +7,8 @@ import structlog
 
 from cloudverge_metaserver.access.freespace import placeable_bytes
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.servers import ONE_AT_A_TIME, Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import Code, NoRoom, Refused
@@ -18,16 +20,18 @@ _CHANGE: Final = """
     update meta.buckets set after_s = coalesce($2, after_s), settle_s = coalesce($3, settle_s),
         limit_bytes = coalesce($4, limit_bytes), draining = false where bucket = $1
 """
-_SETTLE: Final = """
-    update meta.objects set due_at = changed_at + $2::float8 * interval '1 s' where bucket || '' = $1 and state = 2
-"""
+_SETTLE: Final = f"""
+    update meta.objects set due_at = changed_at + $2::float8 * interval '1 s' \
+where bucket || '' = $1 and state = {ObjectState.SENT}
+"""  # noqa: S608
 _DRAIN: Final = "update meta.buckets set draining = true where bucket = $1"
-_NEEDED: Final = """
-    select count(*) as chunks, count(*) filter (where o.state = 4) as damaged,
+_NEEDED: Final = f"""
+    select count(*) as chunks, count(*) filter (where o.state = {ObjectState.BAD}) as damaged,
         coalesce(sum(o.size_bytes), 0)::bigint as size_bytes, coalesce(max(c.wanted_replicas), 1) as copies
-    from meta.objects o join meta.chunks c on c.chunk = o.chunk and c.state <> 4
-    where o.bucket || '' = $1 and not exists (select from meta.replicas r where r.chunk = o.chunk and r.state = 2)
-"""
+    from meta.objects o join meta.chunks c on c.chunk = o.chunk and c.state <> {ChunkState.DELETED}
+    where o.bucket || '' = $1 \
+and not exists (select from meta.replicas r where r.chunk = o.chunk and r.state = {ReplicaState.GOOD})
+"""  # noqa: S608
 # The gateways of the cluster's own machine have no token that must end, and their names are used again.
 _REMOVE: Final = """
     with objects as (delete from meta.objects where bucket || '' = $1),

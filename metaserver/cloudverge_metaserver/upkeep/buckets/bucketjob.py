@@ -11,6 +11,8 @@ from typing import Final
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls
@@ -28,26 +30,28 @@ EVERY_S: Final = 2.0
 REWRITE_EVERY_S: Final = 10.0  # finding the objects reads all unused pages
 
 # ``deadchunks`` has decided that no file and no backup needs a DELETED chunk.
-_DEAD: Final = """
+_DEAD: Final = f"""
     select o.chunk from meta.chunks c cross join lateral (
         select chunk from meta.objects where chunk = c.chunk and bucket = $1 offset 0
-    ) o where c.state = 4
+    ) o where c.state = {ChunkState.DELETED}
     union all select chunk from meta.objects
-    where bucket || '' = $1 and state = 6 and (due_at < clock_timestamp() or $3)
+    where bucket || '' = $1 and state = {ObjectState.DOOMED} and (due_at < clock_timestamp() or $3)
     limit $2
-"""
-_KEPT: Final = """
-    select chunk from meta.objects where chunk = any($1::bigint[]) and state = 6 and due_at >= clock_timestamp()
-"""
+"""  # noqa: S608
+_KEPT: Final = f"""
+    select chunk from meta.objects \
+where chunk = any($1::bigint[]) and state = {ObjectState.DOOMED} and due_at >= clock_timestamp()
+"""  # noqa: S608
 _FORGET: Final = "delete from meta.objects where chunk = any($1::bigint[]) and bucket = $2"
-_SCRUB: Final = """
+_SCRUB: Final = f"""
     with due as (
         update meta.buckets set scrubbed_at = clock_timestamp()
         where bucket = $1 and scrubbed_at < clock_timestamp() - $2::float8 * interval '1 s' returning bucket
     ) update meta.objects set due_at = coalesce(due_at, clock_timestamp()) where exists (select from due) and chunk = (
-        select chunk from meta.objects where bucket || '' = $1 and state = 3 order by verified_at nulls first limit 1
+        select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED} \
+order by verified_at nulls first limit 1
     )
-"""
+"""  # noqa: S608
 
 
 class BucketJob:

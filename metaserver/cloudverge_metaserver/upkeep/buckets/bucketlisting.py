@@ -11,6 +11,7 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
@@ -26,29 +27,31 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 AT_ONCE: Final = 2000  # rows; more than a page of a listing
 
-_LISTED: Final = """
+_LISTED: Final = f"""
     select o.chunk, o.state, o.size_bytes, o.changed_at, c.sealed_length
-    from meta.objects o left join meta.chunks c on c.chunk = o.chunk and c.state = 2
+    from meta.objects o left join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
     where o.chunk > $2 and o.chunk <= $3 and o.bucket = $1 order by o.chunk limit $4
-"""
-_BAD: Final = """
-    update meta.objects set state = 4, changed_at = clock_timestamp(),
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.objects set state = {ObjectState.BAD}, changed_at = clock_timestamp(),
         due_at = clock_timestamp() + $3::float8 * interval '1 s'
     where chunk = $1 and changed_at = $2
-"""
+"""  # noqa: S608
 _BACK: Final = (
-    "update meta.objects set due_at = clock_timestamp() where chunk = any($1::bigint[]) and state = 4"
+    "update meta.objects set due_at = clock_timestamp() "  # noqa: S608
+    f"where chunk = any($1::bigint[]) and state = {ObjectState.BAD}"
 )
 _RESIZE: Final = "update meta.objects set size_bytes = $3 where chunk = $1 and changed_at = $2"
 # An id that this database has not given out yet is not its to judge (I15).
-_UNKNOWN: Final = """
+_UNKNOWN: Final = f"""
     insert into meta.objects (chunk, bucket, state, size_bytes, due_at)
-    select k.chunk, $1, case when c.chunk is null then 6 else 1 end, k.size_bytes, case when c.chunk is null then
+    select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end, \
+k.size_bytes, case when c.chunk is null then
         greatest(clock_timestamp(), (select max(since) from meta.lost_chunks) + $4::float8 * interval '1 s') end
     from unnest($2::bigint[], $3::bigint[]) k(chunk, size_bytes) left join meta.chunks c on c.chunk = k.chunk
     where k.chunk <= (select last_value from meta.chunk_ids) and exists (select from meta.buckets where bucket = $1)
     on conflict do nothing
-"""
+"""  # noqa: S608
 
 
 class Listing:

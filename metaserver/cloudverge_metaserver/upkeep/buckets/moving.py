@@ -20,6 +20,7 @@ import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
 from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY, Digests
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
@@ -49,74 +50,81 @@ _CANDIDATES: Final = f"""
         c.sealed_at < (select clock_timestamp()) - $4::float8 * interval '1 s' as is_old, k.is_tight
     from (
         select chunk, bool_or(server = any($5::bigint[])) as is_tight
-        from (select chunk, server from meta.replicas where chunk > $1 and state + 0 = 2 order by chunk limit $2) r
+        from (select chunk, server from meta.replicas where chunk > $1 and state + 0 = {ReplicaState.GOOD} \
+order by chunk limit $2) r
         group by chunk
     ) k left join lateral (
-        select * from meta.chunks c where c.chunk = k.chunk and c.state = 2 and c.pinned_by is null
+        select * from meta.chunks c where c.chunk = k.chunk and c.state = {ChunkState.SEALED} and c.pinned_by is null
             and not {HAS_DIFFERING_COPY}
             and c.sealed_length > 0 and (c.live_bytes > 0 or {needed_since("c.idle_since")})
             and not exists (
-                select from meta.objects o where o.chunk = c.chunk and (o.bucket <> $3 or o.state not in (1, 4))
+                select from meta.objects o \
+where o.chunk = c.chunk and (o.bucket <> $3 or o.state not in ({ObjectState.SENDING}, {ObjectState.BAD}))
             ) and not exists (
                 select from meta.unused_pages u
                 where u.chunk = c.chunk and u.waits_for is null and not {needed_since("u.found_at")}
-                    and not exists (select from meta.objects o where o.chunk = c.chunk and o.state = 4)
+                    and not exists (select from meta.objects o where o.chunk = c.chunk and o.state = {ObjectState.BAD})
             ) offset 0
     ) c on true order by k.chunk
 """  # noqa: S608
-_LEAVING_BYTES: Final = """
+_LEAVING_BYTES: Final = f"""
     select coalesce(sum(o.size_bytes), 0)::bigint from meta.buckets b
-    join meta.objects o on o.bucket || '' = b.bucket and o.state = 2
+    join meta.objects o on o.bucket || '' = b.bucket and o.state = {ObjectState.SENT}
     join meta.replicas r on r.chunk = o.chunk and r.server = any($1::bigint[])
     where b.bucket = any($2::text[])
-"""
-_SOURCES: Final = """
+"""  # noqa: S608
+_SOURCES: Final = f"""
     select r.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
-    where r.chunk = $1 and r.state <> 6 and s.removed_at is null
-    order by s.last_seen < now() - interval '10 s', r.state <> 2, r.position
-"""
-_SENDING: Final = """
+    where r.chunk = $1 and r.state <> {ReplicaState.DOOMED} and s.removed_at is null
+    order by s.last_seen < now() - interval '10 s', r.state <> {ReplicaState.GOOD}, r.position
+"""  # noqa: S608
+_SENDING: Final = f"""
     with taking as (select bucket from meta.buckets where bucket = $2 and not draining for update), noted as (
-        insert into meta.objects (chunk, bucket, state, size_bytes) select $1, bucket, 1, 0 from taking
+        insert into meta.objects (chunk, bucket, state, size_bytes) select $1, bucket, {ObjectState.SENDING}, 0 \
+from taking
         on conflict do nothing
     ) select exists (select from taking)
-"""
+"""  # noqa: S608
 _REFUSAL: Final = "update meta.buckets set refusal = $2 where bucket = $1 and refusal <> $2"
-_SENT: Final = """
-    update meta.objects o set state = 2, bucket = b.bucket, size_bytes = $3, changed_at = clock_timestamp(),
+_SENT: Final = f"""
+    update meta.objects o set state = {ObjectState.SENT}, bucket = b.bucket, size_bytes = $3, \
+changed_at = clock_timestamp(),
         verified_at = null, due_at = clock_timestamp() + b.settle_s * interval '1 s'
     from meta.buckets b where o.chunk = $1 and b.bucket = $2
-"""
+"""  # noqa: S608
 _DUE: Final = f"""
     select o.chunk, o.state, o.changed_at, c.space, c.sealed_length from meta.objects o
-    join meta.chunks c on c.chunk = o.chunk and c.state = 2
-    where o.due_at < clock_timestamp() and o.bucket = $1 and o.state + 0 in (2, 3, 4)
-        and ($2 or not exists (select from meta.replicas r where r.chunk = o.chunk and r.state <> 6))
+    join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
+    where o.due_at < clock_timestamp() and o.bucket = $1 \
+and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD})
+        and ($2 or not exists (select from meta.replicas r \
+where r.chunk = o.chunk and r.state <> {ReplicaState.DOOMED}))
         and not {HAS_DIFFERING_COPY}
     order by o.due_at limit $3
 """  # noqa: S608  # our own text
-_SET: Final = """
+_SET: Final = f"""
     update meta.objects set state = $3::smallint, changed_at = clock_timestamp(),
         due_at = clock_timestamp() + $4::float8 * interval '1 s',
-        verified_at = case when $3::smallint = 3 then clock_timestamp() else verified_at end
+        verified_at = case when $3::smallint = {ObjectState.STORED} then clock_timestamp() else verified_at end
     where chunk = $1 and changed_at = $2 returning true
-"""
+"""  # noqa: S608
 _PUT_OFF: Final = """
     update meta.objects set due_at = greatest(due_at, clock_timestamp() + $2::float8 * interval '1 s')
     where chunk = $1 and due_at is not null
 """
 # Repair may have made one while the object was read.
 _HAS_LATE_REPLICA: Final = f"""{VERIFY_AGAIN}
-    and exists (select from meta.replicas where chunk = $1 and state <> 6)
+    and exists (select from meta.replicas where chunk = $1 and state <> {ReplicaState.DOOMED})
 """  # our own text
-_LEAVE_DISKS: Final = """
+_LEAVE_DISKS: Final = f"""
     with whole as (update meta.chunks set durable_length = sealed_length where chunk = $1)
-    update meta.replicas r set state = 6, changed_at = clock_timestamp()
-    where r.chunk = $1 and r.state <> 6 and not exists (select from meta.differing_copies where chunk = $1)
+    update meta.replicas r set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
+    where r.chunk = $1 and r.state <> {ReplicaState.DOOMED} \
+and not exists (select from meta.differing_copies where chunk = $1)
     and (r.server = any($2::bigint[]) or exists (
         select from meta.servers s where s.server = r.server and s.removed_at is not null
     ))
-"""
+"""  # noqa: S608
 
 
 class Moving:

@@ -13,6 +13,7 @@ import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
 from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
@@ -27,40 +28,44 @@ DRAINED_AT_ONCE: Final = 32
 REWRITTEN_AT_ONCE: Final = 4
 STUCK_AFTER_S: Final = 600.0  # then a chunk that does not come back keeps no others waiting
 
-_BEGIN: Final = """
-    update meta.objects set state = 5, changed_at = clock_timestamp(), due_at = null
-    where state + 0 = 3 and chunk = any(array({} limit greatest(0, $2 - (
+_BEGIN: Final = f"""
+    update meta.objects set state = {ObjectState.RETURNING}, changed_at = clock_timestamp(), due_at = null
+    where state + 0 = {ObjectState.STORED} and chunk = any(array({{}} limit greatest(0, $2 - (
         select count(*) from meta.objects
-        where state = 5 and changed_at > clock_timestamp() - $3::float8 * interval '1 s'
+        where state = {ObjectState.RETURNING} and changed_at > clock_timestamp() - $3::float8 * interval '1 s'
     ))))
-"""
-_BEGIN_DRAIN: Final = _BEGIN.format("select chunk from meta.objects where bucket || '' = $1 and state = 3")
+"""  # noqa: S608
+_BEGIN_DRAIN: Final = _BEGIN.format(
+    f"select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED}"  # noqa: S608
+)
 # Its pages wait in the database until no backup needs any of them, so that one rewrite frees them all.
 _BEGIN_REWRITE: Final = _BEGIN.format(f"""
     select distinct p.chunk from meta.unused_pages p
-    join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = 3
-    join meta.chunks c on c.chunk = p.chunk and c.state = 2 and c.live_bytes > 0 and c.kept_bytes * 2 <= o.size_bytes
+    join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = {ObjectState.STORED}
+    join meta.chunks c on c.chunk = p.chunk and c.state = {ChunkState.SEALED} and c.live_bytes > 0 \
+and c.kept_bytes * 2 <= o.size_bytes
     where p.waits_for is null
         and not exists (select from meta.unused_pages u where u.chunk = c.chunk and {needed_since("u.found_at")})
 """)  # noqa: S608
-_ON_DISKS: Final = """
+_ON_DISKS: Final = f"""
     select o.chunk, o.changed_at, c.space, c.sealed_length, c.wanted_replicas, r.places
     from unnest($2::smallint[]) k(state) join meta.objects o on o.bucket || '' = $1 and o.state = k.state
-    join meta.chunks c on c.chunk = o.chunk and c.state = 2
+    join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
     cross join lateral (
         select array_agg((s.server, s.host, s.frame_port)) as places
         from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
             and s.last_seen > clock_timestamp() - interval '10 s'
-        where r.chunk = c.chunk and r.state = 2
+        where r.chunk = c.chunk and r.state = {ReplicaState.GOOD}
     ) r where cardinality(r.places) >= c.wanted_replicas limit $3
-"""
-_RELEASE: Final = """
-    update meta.objects set state = 1, changed_at = clock_timestamp(), due_at = null
+"""  # noqa: S608
+_RELEASE: Final = f"""
+    update meta.objects set state = {ObjectState.SENDING}, changed_at = clock_timestamp(), due_at = null
     where chunk = $1 and changed_at = $2 returning true
-"""
-_BAD: Final = """
-    update meta.replicas set state = 4, changed_at = clock_timestamp() where chunk = $1 and server = $2 and state = 2
-"""
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp() \
+where chunk = $1 and server = $2 and state = {ReplicaState.GOOD}
+"""  # noqa: S608
 _LEAVE_BEHIND: Final = """
     with noted as (delete from meta.differing_copies where chunk = $1 and server = 0 and $2)
     delete from meta.objects where chunk = $1 and $2

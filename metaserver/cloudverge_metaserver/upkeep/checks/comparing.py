@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.ids import ID_MAX, ChunkId
 
@@ -14,15 +15,17 @@ AT_ONCE: Final = 100
 NEWEST: Final = 20
 DIFFERING_EVERY_S: Final = 10.0
 
-_WAITING: Final = """
-    select chunk from meta.chunks where needs_digest and state = 2 and chunk <= $1 order by chunk desc limit $2
-"""
+_WAITING: Final = f"""
+    select chunk from meta.chunks where needs_digest and state = {ChunkState.SEALED} and chunk <= $1 \
+order by chunk desc limit $2
+"""  # noqa: S608
 _DIFFERING: Final = (
     "select distinct chunk from meta.differing_copies where chunk > $1 order by chunk limit $2"
 )
-_COUNT: Final = """
-    select count(distinct d.chunk) from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
-"""
+_COUNT: Final = f"""
+    select count(distinct d.chunk) \
+from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> {ChunkState.DELETED}
+"""  # noqa: S608
 
 
 class Comparing:

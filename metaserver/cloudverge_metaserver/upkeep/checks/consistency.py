@@ -16,8 +16,10 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.counts import count_chunks
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.servers import ServerRow, Servers
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection, unpack_extents
 from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.upkeep.allextents import all_extents
@@ -44,54 +46,56 @@ _PLANNER: Final = """
 """
 # Each statement returns the inode, and a text if there is more to say.
 _NAMES: Final = {
-    "names without a file": """
+    "names without a file": f"""
         select d.parent, encode(d.name, 'escape') from meta.dentries d
-        left join meta.inodes i on i.space = d.space and i.ino = d.ino and i.mode & 61440 = d.kind
+        left join meta.inodes i on i.space = d.space and i.ino = d.ino and i.mode & {TYPE_BITS} = d.kind
         where d.space = $1 and i.ino is null
-    """,
+    """,  # noqa: S608
     "files without a name": """
         select i.ino, '' from meta.inodes i where i.space = $1 and i.ino <> 1
             and not exists (select from meta.dentries d where d.space = $1 and d.ino = i.ino)
             and not exists (select from meta.orphans o where o.space = $1 and o.ino = i.ino)
     """,
-    "folders that cannot be reached": """
+    "folders that cannot be reached": f"""
         with recursive reached as (
             select 1::bigint as ino union select d.ino from reached r
-            join meta.dentries d on d.space = $1 and d.parent = r.ino and d.kind = 16384
-        ) select i.ino, '' from meta.inodes i where i.space = $1 and i.mode & 61440 = 16384 and i.nlink > 0
+            join meta.dentries d on d.space = $1 and d.parent = r.ino and d.kind = {FOLDER}
+        ) select i.ino, '' from meta.inodes i where i.space = $1 and i.mode & {TYPE_BITS} = {FOLDER} and i.nlink > 0
             and i.ino not in (select ino from reached)
-    """,
+    """,  # noqa: S608
 }
-_LINKS: Final = """
+_LINKS: Final = f"""
     select i.ino, i.nlink, i.entries, coalesce(n.names, 0) as names, coalesce(c.entries, 0) as held,
-        coalesce(c.folders, 0) as folders, i.mode & 61440 = 16384 as is_folder
+        coalesce(c.folders, 0) as folders, i.mode & {TYPE_BITS} = {FOLDER} as is_folder
     from meta.inodes i
     left join (select ino, count(*) as names from meta.dentries where space = $1 group by ino) n on n.ino = i.ino
     left join (
-        select parent, count(*) as entries, count(*) filter (where kind = 16384) as folders
+        select parent, count(*) as entries, count(*) filter (where kind = {FOLDER}) as folders
         from meta.dentries where space = $1 group by parent
     ) c on c.parent = i.ino
-    where i.space = $1 and i.nlink > 0 and case when i.mode & 61440 = 16384
+    where i.space = $1 and i.nlink > 0 and case when i.mode & {TYPE_BITS} = {FOLDER}
         then i.nlink <> 2 + coalesce(c.folders, 0) or i.entries <> coalesce(c.entries, 0)
         else i.nlink <> coalesce(n.names, 0) end
-"""
+"""  # noqa: S608
 _SPACE: Final = """
     select s.used_bytes, s.used_inodes, (select count(*) from meta.inodes where space = $1) as inodes
     from meta.spaces s where s.space = $1
 """
-_CHUNKS: Final = """
+_CHUNKS: Final = f"""
     select chunk, state, live_bytes, past_bytes,
         coalesce(sealed_length, greatest(durable_length, committed_end)) as length
-    from meta.chunks where space + 0 = $1 and state <> 4
-"""
-_DAMAGED: Final = "select chunk from meta.chunks where state = 3 and live_bytes > 0 order by chunk"
-_DIFFERING: Final = """
+    from meta.chunks where space + 0 = $1 and state <> {ChunkState.DELETED}
+"""  # noqa: S608
+_DAMAGED: Final = (
+    f"select chunk from meta.chunks where state = {ChunkState.DAMAGED} and live_bytes > 0 order by chunk"  # noqa: S608
+)
+_DIFFERING: Final = f"""
     select d.chunk, d.server, count(*) over () as number,
         coalesce((select bucket from meta.objects o where o.chunk = d.chunk and d.server = 0), '') as bucket,
         (select concat_ws(' at ', nullif(folder, ''), host) from meta.servers s where s.server = d.server) as place
-    from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
+    from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> {ChunkState.DELETED}
     order by d.chunk, d.server limit $1
-"""
+"""  # noqa: S608
 _MEND_LINKS: Final = """
     update meta.inodes i set nlink = i.nlink + k.nlink, entries = i.entries + k.entries
     from unnest($2::bigint[], $3::bigint[], $4::bigint[]) k(ino, nlink, entries)

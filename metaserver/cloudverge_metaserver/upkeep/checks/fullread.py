@@ -13,7 +13,8 @@ import asyncpg
 
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.chunks.digests import Digests
-from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls, is_whole
 from cloudverge_protocol.errors import CloudVergeError
@@ -32,12 +33,14 @@ _COPIES_OF: Final = f"""
     select c.chunk, {_LENGTH} as length, h.* from ({{}}) c cross join lateral (
         select '' as bucket, s.server, s.host, s.frame_port
         from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
-        where r.chunk = c.chunk and r.state + 0 in (1, 2, 3, 4)
+        where r.chunk = c.chunk \
+and r.state + 0 in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
         union all select o.bucket, g.server, g.host, g.frame_port from meta.objects o left join lateral (
             select * from meta.servers where bucket = o.bucket and removed_at is null
             order by last_seen < now() - interval '10 s', bucket_trouble <> '' limit 1
-        ) g on true where o.chunk = c.chunk and o.state + 0 in (2, 3, 4, 5)
-    ) h where c.state <> 4 and {_LENGTH} > 0
+        ) g on true where o.chunk = c.chunk \
+and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})
+    ) h where c.state <> {ChunkState.DELETED} and {_LENGTH} > 0
 """  # noqa: S608  # our own text
 _COPIES: Final = _COPIES_OF.format("select * from meta.chunks where chunk > $1 and chunk <= $2")
 _SIZE: Final = f"select coalesce(sum(length), 0)::bigint from ({_COPIES}) k"  # noqa: S608
@@ -47,7 +50,8 @@ _PAGE_END: Final = """
 _LOST: Final = "select lost from meta.partial_chunks where chunk = $1 and $2 = any(examined)"
 _NEWEST: Final = "select coalesce(max(chunk), 0) from meta.chunks"
 _VERIFIED: Final = (
-    "update meta.objects set verified_at = clock_timestamp() where chunk = $1 and state + 0 = 3"
+    "update meta.objects set verified_at = clock_timestamp() "  # noqa: S608
+    f"where chunk = $1 and state + 0 = {ObjectState.STORED}"
 )
 
 

@@ -15,6 +15,7 @@ import structlog
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -29,18 +30,18 @@ _log = structlog.get_logger("cloudverge.metaserver")
 EVERY_S: Final = 24 * 3600.0
 AT_ONCE: Final = cap(1000, tiny=5)
 
-_LISTED: Final = """
+_LISTED: Final = f"""
     select r.chunk, r.server, s.host, s.frame_port, c.space, c.sealed_length, clock_timestamp() as at
-    from meta.replicas r join meta.chunks c on c.chunk = r.chunk and c.state = 2
+    from meta.replicas r join meta.chunks c on c.chunk = r.chunk and c.state = {ChunkState.SEALED}
     join meta.servers s on s.server = r.server and s.removed_at is null
         and s.last_seen > clock_timestamp() - interval '1 min'
-    where (r.chunk, r.server) > ($1::bigint, $2::bigint) and r.state = 2
+    where (r.chunk, r.server) > ($1::bigint, $2::bigint) and r.state = {ReplicaState.GOOD}
     order by r.chunk, r.server limit $3
-"""
-_BAD: Final = """
-    update meta.replicas set state = 4, changed_at = clock_timestamp()
-    where server = $1 and chunk = any($2::bigint[]) and state = 2 and changed_at < $3
-"""
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+    where server = $1 and chunk = any($2::bigint[]) and state = {ReplicaState.GOOD} and changed_at < $3
+"""  # noqa: S608
 
 
 class Inventory:

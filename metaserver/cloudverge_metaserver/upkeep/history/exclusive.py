@@ -19,6 +19,7 @@ from typing import Final, NamedTuple
 
 import asyncpg
 
+from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT, moments_of
 from cloudverge_metaserver.database.rows import Connection, unpack_extents
 from cloudverge_metaserver.upkeep.allextents import PIECES_AT_ONCE, REGIONS_AT_ONCE, all_extents
@@ -33,11 +34,11 @@ PAUSE_FACTOR: Final = 20
 
 # SQL about the chunk ``c`` and the servers $1.
 # A full bucket takes more contents from the disks when it has lost an object.
-COPIES: Final = """greatest(
-    (select count(*) from meta.replicas r where r.chunk = c.chunk and r.state <> 6
+COPIES: Final = f"""greatest(
+    (select count(*) from meta.replicas r where r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED}
         and r.server + 0 = any($1::bigint[])),
     exists (select from meta.objects o where o.chunk = c.chunk)::int
-)"""
+)"""  # noqa: S608
 MAY_BE_FREED: Final = f"""c.past_bytes > 0 and c.pinned_by is null and {COPIES} > 0
     and not {needed_since("clock_timestamp()", "not b.automatic")}"""
 # What ``cleaning`` would take for unused once all history is gone. It counts a range once for each file that names it.

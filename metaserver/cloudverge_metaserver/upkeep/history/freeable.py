@@ -10,6 +10,8 @@ from collections.abc import Sequence
 from typing import Final, NamedTuple
 
 from cloudverge_metaserver.chunks.digests import HAS_DIFFERING_COPY
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.backups import keeps, needed_since
@@ -49,7 +51,8 @@ _HELD: Final = f"""
             select min(found_at) as found_at, max(found_at) as last_found_at
             from meta.unused_pages p where p.chunk = c.chunk
         ) u
-        where c.state in (2, 3) and c.pinned_by is null and (c.live_bytes < c.sealed_length or u.found_at is not null)
+        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.pinned_by is null \
+and (c.live_bytes < c.sealed_length or u.found_at is not null)
     ), held as (
         select c.*, c.size * {COPIES} as on_disks from unused c
         where c.size > 0 and (c.counted_at is not null or c.size * 8 > c.sealed_length)
@@ -64,26 +67,28 @@ _HELD: Final = f"""
 """  # noqa: S608
 # Cleaning may fail on damaged replicas, and skips chunks that are in a bucket or have a differing copy.
 _CLEANABLE_COPIES: Final = f"""(
-    select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = 2 and r.server + 0 = any($1::bigint[])
-        and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> 1)
+    select count(*) from meta.replicas r \
+where r.chunk = c.chunk and r.state = {ReplicaState.GOOD} and r.server + 0 = any($1::bigint[])
+        and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> {ObjectState.SENDING})
         and not {HAS_DIFFERING_COPY}
 )"""  # noqa: S608
 # The two steps of ``deadchunks`` (dead chunks, doomed replicas), and of ``cleaning`` (pages to find, pages to free).
 _RELEASED: Final = f"""
     select coalesce(sum(size), 0)::bigint from (
         select c.sealed_length * {COPIES} as size from meta.chunks c
-        where c.state in (2, 3) and c.live_bytes = 0 and c.pinned_by is null and not {needed_since("c.idle_since")}
+        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.live_bytes = 0 and c.pinned_by is null \
+and not {needed_since("c.idle_since")}
         union all
         select c.sealed_length from meta.replicas r join meta.chunks c on c.chunk = r.chunk
-        where r.state = 6 and r.server + 0 = any($1::bigint[])
+        where r.state = {ReplicaState.DOOMED} and r.server + 0 = any($1::bigint[])
         union all
         select sum(({UNSEARCHED}) * {_CLEANABLE_COPIES}) from meta.chunks c
-        where c.state = 2 and c.pinned_by is null and c.live_bytes > 0
+        where c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0
             and {UNSEARCHED} > {FULL.share_of_chunk} * c.sealed_length and not {needed_since("now()")}
         group by c.space having sum({UNSEARCHED}) > {FULL.unused_bytes}
         union all
         select {_NOT_PRESENT} * {_CLEANABLE_COPIES} from meta.chunks c
-        where c.state = 2 and exists (
+        where c.state = {ChunkState.SEALED} and exists (
             select from meta.unused_pages u
             where u.chunk = c.chunk and u.waits_for is null and not {needed_since("u.found_at")}
         )

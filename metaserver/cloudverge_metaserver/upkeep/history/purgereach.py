@@ -20,6 +20,7 @@ from typing import Final
 import asyncpg
 
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.trashentries import listed_among
@@ -42,7 +43,7 @@ _IN_TRASH: Final = """
 # The names ``d`` as they were at the seq $3. ``has_ended``: the inode had no name after this one. ``has_moved``: its
 # item has gone on in another folder.
 _CHILDREN: Final = f"""
-    select d.ino, d.parent, d.kind = 16384 as is_folder, d.stated, d.until > $3 as is_now,
+    select d.ino, d.parent, d.kind = {FOLDER} as is_folder, d.stated, d.until > $3 as is_now,
     d.until <= $3 and not exists (
         select from meta.inodes where space = $1 and ino = d.ino and nlink > 0 offset 0
     ) and (d.deleted or not exists (
@@ -54,19 +55,19 @@ _CHILDREN: Final = f"""
     from unnest($2::bigint[]) k(ino) cross join lateral {{}} d where d.version <= $3 limit {NAMES_MAX + 1}
 """  # noqa: S608  # our own texts and numbers
 _SUBFOLDERS: Final = _CHILDREN.format(
-    "(select * from meta.names where space * 1 = $1 and parent - 0 = k.ino and kind = 16384 offset 0)"
+    f"(select * from meta.names where space * 1 = $1 and parent - 0 = k.ino and kind = {FOLDER} offset 0)"  # noqa: S608
 )
 _NAMES_OF_FILES: Final = _CHILDREN.format("meta.names_of_inode($1, k.ino)")
 # The next names of files in the folders $2, after the name $4 in the folder $3. PostgreSQL keeps the folders' order.
-_NEXT_NAMES: Final = """
+_NEXT_NAMES: Final = f"""
     select d.parent, d.name, d.ino from unnest($2::bigint[]) k(parent) cross join lateral (
-        select * from meta.names where space = $1 and parent = k.parent and kind <> 16384
+        select * from meta.names where space = $1 and parent = k.parent and kind <> {FOLDER}
             and name > case when k.parent = $3 then $4::bytea else '' end
         order by name limit $5
     ) d limit $5
-"""
+"""  # noqa: S608
 _FILES_CALLED: Final = (
-    "select ino from meta.names where space = $1 and parent = $2 and name = $3 and kind <> 16384"
+    f"select ino from meta.names where space = $1 and parent = $2 and name = $3 and kind <> {FOLDER}"  # noqa: S608
 )
 _SOURCES: Final = f"""
     select s.ino, s.parent, exists (
@@ -76,10 +77,10 @@ _SOURCES: Final = f"""
     cross join lateral (select * from meta.names_of_inode($1, k.ino) order by until desc limit 1) d
     cross join lateral {EARLIER_FOLDERS.format("d")} s
 """  # noqa: S608
-_ITEMS: Final = """
+_ITEMS: Final = f"""
     select distinct item from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
-    where kind <> 16384
-"""
+    where kind <> {FOLDER}
+"""  # noqa: S608
 # The inodes of these items. ``is_save``: it had the item since that was last restored.
 # ``is_later``: it got the item only by a restore after the item's last deletion.
 _INODES: Final = f"""
@@ -89,7 +90,7 @@ _INODES: Final = f"""
     from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
     cross join lateral (
         select ino, bool_or(generation = last.generation) as is_save, min(generation) > last.generation as is_later
-        from meta.names_of_item($1, k.item) where kind <> 16384 group by ino
+        from meta.names_of_item($1, k.item) where kind <> {FOLDER} group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
 # The items of those inodes that have had several.
@@ -124,29 +125,30 @@ _ALL_PARENTS: Final = """
     select distinct parent from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
 """
 # Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or a later folder that can have a past.
-_HAS_OTHER_TIMES: Final = """
+_HAS_OTHER_TIMES: Final = f"""
     select exists (select from unnest($2::bigint[]) k(ino) cross join lateral (
         select from meta.past_inodes
-        where space = $1 and ino = k.ino and mode & 61440 <> 16384 and (until <= $3 or version > $4)
+        where space = $1 and ino = k.ino and mode & {TYPE_BITS} <> {FOLDER} and (until <= $3 or version > $4)
         union all
         select from meta.past_dentries where space = $1 and parent = k.ino and (until <= $3 or version > $4)
         union all
         select from meta.dentries d where space = $1 and parent = k.ino and version > $4 and exists (
             select from meta.past_dentries where space = $1 and parent = d.ino
-            union all select from meta.dentries where space = $1 and parent = d.ino and kind = 16384 offset 0
+            union all select from meta.dentries where space = $1 and parent = d.ino and kind = {FOLDER} offset 0
         ) offset 0
     ) found)
-"""
-_PRESENT_FOLDERS: Final = """
-    select ino from meta.inodes where space = $1 and ino = any($2::bigint[]) and mode & 61440 = 16384 and nlink > 0
-"""
-_FOLDERS_AMONG: Final = """
+"""  # noqa: S608
+_PRESENT_FOLDERS: Final = f"""
+    select ino from meta.inodes \
+where space = $1 and ino = any($2::bigint[]) and mode & {TYPE_BITS} = {FOLDER} and nlink > 0
+"""  # noqa: S608
+_FOLDERS_AMONG: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) cross join lateral (
-        select from meta.inodes where space = $1 and ino = k.ino and mode & 61440 = 16384
-        union all select from meta.past_inodes where space = $1 and ino = k.ino and mode & 61440 = 16384
+        select from meta.inodes where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FOLDER}
+        union all select from meta.past_inodes where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FOLDER}
         union all select from meta.names where space = $1 and parent = k.ino limit 1
     ) found
-"""
+"""  # noqa: S608
 _DELETED_FROM: Final = """
     select distinct n.ino, n.parent from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n where n.deleted

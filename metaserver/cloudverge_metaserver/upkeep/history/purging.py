@@ -17,6 +17,7 @@ from msgspec.structs import replace
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.places import last_paths
 from cloudverge_metaserver.database.rows import Connection, pack_operation
@@ -61,12 +62,12 @@ _STATELESS: Final = f"""{_NAMES}
     and not exists (select from meta.past_inodes where space = $1 and ino = p.ino and deleted offset 0)
 """  # noqa: S608
 # The names of these inodes, as far as they have a past.
-_WITH_A_PAST: Final = """
+_WITH_A_PAST: Final = f"""
     select n.parent, n.name, n.item, n.ino from unnest($2::bigint[]) k(ino)
-    cross join lateral meta.names_of_inode($1, k.ino) n where not n.is_now or n.kind <> 16384 and exists (
+    cross join lateral meta.names_of_inode($1, k.ino) n where not n.is_now or n.kind <> {FOLDER} and exists (
         select from meta.past_inodes where space = $1 and ino = k.ino and until > n.version offset 0
     )
-"""
+"""  # noqa: S608
 # The names of these inodes whose items the session $4 is not known to have deleted. The roots $3 also count if their
 # item has been restored since, by anybody, because the caller may have chosen them from an old list.
 _DELETED_BY_OTHERS: Final = """
@@ -84,11 +85,11 @@ _HAS_RETURNED: Final = """
     select exists (select from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
         where last.is_now or last.deleted and last.until > $3)
 """
-_FILE_NAMES: Final = """
+_FILE_NAMES: Final = f"""
     select coalesce(sum(n.count), 0)::bigint from unnest($2::bigint[]) k(ino) cross join lateral (
-        select count(*) from meta.names where space = $1 and parent = k.ino and kind <> 16384
+        select count(*) from meta.names where space = $1 and parent = k.ino and kind <> {FOLDER}
     ) n
-"""
+"""  # noqa: S608
 _LOG: Final = """
     with logged as (
         insert into meta.oplog (space, seq, session, incarnation, number, op)

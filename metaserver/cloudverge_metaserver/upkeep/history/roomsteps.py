@@ -11,6 +11,7 @@ from typing import Final, NamedTuple
 
 import structlog
 
+from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_metaserver.database.database import Database
@@ -61,10 +62,10 @@ _JUDGED: Final = """
 _FORGET: Final = "delete from meta.room_steps where servers = $1"
 _FORGET_FAILED: Final = "delete from meta.room_steps where state <> 'waiting'"
 # The row without a server has the chunks that are only in a bucket.
-_BY_SERVER: Final = """
+_BY_SERVER: Final = f"""
     select r.server, sum(k.size)::bigint from unnest($1::bigint[], $2::bigint[]) k(chunk, size)
-    left join meta.replicas r on r.chunk = k.chunk and r.state <> 6 group by r.server
-"""
+    left join meta.replicas r on r.chunk = k.chunk and r.state <> {ReplicaState.DOOMED} group by r.server
+"""  # noqa: S608
 
 
 class Checked(NamedTuple):

@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from typing import Final
 
 from cloudverge_host.caps import cap
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -23,26 +24,29 @@ _SPACES: Final = f"""
     select s.space, s.replicas as copies, coalesce(c.size_bytes, 0)::bigint as size_bytes
     from meta.spaces s left join (
         select space, sum(coalesce(kept_bytes, sealed_length, durable_length)) as size_bytes
-        from meta.chunks c where state <> 4 and not {NEEDS_NO_REPLICAS} group by space
+        from meta.chunks c where state <> {ChunkState.DELETED} and not {NEEDS_NO_REPLICAS} group by space
     ) c on c.space = s.space order by s.space
 """  # noqa: S608  # our own text
 _SET: Final = "update meta.spaces set replicas = $2 where space = $1"
 # With a lower number, a chunk can be complete at once. Commits that wait for this would otherwise wait for ever.
-_FOLLOW: Final = """
+_FOLLOW: Final = f"""
     update meta.chunks c set wanted_replicas = s.replicas, durable_length = case
-        when c.state = 2 and s.replicas <= (
-            select count(*) from meta.replicas r where r.chunk = c.chunk and r.state in (2, 3)
+        when c.state = {ChunkState.SEALED} and s.replicas <= (
+            select count(*) from meta.replicas r \
+where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
         ) then c.sealed_length else c.durable_length end
     from meta.spaces s where s.space = $1 and c.wanted_replicas <> s.replicas and c.chunk = any(array(
-        select chunk from meta.chunks where space + 0 = $1 and state <> 4 and chunk > $2 order by chunk limit $3
+        select chunk from meta.chunks where space + 0 = $1 and state <> {ChunkState.DELETED} and chunk > $2 \
+order by chunk limit $3
     ))
-"""
-_BEHIND: Final = """
+"""  # noqa: S608
+_BEHIND: Final = f"""
     select max(c.chunk) as last, count(*) as chunks,
-        array_agg(distinct c.space) filter (where c.state <> 4 and c.wanted_replicas <> s.replicas) as spaces
+        array_agg(distinct c.space) \
+filter (where c.state <> {ChunkState.DELETED} and c.wanted_replicas <> s.replicas) as spaces
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
     left join meta.spaces s on s.space = c.space
-"""
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True)

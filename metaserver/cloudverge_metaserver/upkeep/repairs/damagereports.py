@@ -17,6 +17,8 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_space
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError
@@ -31,22 +33,24 @@ VERIFY_WITHIN_S: Final = 60.0
 
 Suspect = tuple[SpaceId | None, ServerId, ChunkId]
 
-_REPLICA: Final = """
+_REPLICA: Final = f"""
     select c.space, c.state, c.sealed_length, c.durable_length, r.state as replica, s.host, s.frame_port
     from meta.chunks c join meta.replicas r on r.chunk = c.chunk and r.server = $2
     join meta.servers s on s.server = r.server
-    where c.chunk = $1 and c.state in (1, 2) and r.state in (1, 2, 3)
-"""
+    where c.chunk = $1 and c.state in ({ChunkState.OPEN}, {ChunkState.SEALED}) \
+and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+"""  # noqa: S608
 # The job for buckets verifies it.
-_OBJECT: Final = """
+_OBJECT: Final = f"""
     update meta.objects o set due_at = clock_timestamp() from meta.chunks c, meta.servers s
-    where o.chunk = $1 and o.state = 3 and o.due_at is null and c.chunk = o.chunk and c.space = coalesce($3, c.space)
+    where o.chunk = $1 and o.state = {ObjectState.STORED} and o.due_at is null and c.chunk = o.chunk \
+and c.space = coalesce($3, c.space)
         and s.server = $2 and s.bucket = o.bucket
-"""
-_BAD: Final = """
-    update meta.replicas set state = 4, changed_at = clock_timestamp()
-    where chunk = $1 and server = $2 and state in (2, 3)
-"""
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+    where chunk = $1 and server = $2 and state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+"""  # noqa: S608
 
 
 class Suspicions:

@@ -25,7 +25,8 @@ from msgspec.structs import replace
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES, ObjectState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
@@ -66,24 +67,27 @@ _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
 _DOUBTFUL: Final = f"""
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
-        where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
+        where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
+and s.removed_at is null
             and s.last_seen > (select clock_timestamp()) - interval '1 min'
-    ) good where c.space + 0 = $1 and c.state <> 4 and c.live_bytes > c.past_bytes
+    ) good where c.space + 0 = $1 and c.state <> {ChunkState.DELETED} and c.live_bytes > c.past_bytes
     order by good.copies + c.wanted_replicas * {HAS_ALL_COPIES}::integer, c.chunk limit $2
 """  # noqa: S608  # our own text
-_IN_USE: Final = """
-    select chunk from meta.chunks where space + 0 = $1 and state <> 4 and live_bytes > past_bytes and chunk > $2
+_IN_USE: Final = f"""
+    select chunk from meta.chunks \
+where space + 0 = $1 and state <> {ChunkState.DELETED} and live_bytes > past_bytes and chunk > $2
     order by chunk limit $3
-"""
-_COPIES: Final = """
+"""  # noqa: S608
+_COPIES: Final = f"""
     select c.chunk, c.wanted_replicas, coalesce(c.sealed_length, c.committed_end) as length,
         s.server, s.host, s.frame_port
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
-    left join meta.replicas r on r.chunk = c.chunk and r.state <> 6
+    left join meta.replicas r on r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED}
     left join meta.servers s on s.server = r.server and s.removed_at is null
-"""
+"""  # noqa: S608
 _OBJECTS: Final = f"""
-    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, o.state = 4 as is_bad,
+    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, \
+o.state = {ObjectState.BAD} as is_bad,
         coalesce(extract(epoch from meta.date_of(o.verified_at)), 0)::float8 as verified_at_s
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
     cross join {GATEWAYS} where o.chunk = c.chunk

@@ -15,7 +15,8 @@ import asyncpg
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.digests import Digests
-from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
@@ -33,43 +34,49 @@ AGAIN_AFTER_S: Final = 3600.0
 FAILED_AGAIN_AFTER_S: Final = 30.0
 KNOWN_MAX: Final = 500_000
 
-_SOUGHT: Final = """
+_SOUGHT: Final = f"""
     select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length,
-        (select bucket from meta.objects o where o.chunk = c.chunk and o.state in (3, 4, 5)) as bucket
-    from meta.chunks c where chunk = any($1::bigint[]) and state <> 4
-"""
-_FOUND_OBJECT: Final = """
+        (select bucket from meta.objects o \
+where o.chunk = c.chunk and o.state in ({ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})) as bucket
+    from meta.chunks c where chunk = any($1::bigint[]) and state <> {ChunkState.DELETED}
+"""  # noqa: S608
+_FOUND_OBJECT: Final = f"""
     with whole as (
-        update meta.chunks set state = 2, sealing = false, epoch = greatest(epoch, $4),
+        update meta.chunks set state = {ChunkState.SEALED}, sealing = false, epoch = greatest(epoch, $4),
             sealed_length = coalesce(sealed_length, $3), durable_length = coalesce(sealed_length, $3),
             sealed_at = coalesce(sealed_at, clock_timestamp()),
             kept_bytes = case when $6 then coalesce(kept_bytes, sealed_length, $3) else kept_bytes end,
             has_all_pages = has_all_pages and not $6
-        where chunk = $1 and state <> 4 and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+        where chunk = $1 and state <> {ChunkState.DELETED} \
+and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
         returning chunk
     ), unsealed as (
-        update meta.replicas set state = 5, changed_at = clock_timestamp()
-        where chunk in (select chunk from whole) and state = 1
+        update meta.replicas set state = {ReplicaState.STALE}, changed_at = clock_timestamp()
+        where chunk in (select chunk from whole) and state = {ReplicaState.OPEN}
     )
     insert into meta.objects as o (chunk, bucket, state, size_bytes, due_at)
-    select chunk, b.bucket, 3, $5, clock_timestamp() + b.settle_s * interval '1 s'
+    select chunk, b.bucket, {ObjectState.STORED}, $5, clock_timestamp() + b.settle_s * interval '1 s'
     from whole, meta.buckets b where b.bucket = $2
-    on conflict (chunk) do update set bucket = $2, state = 3, size_bytes = $5, changed_at = clock_timestamp(),
+    on conflict (chunk) do update set bucket = $2, state = {ObjectState.STORED}, size_bytes = $5, \
+changed_at = clock_timestamp(),
         due_at = excluded.due_at
-"""
+"""  # noqa: S608
 # An unsealed chunk gets another member, which its seal then asks.
-_FOUND: Final = """
+_FOUND: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
-    select chunk, $2, case when state = 2 then 2 else 1 end, 100 from meta.chunks
-    where chunk = $1 and state <> 4 and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+    select chunk, $2, case when state = {ChunkState.SEALED} then {ReplicaState.GOOD} else {ReplicaState.OPEN} end, \
+100 from meta.chunks
+    where chunk = $1 and state <> {ChunkState.DELETED} \
+and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
-        where r.state in (4, 5)
-"""
+        where r.state in ({ReplicaState.BAD}, {ReplicaState.STALE})
+"""  # noqa: S608
 # A copy with damaged or lost blocks may have the last copies of the others. Repair reads it.
-_FOUND_DAMAGED: Final = """
+_FOUND_DAMAGED: Final = f"""
     insert into meta.replicas (chunk, server, state, position)
-    select chunk, $2, 4, 100 from meta.chunks where chunk = $1 and state <> 4 on conflict do nothing
-"""
+    select chunk, $2, {ReplicaState.BAD}, 100 from meta.chunks \
+where chunk = $1 and state <> {ChunkState.DELETED} on conflict do nothing
+"""  # noqa: S608
 
 
 async def _held(

@@ -11,6 +11,7 @@ from typing import Final
 
 import structlog
 
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
@@ -25,16 +26,18 @@ OPEN_AT_MOST_S: Final = 24 * 3600.0
 # $1: servers that are gone; $2: those that answer; $3: those that take copies. A seal without a server to copy from, or
 # without one to copy to, would gain nothing, and bytes that the writer has not committed yet would wait for the copy.
 # ``jobs.Abandoned`` finishes seals that have begun.
-_DUE: Final = """
+_DUE: Final = f"""
     select c.space, c.chunk from meta.chunks c cross join lateral (
         select array_agg(r.server) as holders,
             bool_or(r.server = any($1::bigint[]) or s.removed_at is not null) as lacks
-        from meta.replicas r join meta.servers s on s.server = r.server where r.chunk = c.chunk and r.state = 1
-    ) h where c.state in (1, 3) and c.state = 1 and not c.sealing and c.committed_end > 0 and (
+        from meta.replicas r join meta.servers s on s.server = r.server \
+where r.chunk = c.chunk and r.state = {ReplicaState.OPEN}
+    ) h where c.state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) and c.state = {ChunkState.OPEN} and not c.sealing \
+and c.committed_end > 0 and (
         h.lacks and h.holders && $2::bigint[] and not $3::bigint[] <@ h.holders
         or h.holders <@ $2::bigint[] and c.created_at < clock_timestamp() - $4::float8 * interval '1 s'
     ) order by h.lacks desc limit $5
-"""
+"""  # noqa: S608
 
 
 class OpenChunks:

@@ -24,8 +24,8 @@ import structlog
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.digests import OBJECT, Digests
-from cloudverge_metaserver.chunks.durability import ReplicaState
-from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS, VERIFY_AGAIN
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import GATEWAYS, NEEDS_NO_REPLICAS, VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import Sealer, confirms
 from cloudverge_metaserver.chunks.servers import Servers, is_lost
@@ -66,37 +66,39 @@ FAILURES_MAX: Final = 2  # of one chunkserver in a pass
 DAMAGED_MAX: Final = 10_000
 WRITES_AT_ONCE: Final = 3  # so that repair leaves database connections for others
 
-_UNTOLD: Final = """
+_UNTOLD: Final = f"""
     select r.chunk, c.epoch, c.sealed_length, r.server, s.host, s.frame_port
-    from meta.replicas r join meta.chunks c on c.chunk = r.chunk and c.state = 2
+    from meta.replicas r join meta.chunks c on c.chunk = r.chunk and c.state = {ChunkState.SEALED}
     join meta.servers s on s.server = r.server
-    where r.state = 3 and r.server = any($1::bigint[])
+    where r.state = {ReplicaState.UNTOLD} and r.server = any($1::bigint[])
         and r.changed_at not between clock_timestamp() - interval '2 s' and clock_timestamp()
     limit $2
-"""
+"""  # noqa: S608
 # A lost server can have had hundreds of thousands of chunks, so the query stops at the first ones. In each round, every
 # chunk is tried once: those that cannot be repaired keep no others waiting. A stale replica has time to come back,
 # unless its server has been gone for that long ($5). Times in the future come from a wrong clock, and delay nothing.
 # A chunk that was complete is skipped for COMPLETE_AGAIN_S, but only while it stays complete.
 _UNWELL: Final = f"""
     select c.chunk from (
-        select chunk from meta.replicas where state in (4, 5)
-            and (state = 4 or server = any($5::bigint[])
+        select chunk from meta.replicas where state in ({ReplicaState.BAD}, {ReplicaState.STALE})
+            and (state = {ReplicaState.BAD} or server = any($5::bigint[])
                 or changed_at not between clock_timestamp() - $2::float8 * interval '1 s' and clock_timestamp())
         union all
         select k.chunk from (
             select unnest($1::bigint[]) union select server from meta.servers where removed_at is not null
         ) l(server) cross join lateral (
-            select chunk from meta.replicas where server + 0 = l.server and state in (2, 3) offset 0
+            select chunk from meta.replicas \
+where server + 0 = l.server and state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) offset 0
         ) k
         union all
-        select chunk from meta.objects where state = 5
-    ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
+        select chunk from meta.objects where state = {ObjectState.RETURNING}
+    ) unwell join meta.chunks c on c.chunk = unwell.chunk and c.state = {ChunkState.SEALED} and not {NEEDS_NO_REPLICAS}
         and (c.tried_at is null or c.tried_at > clock_timestamp() + interval '{COMPLETE_AGAIN_S} s'
             or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s')
             or c.tried_at > clock_timestamp() and c.wanted_replicas > (
                 select count(*) from meta.replicas r join meta.servers s on s.server = r.server
-                where r.chunk = c.chunk and r.state in (2, 3) and s.removed_at is null
+                where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
+and s.removed_at is null
                     and r.server <> all($1::bigint[])))
     limit $3
 """  # noqa: S608  # our own text
@@ -104,40 +106,42 @@ _CHUNKS: Final = f"""
     select c.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas, c.kept_bytes is not null as cleaned,
         r.servers, r.states, array(select g.server from {GATEWAYS} where o.chunk = c.chunk) as gateways, d.differing
     from unnest($1::bigint[]) k(chunk)
-    join meta.chunks c on c.chunk = k.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS}
+    join meta.chunks c on c.chunk = k.chunk and c.state = {ChunkState.SEALED} and not {NEEDS_NO_REPLICAS}
     cross join lateral (select array(select server from meta.differing_copies where chunk = c.chunk) as differing) d
     cross join lateral (
         select coalesce(array_agg(server), '{{}}') as servers, coalesce(array_agg(state), '{{}}') as states
-        from meta.replicas where chunk = c.chunk and state <> 6 and server <> all(d.differing)
+        from meta.replicas where chunk = c.chunk and state <> {ReplicaState.DOOMED} and server <> all(d.differing)
     ) r
 """  # noqa: S608  # our own text
 # In random order, or chunks that no server has would keep all later ones from being looked for.
 _DAMAGED: Final = (
-    "select chunk from meta.chunks where state in (1, 3) and state = 3 order by random() limit $1"
+    f"select chunk from meta.chunks where state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) "  # noqa: S608
+    f"and state = {ChunkState.DAMAGED} order by random() limit $1"
 )
 _TRIED: Final = """
     update meta.chunks set tried_at = clock_timestamp() + $2::float8 * interval '1 s' where chunk = any($1::bigint[])
 """
 # Repairs wait for busy chunkservers, and their chunk may be deleted meanwhile.
-_PUT: Final = """
+_PUT: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
-    select chunk, $2, $3, 100 from meta.chunks where chunk = $1 and state = 2
+    select chunk, $2, $3, 100 from meta.chunks where chunk = $1 and state = {ChunkState.SEALED}
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
-        where r.state <> 6
-"""
+        where r.state <> {ReplicaState.DOOMED}
+"""  # noqa: S608
 # Only with enough others that were verified just now: another metaserver may have removed some of them.
-_DOOM: Final = """
-    update meta.replicas set state = 6, changed_at = clock_timestamp()
+_DOOM: Final = f"""
+    update meta.replicas set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
     where chunk = $1 and server = any($2::bigint[])
         and server not in (select server from meta.differing_copies where chunk = $1)
         and (select wanted_replicas from meta.chunks where chunk = $1) <= (
             select count(*) from meta.replicas r
-            where r.chunk = $1 and r.server = any($3::bigint[]) and r.state in (2, 3))
-"""
-_WHOLE: Final = """
+            where r.chunk = $1 and r.server = any($3::bigint[]) \
+and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}))
+"""  # noqa: S608
+_WHOLE: Final = f"""
     update meta.chunks c set durable_length = c.sealed_length where c.chunk = $1 and c.wanted_replicas <= (
-        select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = 2)
-"""
+        select count(*) from meta.replicas r where r.chunk = c.chunk and r.state = {ReplicaState.GOOD})
+"""  # noqa: S608
 
 
 class Repairer:

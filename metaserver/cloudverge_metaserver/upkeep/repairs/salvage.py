@@ -19,6 +19,7 @@ from cachetools import TTLCache
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -42,16 +43,16 @@ REMEMBERED_MAX: Final = 100_000
 RESTORED_WITHIN_S: Final = 120.0
 
 _BEFORE: Final = "select lost, holders from meta.partial_chunks where chunk = $1"
-_STORE: Final = """
+_STORE: Final = f"""
     with readable as (
-        update meta.replicas set state = 4, changed_at = clock_timestamp()
-        where chunk = $1 and server = any($3::bigint[]) and state = 5
+        update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+        where chunk = $1 and server = any($3::bigint[]) and state = {ReplicaState.STALE}
             and server not in (select server from meta.differing_copies where chunk = $1)
     ) insert into meta.partial_chunks as p (chunk, lost, holders, examined) values ($1, $2, $3, $4)
     on conflict (chunk) do update set lost = $2, holders = $3, examined = $4,
         files = case when p.lost @> $2 then p.files end, files_for = case when p.lost = $2 then p.files_for end
         where (p.lost, p.holders, p.examined) is distinct from ($2, $3, $4)
-"""
+"""  # noqa: S608
 # The writer's last bytes may wait for their copies, and can be committed if no lost block is among them.
 _DURABLE: Final = """
     update meta.chunks set durable_length = sealed_length

@@ -17,7 +17,7 @@ from typing import Final
 
 import structlog
 
-from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.seal import Sealer
@@ -39,10 +39,11 @@ RETRY_WITHIN_S: Final = 3600.0
 # Repair finds sealed chunks with a BAD or STALE replica by itself, after their servers had time to come back.
 _HOLDERS: Final = f"""
     select c.chunk, c.space, c.state, c.wanted_replicas, r.servers,
-        c.state = 4 or c.sealed_length = 0 or r.is_unwell or {NEEDS_NO_REPLICAS} as is_left_out
+        c.state = {ChunkState.DELETED} or c.sealed_length = 0 or r.is_unwell or {NEEDS_NO_REPLICAS} as is_left_out
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c cross join lateral (
-        select coalesce(array_agg(server order by server) filter (where state in (1, 2, 3)), '{{}}') as servers,
-            bool_or(state in (4, 5)) as is_unwell
+        select coalesce(array_agg(server order by server) \
+filter (where state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})), '{{}}') as servers,
+            bool_or(state in ({ReplicaState.BAD}, {ReplicaState.STALE})) as is_unwell
         from meta.replicas where chunk = c.chunk
     ) r order by c.chunk
 """  # noqa: S608  # our own text
