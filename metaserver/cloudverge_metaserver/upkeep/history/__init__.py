@@ -2,7 +2,8 @@
 
 Reading order:
 
-- by age: ``thinning``; by an owner's wish: ``purgereach`` (finds), ``purging`` (removes);
+- by age: ``thinning``;
+- at an owner's request: ``purgereach`` (finds what goes), ``purging`` (removes it);
 - for a full disk: ``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``,
   ``makingroom``;
 - for a full quota: ``quotashare``.

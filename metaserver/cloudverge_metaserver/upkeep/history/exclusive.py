@@ -1,12 +1,24 @@
-"""Finds the pages that only the history of a space uses, and the states and trash entries that use them (I33).
+"""Finds the pages that only the history of a space uses, and the snapshots and trash entries that use them (I33).
 
-A page is *exclusive* if the deletion of history would free it on a disk with little room. It is not if a present file,
-a named snapshot or a manual backup keeps it, if its chunk is pinned, or if too little of its chunk is exclusive for
-``cleaning``. Measuring and deleting both begin with these pages, so a full disk never costs a state or a trash entry
-that uses none of them.
-A quota counts each page once, whatever the disks, the backups and ``cleaning`` do with it.
+When a disk or a quota is full, history is deleted early. But files share bytes, so deleting the oldest history may free
+nothing. For example, Ann has copied video.mp4 within her space, and deleted the original. The trash entry looks large,
+but the copy uses the same bytes. Deleting the entry would cost her the entry, and free no space.
 
-The pages of a chunk are the bits of an integer. All functions need a connection that sees one state of the database.
+So this module counts *pages*, the smallest parts of a chunk that ``cleaning`` can free. A page is *exclusive* if
+deleting history would free it on a disk that is low on space. It is not exclusive if:
+- a present file, a named snapshot or a manual backup needs it;
+- its chunk is pinned; or
+- so little of its chunk would become unused that ``cleaning`` would skip the chunk.
+
+A page is *released* when the last row that uses it is deleted, and *freed* when a chunkserver gives it back to the
+disk. Both measuring (``find_exclusive``) and choosing what to delete (``select_oldest``) start from the exclusive
+pages. So a full disk never costs a snapshot or a trash entry that uses none of them.
+
+For a quota (``find_counted``), each page that only the history uses counts once, whatever its copies, the backups and
+``cleaning`` do with it.
+
+The pages of a chunk are stored as the bits of an integer. All functions need a connection that sees one state of the
+database.
 """
 
 import asyncio
@@ -27,13 +39,14 @@ from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.cleaning import FULL
 from cloudverge_protocol.ids import ID_MAX, PAGE_BYTES, ChunkId, InodeId, ServerId, SpaceId
 
-CHUNKS_MAX: Final = 20_000  # those with the most history; each needs up to 2 KiB in each set of pages
-ROWS_MAX: Final = 100_000  # that release pages in one selection
+# Only this many chunks are examined, those with the most history. Each needs up to 2 KiB in each set of pages.
+CHUNKS_MAX: Final = 20_000
+ROWS_MAX: Final = 100_000  # the most rows of the history that one selection considers
 QUICK_S: Final = 1.0
 PAUSE_FACTOR: Final = 20
 
-# SQL about the chunk ``c`` and the servers $1.
-# A full bucket takes more contents from the disks when it has lost an object.
+# SQL: how many copies of the chunk ``c`` are on the servers $1. A chunk in a bucket counts as at least one copy,
+# because deleting it from a full bucket lets another chunk move there from the disks.
 COPIES: Final = f"""greatest(
     (select count(*) from meta.replicas r where r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED}
         and r.server + 0 = any($1::bigint[])),
@@ -41,9 +54,11 @@ COPIES: Final = f"""greatest(
 )"""  # noqa: S608
 MAY_BE_FREED: Final = f"""c.past_bytes > 0 and c.pinned_by is null and {COPIES} > 0
     and not {needed_since("clock_timestamp()", "not b.automatic")}"""
-# What ``cleaning`` would take for unused once all history is gone. It counts a range once for each file that names it.
+# How many bytes of the chunk ``cleaning`` would estimate as unused once all history is gone. The estimate can be too
+# low, because the counters count a shared range once for each file that uses it.
 _LOOKS_UNUSED: Final = """coalesce(c.kept_bytes + c.past_bytes, c.sealed_length, c.durable_length)
     - c.live_bytes + c.past_bytes as looks_unused, c.kept_bytes is not null as is_cleaned"""
+# The estimated bytes of the chunk ``c`` that have become unused since ``cleaning`` last searched it.
 UNSEARCHED: Final = "coalesce(c.kept_bytes + c.past_bytes, c.sealed_length) - c.live_bytes"
 # Unused bytes that are too few for ``cleaning``. It frees them together with the exclusive pages of their chunk.
 _UNCLEANED: Final = f"""case when {UNSEARCHED} between 0 and {FULL.share_of_chunk} * c.sealed_length
@@ -77,11 +92,13 @@ _Sizes = list[tuple[ChunkId, int]]
 
 
 class Exclusive(NamedTuple):
-    """The exclusive pages of a space, and how many copies each chunk has on the disks with little room.
+    """The exclusive pages of a space, and how many copies each chunk has on the disks that are low on space.
 
+    ``has_all_chunks``: False if ``CHUNKS_MAX`` may have left chunks out.
     ``least_bytes``: how much of each chunk a deletion must release, before ``cleaning`` frees any of it.
-    ``counted_bytes``: what one deletion of all this history frees, including unused pages that are freed with it.
-    ``rest_bytes``: how much less a deletion in steps may free, if it leaves too little of a chunk for ``cleaning``.
+    ``counted_bytes``: what deleting all this history at once frees, including unused pages that are freed with it.
+    ``rest_bytes``: how much less a deletion in steps may free. Its last step can release too little of a chunk for
+    ``cleaning``.
     """
 
     space: SpaceId
@@ -101,14 +118,15 @@ class Exclusive(NamedTuple):
         return PAGE_BYTES * sum(bits.bit_count() * self.copies[chunk] for chunk, bits in pages.items())
 
     def freed_of(self, chunk: ChunkId, released_bytes: int) -> int:
-        """What ``cleaning`` frees in each copy of a chunk, once so much of it is released."""
+        """The bytes that ``cleaning`` frees in each copy of a chunk, once ``released_bytes`` of it are released."""
         return released_bytes if released_bytes >= self.least_bytes[chunk] else 0
 
 
 class Selection(NamedTuple):
-    """Deleting these moments and these files in the trash releases ``size_bytes``. They ended before ``until_s``.
+    """History that is chosen for deletion: automatic snapshots (``moments``), and ``files`` in the trash.
 
-    ``freed_bytes``: the part of that which ``cleaning`` will free. ``freed``: the same for one copy of each chunk.
+    All of it ended by the time ``until_s``. Deleting it releases ``size_bytes``, of which ``cleaning`` will free
+    ``freed_bytes``. Both count all copies. ``freed`` has the bytes that will be freed in one copy of each chunk.
     """
 
     moments: set[int]
@@ -120,7 +138,7 @@ class Selection(NamedTuple):
 
 
 async def find_exclusive(connection: Connection, servers: Sequence[ServerId], space: SpaceId) -> Exclusive:
-    """Reads all extents of the space. ``servers``: those on the disks with little room."""
+    """Find the pages that deleting history would free on these servers. Reads all extents of the space."""
     return await _find(
         connection, space, await connection.fetch(_CHUNKS, servers, space), FULL.share_of_chunk
     )
@@ -145,7 +163,8 @@ async def _find(
     async for row, used in _newest_first(connection, space, chunks):
         _add(kept if row["is_named"] else past, used)
         for extent in unpack_extents(row["packed"]) if row["is_named"] and used else ():
-            if extent.chunk in chunks and chunks[extent.chunk]["is_cleaned"]:  # this history does not go
+            # A named snapshot keeps these bytes, so they will not become unused.
+            if extent.chunk in chunks and chunks[extent.chunk]["is_cleaned"]:
                 looks_unused[extent.chunk] -= extent.length
     if past:
         async for rows in all_extents(connection, space):
@@ -164,7 +183,8 @@ async def _find(
     counted_bytes = rest_bytes = 0
     for chunk, own in pages.items():
         length, kept_bytes = chunks[chunk]["length"], kept[chunk].bit_count() * PAGE_BYTES
-        found_bytes = chunks[chunk]["found_bytes"]  # None: unknown, after cleaning by an earlier release
+        # The unused bytes that ``cleaning`` has found. None if an earlier release has cleaned the chunk.
+        found_bytes = chunks[chunk]["found_bytes"]
         size = own.bit_count() * PAGE_BYTES if found_bytes is None else length - found_bytes - kept_bytes
         counted_bytes += copies[chunk] * max(0, size)
         rest_bytes += copies[chunk] * int(least_share * length) if kept_bytes else 0
@@ -174,7 +194,7 @@ async def _find(
 async def select_oldest(
     connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
 ) -> Selection:
-    """The oldest history from before a time that frees ``wanted_bytes``, or as much of that as there is."""
+    """Choose the oldest history that ended before ``before_s`` and frees ``wanted_bytes``, or as much as possible."""
     last_seq = await _enough_until(connection, exclusive, wanted_bytes, before_s)
     if last_seq is None:
         return Selection(set(), set())
@@ -198,7 +218,10 @@ async def select_oldest(
 async def _enough_until(
     connection: Connection, exclusive: Exclusive, wanted_bytes: int, before_s: float
 ) -> int | None:
-    """The seq up to which rows must go. A page is released together with the newest row that uses it."""
+    """The seq up to which rows must be deleted to free ``wanted_bytes``; None if no row qualifies.
+
+    A page is released together with the newest row that uses it.
+    """
     left, oldest_first = dict(exclusive.pages), deque[tuple[int, float, _Sizes]](maxlen=ROWS_MAX)
     async for row, used in _newest_first(connection, exclusive.space, left):
         if sizes := _sizes(_take(left, used)):

@@ -1,8 +1,18 @@
-"""Measures how much disk space the deletion of history, or the end of the holds of daily backups, would free.
+"""Measures how much disk space could be freed by deleting history, or by ending the backup holds of daily backups.
 
-Bytes do not count if a manual backup keeps them anyway, or if their chunk has no copy on a disk with little room.
-History counts with its ``exclusive`` pages, and holds with the pages that cleaning has found. The other sizes are
-estimates from the counters of the chunks, which can be far too high.
+``roomplan`` must know this before it deletes anything: history must not be lost if that would not help. Contents that
+no present file uses stay on the disks for one of three reasons, which are measured separately:
+- *history*: the trash or an automatic snapshot has them;
+- *held*: they have left the history, but a daily backup still refers to them (a backup hold);
+- *released*: nothing needs them, but ``deadchunks`` or ``cleaning`` has not freed them yet.
+
+For example, Ann deletes video.mp4, which has 1 GiB and two copies. It counts as 2 GiB of history. When she empties the
+trash, it counts as held, because last night's backup has it. When that hold ends, it counts as released, until the
+chunkservers have deleted it.
+
+Bytes do not count if a manual backup keeps them anyway, or if their chunk has no copy on a disk that is low on space.
+History is measured by its ``exclusive`` pages, and holds by the unused pages that ``cleaning`` has found. The other
+sizes are estimates from the counters of the chunks, which can be far too high.
 """
 
 import time
@@ -28,15 +38,17 @@ from cloudverge_protocol.ids import ServerId, SpaceId
 
 _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
-# The exclusive pages of a space do not change unless these numbers do.
+# A cheap fingerprint of each space's history. While it stays the same, the exclusive pages need no new measurement.
 _HISTORIES: Final = f"""
     select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes), sum(c.found_bytes),
         array(select number from meta.snapshots n where n.space = c.space order by 1)
     from meta.chunks c where {MAY_BE_FREED} group by c.space
 """  # noqa: S608  # our own texts
-# The counters stand in until the pages of a chunk are found, and where an earlier release has not recorded its work.
-# ``kept_bytes`` falls as soon as pages are found unused, so it counts only once they are freed.
-# The row without a name has the sum, in which each chunk counts once.
+# The bytes that only daily backups hold: one row for each backup, and a first row without a name for the total, in
+# which each chunk counts once. ``counted`` is the part of the total that is known exactly.
+# The size is estimated from the counters until ``cleaning`` has found the unused pages of a chunk, and for chunks that
+# an earlier release has cleaned. ``kept_bytes`` falls as soon as pages are found unused, so it is used only when no
+# found pages wait to be freed.
 _HELD: Final = f"""
     with unused as (
         select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,
@@ -65,14 +77,16 @@ and (c.live_bytes < c.sealed_length or u.found_at is not null)
     select b.name, b.taken_at, sum(c.on_disks)::bigint, 0 from held c join meta.backups b on {keeps("c.unused_at")}
     group by b.name order by taken_at nulls first
 """  # noqa: S608
-# Cleaning may fail on damaged replicas, and skips chunks that are in a bucket or have a differing copy.
+# The copies of the chunk ``c`` on the servers $1 that ``cleaning`` can be expected to free. It may fail on damaged
+# replicas, and skips chunks that are in a bucket or have a copy with different contents.
 _CLEANABLE_COPIES: Final = f"""(
     select count(*) from meta.replicas r \
 where r.chunk = c.chunk and r.state = {ReplicaState.GOOD} and r.server + 0 = any($1::bigint[])
         and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> {ObjectState.SENDING})
         and not {HAS_DIFFERING_COPY}
 )"""  # noqa: S608
-# The two steps of ``deadchunks`` (dead chunks, doomed replicas), and of ``cleaning`` (pages to find, pages to free).
+# The released bytes, in four parts: chunks that ``deadchunks`` will delete, replicas that it has yet to remove, unused
+# pages that ``cleaning`` has yet to find, and pages that it has found and has yet to free.
 _RELEASED: Final = f"""
     select coalesce(sum(size), 0)::bigint from (
         select c.sealed_length * {COPIES} as size from meta.chunks c
@@ -115,14 +129,15 @@ class _Measured(NamedTuple):
 
 
 class Measuring:
-    """``servers``: those on the disks with little room."""
+    """Measures ``Freeable``, and caches the result for the history of each space."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._known: dict[SpaceId, _Measured] = {}  # because measuring reads all extents of a space
+        # This is cached because measuring a space reads all its extents.
+        self._known: dict[SpaceId, _Measured] = {}
 
     async def everything(self, servers: Sequence[ServerId], *, with_history: bool) -> Freeable:
-        """The holds of daily backups, what is released already, and the history of all spaces if it may go."""
+        """Measure the backup holds and the released bytes on these servers, and with ``with_history`` all history."""
         async with self._database.snapshot() as connection:
             released = await released_bytes(connection, servers)
             total, *holds = await connection.fetch(_HELD, servers)

@@ -1,7 +1,19 @@
-"""Warns when the disks have little room, and then frees what ``roomplan`` chooses (I33). ``thinning`` runs it.
+"""Warns when the disks are low on space, and deletes history early when they are full (I33). ``thinning`` runs it.
 
-Each deletion is a step that ``roomsteps`` stores, and the next one follows only if the disks have gained its space.
-While history must stay, daily backups still give up what users have purged, or a full disk could not be freed (I23).
+Writers must be able to go on, but deleted history is gone for good. So as little as possible is deleted, and nothing if
+deleting would not help. Each pass takes at most one *step*, which ends one backup hold or deletes some history:
+1. ``roomsteps`` checks that the disks have gained the space of the previous step. If not, no more history is deleted.
+2. ``chunks.shortage`` tells which disks lack space. Those that no deletion would help are left out.
+3. ``freeable`` measures what could be freed there. If the background jobs are still freeing space, the pass waits.
+4. ``roomplan`` chooses a backup hold, or the spaces and the number of bytes. ``exclusive`` selects their history.
+5. The step is stored, and then carried out.
+
+For example, Ann's uploads leave a large disk with less than 10 GiB, and ``cv status`` warns. Below 2 GiB, the daily
+backups lose their holds on deleted contents, the oldest first. If space is still lacking, the oldest trash entries and
+snapshots of the space with the most history go, in steps that grow, until 2 GiB are free again.
+
+The operator can forbid the deletion of history, and a failed step stops it. Backup holds can still end then. Otherwise
+users could not free a full disk by purging files (I23).
 """
 
 import math
@@ -33,7 +45,8 @@ from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-STEPS_MAX: Final = 20  # in one space and pass; one is enough unless very many files must go
+# The most selections for one space in one pass. One is enough unless very many files must go.
+STEPS_MAX: Final = 20
 
 _END_HOLD: Final = """
     update meta.backups set keeps_until = clock_timestamp()
@@ -42,7 +55,10 @@ _END_HOLD: Final = """
 
 
 class MakingRoom:
-    """``delete`` deletes a part of a space's history, and returns False if that must wait."""
+    """Takes the steps that free disk space.
+
+    ``delete`` deletes a part of a space's history, and returns False if that must wait for a restore.
+    """
 
     def __init__(
         self, database: Database, servers: Servers, delete: Callable[[SpaceId, Selection], Awaitable[bool]]
@@ -68,7 +84,8 @@ class MakingRoom:
         with_history = not is_kept and not checked.is_stopped
         shortage, barely = await self._curable(whole, with_history=with_history)
         if shortage is None:
-            # Space that is being freed can make the shortage curable, before the servers have reported all of it.
+            # No deletion seems to help now. But that can change when the servers report space that is being freed, so a
+            # wait that has begun goes on.
             self._wait = Wait(now_s, now_s) if whole and self._wait.lasts(now_s) else Wait()
             plan = Plan()
         else:
@@ -102,7 +119,10 @@ class MakingRoom:
     async def _curable(
         self, whole: Shortage | None, *, with_history: bool
     ) -> tuple[Shortage | None, list[ServerId]]:
-        """The shortage that deleting can end, and the servers whose history must go at once for that."""
+        """Returns the part of the shortage that deleting can end, and the servers that this only just helps.
+
+        The history on these servers must go in one step, because a deletion in several steps could free too little.
+        """
         self._measuring_alone = {
             servers: self._measuring_alone.get(servers) or Measuring(self._database)
             for servers in (whole.to_measure if whole else ())
@@ -117,7 +137,8 @@ class MakingRoom:
         shortage, stepwise = whole.where_freeing_helps(at_once), whole.where_freeing_helps(in_steps)
         if shortage is None or (stepwise and stepwise.copy_counts == shortage.copy_counts):
             return stepwise, []
-        if shortage.free_bytes >= CHUNK_BYTES:  # with a draining server, writers need none of the full ones
+        # Writers still have space, as on a draining server, so they do not depend on the full servers.
+        if shortage.free_bytes >= CHUNK_BYTES:
             return shortage, []
         return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))
 
@@ -133,7 +154,11 @@ class MakingRoom:
         return True
 
     async def _delete_at_once(self, servers: Sequence[ServerId], spaces: Sequence[SpaceId]) -> bool:
-        """Cleaning waits meanwhile: a pass in the middle would leave a rest that is too small for the next pass."""
+        """Delete all history that has contents on these servers, in one step.
+
+        ``cleaning`` waits meanwhile. If it ran halfway through, the pages that are released afterwards could be too few
+        for it to clean their chunks again.
+        """
         self.is_deleting_at_once = True
         try:
             return await self._delete_history(servers, spaces, ID_MAX, (-math.inf,))
@@ -165,7 +190,10 @@ class MakingRoom:
     async def _delete_checked(
         self, space: SpaceId, chosen: Selection, baseline: Baseline, so_far: Counter[ChunkId]
     ) -> bool:
-        """The step is stored first, so that no crash leaves a deletion that is never compared with the disk."""
+        """Delete ``chosen``; returns False if that must wait.
+
+        The expected gain is stored first, so that even after a crash the deletion is compared with the disk.
+        """
         async with self._database.transaction() as connection:
             await expect_pages(connection, baseline, so_far + Counter(chosen.freed))
         if await self._delete(space, chosen):

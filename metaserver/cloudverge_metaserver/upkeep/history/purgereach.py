@@ -1,16 +1,40 @@
-"""Finds what a purge removes (I39). It changes nothing, so a preview and the purge itself get the same result.
+"""Finds what a purge removes from the history (I39); ``purging`` removes it. A preview uses the same search.
 
-A folder is purged with what is in it, and with what has ended in it. What was moved out keeps the past that it had
-elsewhere. A file is purged with the earlier inodes of its item.
+A user who purges report.odt wants all its earlier versions gone, and no version of any other file. But the history is
+stored by inode, and inodes do not match what users call a file. Most programs save by making a new inode, and so does a
+restore: one item has several inodes. Hard links and the backups of editors do the opposite: one inode has had several
+items. Taking too little leaves a secret readable. Taking too much destroys another file's versions.
 
-An inode can have belonged to several items, as a hard link or the backup of an editor has. Unless the user has named
-its path, one rule holds: it keeps its time with each item that *stands*, and goes as a whole if none does. When the
-trash is emptied, an item stands if it exists, or stays in the trash and was deleted after the inode got it. In other
-purges, it stands if it has contents that the purged items do not have.
+The request names some inodes, the *roots*. It is one of two kinds (``Reach.snapshots``):
+- A *full purge* (``cv purge``) removes earlier states from all snapshots, also named ones. Present files stay.
+- *Emptying the trash*, wholly or in part, accepts only deleted roots, and leaves named snapshots as they are.
 
-A folder can have more files than fit the memory, or the time of a request. So a purge goes in steps. Each step knows
-all the folders, and takes the files of the next names in them, with all other names that these files have there. The
-folders keep their own rows until the last step, so an interrupted purge can be repeated with the same path.
+``Reaching.find`` collects the inodes in three stages:
+1. The roots, the folders below them, and the deleted folders from which these were restored.
+2. The files that are in these folders, or whose last name was there. A file that was moved out keeps the versions that
+   it had elsewhere. A full purge takes those that it had inside.
+3. The earlier inodes of these files' items. Emptying the trash takes only those since the item's last restore.
+
+Most inodes lose all their history (``Reach.whole``). An inode that has had several items is divided instead
+(``Reach.partly``) if one of its other items *stands*: it keeps the states from its time with that item. In a full
+purge, only inodes of stage 3 are divided, and an item stands if it has contents that the purged items do not have. When
+the trash is emptied, an item stands if it exists, or stays in the trash and was deleted after the inode got it.
+
+Example: Ann saves report.odt (inode 7). Her editor renames inode 7 to report.odt~, which is another item, and writes
+inode 8 as report.odt. Later she deletes report.odt~.
+- If she deletes report.odt~ from the trash, inode 7 is the root. The item of report.odt exists, so it stands: inode 7
+  loses only its time as report.odt~, and remains an earlier version of report.odt.
+- If she purges report.odt instead, inode 8 is the root, and stage 3 adds inode 7. report.odt~ had only the contents
+  that she is purging, so it does not stand: inode 7 loses all its history, and leaves the trash.
+
+A folder can have too many files for the memory, or for the time limit of a request. So a purge goes in *steps*, one
+request each. Each step finds all the folders again, but takes only the next page of the file names in them, together
+with the other names that these files have there. The folders keep their own rows until the last step, so an interrupted
+purge can be repeated with the same path.
+
+In the SQL, a row is valid from the seq ``version`` until before the seq ``until``, and ``deleted`` says that it is in
+the trash. ``meta.names`` has the present and past names. Its column ``stated`` is the item, or null if the item is just
+the number of the inode. ``generation`` rises when the item is restored.
 """
 
 from collections.abc import Collection, Iterable
@@ -31,8 +55,9 @@ from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
 
 STEP_NAMES: Final = cap(10_000, tiny=2)
-FILES_MAX: Final = 200_000  # for clients that take no steps; also the most folders
-NAMES_MAX: Final = 2 * FILES_MAX  # in one answer of the database
+# The most files for a client that purges in a single request, and the most folders of any purge.
+FILES_MAX: Final = 200_000
+NAMES_MAX: Final = 2 * FILES_MAX  # the most rows that one query may return
 
 _EXIST: Final = (
     "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
@@ -40,8 +65,9 @@ _EXIST: Final = (
 _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
-# The names ``d`` as they were at the seq $3. ``has_ended``: the inode had no name after this one. ``has_moved``: its
-# item has gone on in another folder.
+# Describes the names ``d`` as they were at the seq $3, when the user confirmed the purge.
+# ``is_now``: the name existed then. ``has_ended``: the name was gone, and the inode has got no later one.
+# ``has_moved``: the name was gone, and a later inode has its item in another folder.
 _CHILDREN: Final = f"""
     select d.ino, d.parent, d.kind = {FOLDER} as is_folder, d.stated, d.until > $3 as is_now,
     d.until <= $3 and not exists (
@@ -58,7 +84,8 @@ _SUBFOLDERS: Final = _CHILDREN.format(
     f"(select * from meta.names where space * 1 = $1 and parent - 0 = k.ino and kind = {FOLDER} offset 0)"  # noqa: S608
 )
 _NAMES_OF_FILES: Final = _CHILDREN.format("meta.names_of_inode($1, k.ino)")
-# The next names of files in the folders $2, after the name $4 in the folder $3. PostgreSQL keeps the folders' order.
+# The next $5 names of files in the folders $2, after the name $4 in the folder $3. No outer ``order by`` is needed,
+# because PostgreSQL returns the folders in the order of the array.
 _NEXT_NAMES: Final = f"""
     select d.parent, d.name, d.ino from unnest($2::bigint[]) k(parent) cross join lateral (
         select * from meta.names where space = $1 and parent = k.parent and kind <> {FOLDER}
@@ -69,6 +96,8 @@ _NEXT_NAMES: Final = f"""
 _FILES_CALLED: Final = (
     f"select ino from meta.names where space = $1 and parent = $2 and name = $3 and kind <> {FOLDER}"  # noqa: S608
 )
+# The deleted folders from which the folders $2 were restored. ``has_parent``: the folder that contained such a source
+# exists, or is in the trash.
 _SOURCES: Final = f"""
     select s.ino, s.parent, exists (
         select from meta.inodes where space = $1 and ino = s.parent and nlink > 0
@@ -81,8 +110,11 @@ _ITEMS: Final = f"""
     select distinct item from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
     where kind <> {FOLDER}
 """  # noqa: S608
-# The inodes of these items. ``is_save``: it had the item since that was last restored.
-# ``is_later``: it got the item only by a restore after the item's last deletion.
+# One row for each inode ``ino`` that has had one of the items $2. ``last_ino``, ``parent``, ``is_now`` and ``deleted``
+# describe the item's present name, or else its name in the trash, or else its last one.
+# ``is_save``: ``ino`` has had the item since the item was last restored. ``is_later``: ``ino`` got the item only by a
+# restore after that last name. ``was_last``: the inode was deleted with that name, or its later names have left the
+# trash. ``has_folder``: the folder ``parent`` still exists.
 _INODES: Final = f"""
     select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save, own.is_later,
         {WAS_LAST.format("last")} as was_last,
@@ -93,13 +125,15 @@ _INODES: Final = f"""
         from meta.names_of_item($1, k.item) where kind <> {FOLDER} group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
-# The items of those inodes that have had several.
+# Those of the inodes $2 that have had more than one item, each with all its items.
 _SEVERAL: Final = """
     select k.ino, n.items from unnest($2::bigint[]) k(ino) cross join lateral (
         select array_agg(distinct item) as items from meta.names_of_inode($1, k.ino)
     ) n where cardinality(n.items) > 1
 """
-# The kept contents of these inodes with each of their items. Hard links share their states, so these tell nothing.
+# The contents (size and mtime) that the history has for the inodes $2, for each item that they had at the time.
+# ``is_own``: the item counts as having contents of its own, whatever these are, because its name still exists or is one
+# of several hard links. Hard links share all their states, so comparing their contents would tell nothing.
 _CONTENTS: Final = f"""
     select distinct k.ino, n.item, i.size, i.mtime_ns, n.is_now or i.nlink > 1 as is_own
     from unnest($2::bigint[]) k(ino)
@@ -108,7 +142,7 @@ _CONTENTS: Final = f"""
         where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
     ) i on true limit {NAMES_MAX + 1}
 """  # noqa: S608
-# The files that the trash has under several names, whether it lists these or not.
+# Those of the files $2 that are in the trash under several names (hard links), including names that its list hides.
 _LINKED_IN_TRASH: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino) d
     where d.deleted and ({WAS_LAST.format("d")} or not exists (
@@ -124,7 +158,8 @@ _BIRTHS: Final = """
 _ALL_PARENTS: Final = """
     select distinct parent from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
 """
-# Whether the inodes $2 have a version or name from outside the seqs $3 to $4, or a later folder that can have a past.
+# Whether the inodes $2 have history from outside the seqs $3 to $4: an earlier state of a file, a past name in a
+# folder, or a subfolder that was added later and has past names or subfolders itself.
 _HAS_OTHER_TIMES: Final = f"""
     select exists (select from unnest($2::bigint[]) k(ino) cross join lateral (
         select from meta.past_inodes
@@ -157,32 +192,38 @@ _DELETED_FROM: Final = """
 
 @dataclass(slots=True)
 class Reach:
-    """``snapshots``: also from moments with a name."""
+    """What one step of a purge removes. The *purged folders* are the folders in ``whole``."""
 
+    # True for a full purge, which also changes named snapshots. False when the trash is emptied.
     snapshots: bool
-    roots: set[InodeId]  # the outermost inodes, for the log
-    whole: set[InodeId] = field(
-        default_factory=set
-    )  # these lose their past, and folders the past names in them
-    earlier: set[InodeId] = field(default_factory=set)  # of ``whole``: those that only an item has led to
-    # files that lose only their time in these folders, and with some of their items
+    # The requested inodes, and the sources of restored folders that lie outside them. The oplog names these.
+    roots: set[InodeId]
+    # The inodes that lose all their history. Folders also lose the past names in them.
+    whole: set[InodeId] = field(default_factory=set)
+    # The part of ``whole`` that was found only as earlier inodes of purged items. They lose all their past names.
+    earlier: set[InodeId] = field(default_factory=set)
+    # Files that lose only a part of their history: their time in the purged folders, and their time with the items that
+    # this dictionary lists for them.
     partly: dict[InodeId, set[int]] = field(default_factory=dict)
-    spared: set[InodeId] = field(default_factory=set)  # their names in these folders stay
-    listed: set[InodeId] = field(default_factory=set)  # of ``partly``: the trash keeps their last states
-    staying: set[InodeId] = field(default_factory=set)  # folders of ``whole`` that keep their own rows
+    # Inodes whose past names in the purged folders stay, because history that is not purged needs them.
+    spared: set[InodeId] = field(default_factory=set)
+    # The files of ``partly`` that stay in the trash under another name, and so must keep their last state.
+    listed: set[InodeId] = field(default_factory=set)
+    # Purged folders that keep their own rows, because another step follows, or because only a period is purged.
+    staying: set[InodeId] = field(default_factory=set)
     folders: set[InodeId] = field(default_factory=set)  # the roots, and all purged folders below them
-    # the inodes with a name in these folders, and the folders of these names
+    # For each file or subfolder that has or had a name in a purged folder: the purged folders with such a name.
     files_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
     folders_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
-    names: int = 0  # of files, that this step has taken
-    last: Cursor | None = None  # the last of these, if another step must follow
+    names: int = 0  # how many names of files this step has taken
+    last: Cursor | None = None  # the last of these names; None if no further step is needed
 
     def takes(self, parent: InodeId, item: int, ino: InodeId) -> bool:
         """Whether this name of an inode of ``whole`` or ``partly`` loses its past."""
         return ino in self.whole or parent in self.whole or item in self.partly[ino]
 
     def divide(self, ino: InodeId, items: Iterable[int], standing: Collection[int]) -> None:
-        """Let an inode of ``whole`` keep its time with the ``standing`` items."""
+        """Move an inode from ``whole`` to ``partly`` if any of its items stands. It loses only its other ``items``."""
         if standing:
             self.whole.discard(ino)
             self.earlier.discard(ino)
@@ -190,16 +231,21 @@ class Reach:
 
 
 class Reaching:
-    """For one request."""
+    """Computes the ``Reach`` of one request. The connection must see a single state of the database."""
 
     def __init__(self, connection: Connection, message: Purge) -> None:
         self._connection, self._message, self._space = connection, message, message.space
         self._until = message.until or ID_MAX - 1  # present names end at ID_MAX
 
     async def find(self) -> Reach:
-        """Raises ProtocolFault for too many files, and Refused(NOT_EMPTY) as ``Purge.period`` says."""
+        """Find what this step removes.
+
+        Raises ProtocolFault for too many files, and Refused(NOT_EMPTY) if the request has a ``period`` and would remove
+        history from outside it.
+        """
         message = self._message
         roots, snapshots = set(map(present, message.inodes)), message.snapshots
+        # Older clients do not say which kind of purge they mean. It is a full one if a root still exists.
         if snapshots is None:
             snapshots = await self._connection.fetchval(_EXIST, self._space, list(roots))
         elif not snapshots:
@@ -207,12 +253,15 @@ class Reaching:
         reach = Reach(bool(snapshots), roots)
         await self._add_folders(reach)
         items = await self._add_files(reach)
-        if message.period:  # other states show the present files only with the past of their folders
+        # The user has named a path that the folder had only for a period. Folders that still exist keep their own rows,
+        # because snapshots from other times could not show the files in them otherwise.
+        if message.period:
             await self._check_all_had_the_path(message.period, reach.whole)
             reach.staying = await self._numbers(_PRESENT_FOLDERS, reach.whole)
         elif snapshots:
             await self._add_items(reach, items)
         else:
+            # Leave out an inode that was also deleted from a folder outside this purge: the trash has it there, too.
             if reach.whole != reach.roots:
                 deletions = await self._fetch(_DELETED_FROM, reach.whole)
                 reach.whole -= {ino for ino, folder in deletions if folder not in reach.whole} - reach.roots
@@ -232,10 +281,12 @@ class Reaching:
         return reach
 
     async def _add_folders(self, reach: Reach) -> None:
-        """Add the roots, and the folders below them.
+        """Add the roots, and the folders below them (stage 1).
 
-        The past of a restored folder includes that of its source. But the source can have files that were never
-        restored, so the trash keeps it if it can list it in its old place again.
+        The history of a restored folder includes that of its source, the deleted folder from which it was copied. So
+        the source is purged, too. But a source can have files that were never restored. Emptying the trash therefore
+        leaves a source that the trash can list in its old place again: one whose parent is not purged, and exists or is
+        in the trash.
         """
         waiting, sources = set(reach.roots), list[asyncpg.Record]()
         parents: dict[InodeId, InodeId] = {}
@@ -254,18 +305,21 @@ class Reaching:
         reach.folders = set(reach.whole)
 
     async def _add_files(self, reach: Reach) -> set[int]:
-        """Add the files of this step. Returns their items that may have had several inodes."""
+        """Add the files of this step (stage 2). Returns those of their items that may have had several inodes."""
         message, fetch = self._message, self._connection.fetch
         # A purge with a period can be refused for any of its files, so it must see all before it removes one.
         after = None if message.period else message.after
-        # Each step finds the folders anew, which must not cost more than its files do.
+        # Each step finds all folders again. It takes at least as many file names as there are folders, so that this
+        # repeated work is not most of the cost.
         count = NAMES_MAX + 1 if after is None else max(STEP_NAMES, len(reach.folders - reach.roots))
         parent, name = after or START
         folders = sorted(ino for ino in reach.folders if ino >= parent)
         rows = await fetch(_NEXT_NAMES, self._space, folders, parent, name, count)
         _check_count(len(rows), NAMES_MAX)
         files, reach.names = {row["ino"] for row in rows}, len(rows)
-        if len(rows) == count:  # the page can end among the many inodes that have had one name
+        # The page is full. It may end among the inodes that have had one name, and the next step begins after that
+        # name. So take all of them now.
+        if len(rows) == count:
             reach.last = rows[-1]["parent"], rows[-1]["name"]
             files.update(row["ino"] for row in await fetch(_FILES_CALLED, self._space, *reach.last))
         names = await self._fetch(_NAMES_OF_FILES, files, self._until)
@@ -276,7 +330,11 @@ class Reaching:
         return {row["stated"] for row in children if row["stated"]}
 
     async def _add_items(self, reach: Reach, below: set[int]) -> None:
-        """Add the versions that the files had under earlier names."""
+        """For a full purge, add the earlier inodes of the purged items (stage 3), and divide those that other items
+        need.
+
+        The purged items are those of ``below`` whose last name is in a purged folder, and those that the request names.
+        """
         rows = [row for row in await self._fetch(_INODES, below) if row["parent"] in reach.whole]
         named = self._message.items and [item for item in self._message.items if item <= ID_MAX]
         rows += await (self._originals(reach.roots) if named is None else self._fetch(_INODES, named))
@@ -286,6 +344,7 @@ class Reaching:
         several = {row["ino"]: row["items"] for row in await self._fetch(_SEVERAL, reach.earlier)}
         contents = await self._fetch(_CONTENTS, several)
         gone = {(ino, size, mtime_ns) for ino, item, size, mtime_ns, _ in contents if item in purged}
+        # ``gone`` has the contents that are being purged. Another item that had only these, or was empty, goes, too.
         standing = {
             (ino, item)
             for ino, item, size, mtime_ns, is_own in contents
@@ -295,7 +354,11 @@ class Reaching:
             reach.divide(ino, items, [item for item in items if (ino, item) in standing])
 
     async def _originals(self, roots: set[InodeId]) -> list[asyncpg.Record]:
-        """Released clients list no earlier names. They purge only the sources of restores, known by their birth."""
+        """Stand in for ``Purge.items``, which older clients do not send.
+
+        These clients have not shown the user the earlier names of a file. So their purge adds only the inodes from
+        which a root was restored. Such an inode has the same item and birth time as the root.
+        """
         rows = await self._fetch(_INODES, await self._numbers(_ITEMS, roots))
         births = {row[0]: row[1] for row in await self._fetch(_BIRTHS, {row["ino"] for row in rows})}
         own = {(row["item"], births.get(row["ino"])) for row in rows if row["ino"] in roots}
@@ -306,9 +369,10 @@ class Reaching:
         ]
 
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
-        """A file leaves the trash with its earlier saves. Otherwise the trash would list one after the other.
+        """When the trash is emptied, add the earlier saves of the chosen files (stage 3), and divide shared inodes.
 
-        A released client cannot say which hard link it means, so the saves of each link stay.
+        If the earlier saves stayed, the trash would list each of them in turn. An older client cannot say which name of
+        a file with hard links it means, so the earlier saves of all these names stay.
         """
         rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
         linked = await self._numbers(_LINKED_IN_TRASH, reach.roots)
@@ -319,7 +383,8 @@ class Reaching:
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
         others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
-        # The purge of an entry does not reach its restored copy, so what stayed for that entry would stay for good.
+        # An entry of the trash does not stand for an inode that is its restored copy (``is_later``). Deleting that
+        # entry later would not reach the copy, so the states that were left for it could never be removed.
         standing = {
             (row["ino"], row["item"])
             for row in others
@@ -333,9 +398,11 @@ class Reaching:
     async def _chosen_in_trash(
         self, reach: Reach, rows: list[asyncpg.Record], linked: set[InodeId]
     ) -> set[int]:
-        """The items that the user means. The purge never guesses among hard links.
+        """The items that the user wants to delete from the trash: those in the purged folders, and those of the roots.
 
-        It takes those that the request names. Without names, it takes the only one, or those that the trash lists.
+        A root with hard links can be in the trash under several names, each with its own item. Then the items in the
+        request decide. If it has none, the names that the trash lists are meant. If the choice is still unclear, the
+        request is refused, because a guess could delete the wrong entry.
         """
         gone = [row for row in rows if not row["is_now"] and row["last_ino"] in reach.whole]
         inside = {row["item"] for row in gone if row["parent"] in reach.whole}
@@ -351,7 +418,8 @@ class Reaching:
             listed = await listed_among(self._connection, self._space, {row["item"] for row in links})
             unlisted = (linked & files) - {row["last_ino"] for row in links if row["item"] in listed}
             unclear = unlisted
-            if self._message.snapshots is None:  # an old ``cv purge`` can mean a name that is not listed
+            # An older ``cv purge`` may mean a name that the trash does not list.
+            if self._message.snapshots is None:
                 unclear = {row["last_ino"] for row in links if row["item"] not in listed} & linked - unlisted
             if unclear:
                 raise Refused(
@@ -365,7 +433,10 @@ class Reaching:
         return inside.union(row["item"] for row in links)
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:
-        """The user has named an old path of a folder, and does not mean what has never had that path."""
+        """Refuse to purge a former path of a folder if some of the folder's history never had this path.
+
+        A purge removes whole inodes, so it would also take versions that the user has not named.
+        """
         folders = await self._numbers(_ALL_PARENTS, found.difference(map(present, self._message.inodes)))
         if folders - found or await self._connection.fetchval(
             _HAS_OTHER_TIMES, self._space, list(found), *period
@@ -384,14 +455,16 @@ class Reaching:
 
 
 def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[InodeId]:
-    """Sort the names in purged folders. Returns the subfolders that are purged, too."""
+    """Decide for each name in a purged folder how much its inode loses. Returns the subfolders to purge as well."""
     folders = set[InodeId]()
     for ino, parent, is_folder, _, is_now, has_ended, has_moved in children:
         (reach.folders_inside if is_folder else reach.files_inside).setdefault(ino, set()).add(parent)
+        # The inode is in the folder, or its last name was there. In all other cases, it or its item has moved on.
         if is_now or (has_ended and not has_moved):
             (folders if is_folder else reach.whole).add(ino)
         elif is_folder:
-            if has_ended:  # this name ties a restored folder to its past
+            # The subfolder was restored elsewhere. Only this name links the restored folder to its history.
+            if has_ended:
                 reach.spared.add(ino)
         elif reach.snapshots and has_ended:
             reach.whole.add(ino)
@@ -403,7 +476,11 @@ def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[Inode
 
 
 def _stays_in_trash(reach: Reach, row: asyncpg.Record) -> bool:
-    """A deleted folder also has the names of files that were deleted later."""
+    """Whether the item in this row of ``_INODES`` can still be restored from the trash after the purge.
+
+    If its folder was deleted, the name counts even though the inode was deleted later under another name, because
+    restoring the folder brings the name back.
+    """
     is_reachable = row["was_last"] or not row["has_folder"] or row["last_ino"] not in reach.whole
     return bool(row["deleted"] and row["parent"] not in reach.whole and is_reachable)
 

@@ -1,12 +1,26 @@
-"""PURGE: removes files and folders from all of the past, for an owner. Their present state stays.
+"""PURGE: removes files and folders from the history of a space, at an owner's request. Their present state stays.
 
-``purgereach`` decides what goes. The log of changes names the purge.
+A full purge (``cv purge``) also changes named snapshots. Emptying the trash is a purge that leaves named snapshots and
+the other entries of the trash as they are. ``purgereach`` decides which inodes lose what, and explains the terms.
 
-Emptying the trash is a purge that leaves moments with a name as they are, and other items of the trash, too.
+A large purge goes in steps, one request each. A step:
+1. finds its ``Reach`` in one state of the database;
+2. names the roots in the oplog, for the audit log, if it is the first step;
+3. removes the earlier words of the files from the search index;
+4. deletes the rows of the history, in the order of ``_steps``. Rows that have ended since the user confirmed
+   (``Purge.until``) stay. When the trash is emptied, rows that a named snapshot needs only leave the trash;
+5. writes PURGED into the oplog, so that mounts and web servers drop what they have cached of the history.
 
-A step takes many transactions, so that it does not stop the work in the space. Only the commits of restores wait for
-its end (``Database.turn_of_past``). So the step sees each restore that comes before it, and a later one finds no source
-and is refused. A clone from the past does not wait: it needs the row of its inode, which goes before the contents.
+No contents are overwritten. ``deadchunks`` and ``cleaning`` free them later, if no other file or backup needs them.
+
+A step takes many short transactions, so that other work in the space goes on. But a restore must not run in between.
+For example, Ann empties the trash while Bob restores report.odt from it. If his restore were committed after the step
+had found its ``Reach``, the step would erase the versions of a file that exists again. So the commits of restores wait
+for the end of a step (``Database.turn_of_past``). Either Bob comes first, and the step sees the restored file. Or he
+comes later, finds no source, and is refused.
+
+Cloning contents from an earlier state does not wait. It needs the row of the source inode, which is deleted before the
+extents, so it gets all bytes or is refused.
 """
 
 from collections.abc import Callable, Iterator, Sequence
@@ -48,28 +62,31 @@ _NAMES_OF_ITEMS: Final = f"""
     {_NAMES} and ((ino, coalesce(item, ino)) in (select * from unnest($3::bigint[], $4::bigint[]))) is true
 """  # noqa: S608  # "is true" makes PostgreSQL hash the pairs, instead of joining them
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
-# A deleted folder needs the last state of each file that it had, also if that file was deleted later.
+# The rows of the inodes $2 from times for which they have no name left. The last state of a deleted file stays if the
+# file is in $3 (``Reach.listed``), or has a name in a deleted folder. Restoring that folder needs this state, even if
+# the file itself was deleted later.
 _NAMELESS: Final = f"""{_OF} and not (p.deleted and p.ino = any($3::bigint[])) and not exists (
     select from meta.names_of_inode($1, p.ino) n
     where n.version < p.until and n.until > p.version or n.deleted and p.deleted and not exists (
         select from meta.inodes where space = $1 and ino = n.parent and nlink > 0 offset 0
     ) offset 0
 )"""  # noqa: S608
-# These names have lost their last state. If their folder were deleted later, its restore would call them lost files.
+# The names, in existing folders, of inodes that neither exist nor have a state in the trash any more. They must leave
+# the trash: if their folder were deleted and restored later, the restore would report them as lost files.
 _STATELESS: Final = f"""{_NAMES}
     and exists (select from meta.inodes where space = $1 and ino = p.parent and nlink > 0 offset 0)
     and not exists (select from meta.inodes where space = $1 and ino = p.ino offset 0)
     and not exists (select from meta.past_inodes where space = $1 and ino = p.ino and deleted offset 0)
 """  # noqa: S608
-# The names of these inodes, as far as they have a past.
+# The names of the inodes $2 that have history: past names, and present names of files with earlier states.
 _WITH_A_PAST: Final = f"""
     select n.parent, n.name, n.item, n.ino from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n where not n.is_now or n.kind <> {FOLDER} and exists (
         select from meta.past_inodes where space = $1 and ino = k.ino and until > n.version offset 0
     )
 """  # noqa: S608
-# The names of these inodes whose items the session $4 is not known to have deleted. The roots $3 also count if their
-# item has been restored since, by anybody, because the caller may have chosen them from an old list.
+# The names of the inodes $2 whose items the session $4 is not known to have deleted. A deleted name of the roots $3 is
+# also returned if anybody has restored its item since, because the caller may have chosen it from an outdated list.
 _DELETED_BY_OTHERS: Final = """
     select n.parent, n.item, n.ino from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n cross join lateral meta.last_name($1, n.item) last
@@ -100,19 +117,23 @@ _LOG: Final = """
 
 
 class Purging:
-    """The handler. ``logged`` tells mounts the new seq of a space."""
+    """Handles PURGE, PURGE_STEP and PURGE_PREVIEW. ``logged`` tells mounts the new seq of a space."""
 
     def __init__(self, database: Database, logged: Callable[[SpaceId, Seq], None]) -> None:
         self._database, self._logged = database, logged
 
     async def purge(self, identity: Identity, message: Purge) -> Empty:
-        """Raises Denied(FORBIDDEN) for editors, and Refused(NOT_FOUND) for callers who may not see the past."""
+        """Purge in a single step, for clients that know no steps.
+
+        Raises Denied(FORBIDDEN) for editors, and Refused(NOT_FOUND) for callers who may not see the history.
+        """
         await self.step(identity, replace(message, after=None))
         return Empty()
 
     async def step(self, identity: Identity, message: Purge) -> PurgeStep:
-        """The part of a purge that follows ``message.after``, with the same refusals."""
-        _check_owner(identity, message)  # before the turn, so that nobody else holds up restores
+        """Carry out the step of a purge that follows ``message.after``. Raises the same errors as ``purge``."""
+        # Check this before taking the lock, so that a caller who is no owner cannot delay restores.
+        _check_owner(identity, message)
         async with self._database.turn_of_past(message.space):
             reach = await self._reach(identity, message)
             if message.snapshots is False and message.items:
@@ -120,7 +141,10 @@ class Purging:
             return await self._erase(message, reach)
 
     async def _check_still_in_trash(self, message: Purge, items: Sequence[int]) -> None:
-        """The user has chosen entries of the trash, and does not mean the versions of a file that has come back."""
+        """Refuse the step if a chosen entry of the trash has been restored since the user saw the list.
+
+        The user wants to delete an entry of the trash, and not the versions of a file that has come back.
+        """
         async with self._database.connection() as connection:
             if await connection.fetchval(_HAS_RETURNED, message.space, items, message.until or ID_MAX):
                 raise Refused(Code.NOT_FOUND, "this item has been restored meanwhile: list the trash again")
@@ -134,13 +158,14 @@ class Purging:
             async with self._database.transaction() as connection:
                 await forget_earlier_facts(connection, space, part)
         for table, which, *keys in _steps(reach, message):
-            confirmed = f"{which} and p.until - 0 <= ${len(keys) + 2}"  # "- 0": no index has this expression
+            # The "- 0" keeps PostgreSQL from choosing an index on ``until`` for this condition.
+            confirmed = f"{which} and p.until - 0 <= ${len(keys) + 2}"
             await self._remove(
                 table, confirmed, space, *keys, message.until or ID_MAX, snapshots=reach.snapshots
             )
         for part in _parts(set(reach.partly)):
             await take_out(self._database, "dentries", _STATELESS, space, part)
-        # Emptying the trash changes the unnamed moments, too, and mounts have cached their rows.
+        # Mounts must drop their cached history. Emptying the trash needs this, too: it changes automatic snapshots.
         await self._log(space, message.session, [PURGED])
         return PurgeStep(reach.last, reach.names, total)
 
@@ -151,7 +176,10 @@ class Purging:
             )
 
     async def preview(self, identity: Identity, message: Purge) -> PurgePreview:
-        """The paths whose past ``purge`` would remove, with the same refusals, except that of a restored entry."""
+        """List the paths whose history a step would remove.
+
+        Raises the same errors as ``step``, except that it does not check whether an entry has been restored.
+        """
         _check_owner(identity, message)
         reach, names = await self._reach(identity, message), set[Name]()
         async with self._database.connection() as connection:
@@ -162,7 +190,7 @@ class Purging:
                     for parent, name, item, ino in await connection.fetch(_WITH_A_PAST, message.space, part)
                     if reach.takes(parent, item, ino)
                 )
-            # Users expect what is in a purged folder, so other names must not be the ones that are cut off.
+            # Names outside the purged folders come first. They may surprise the user, so the limit must not hide them.
             shown = sorted(names, key=lambda name: (name[0] in reach.whole, name))[:SHOWN_MAX]
             paths = await last_paths(connection, message.space, shown)
         return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last, is_own)
@@ -196,9 +224,10 @@ def _check_owner(identity: Identity, message: Purge) -> None:
 
 
 async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:
-    """Whether the caller's session, which belongs to one cache folder, has deleted all that this step takes.
+    """Whether everything that this step takes from the trash was deleted by the caller's own session.
 
-    The device in a ticket cannot tell that: two machines of a user are one device if they have the same name.
+    A desktop that empties its trash folder must not erase what other machines have deleted. The session is compared,
+    and not the device in the ticket, because two machines of a user are one device if they have the same name.
     """
     roots = list(map(present, message.inodes))
     for part in _parts(reach.whole.union(reach.partly)):
@@ -209,7 +238,7 @@ async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:
 
 
 def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:
-    """Each table, with the rows to remove from it."""
+    """Yield the deletions of one step in their order: a table of the history, an SQL condition, and its arguments."""
     contents = [table for table in TABLES if table != "dentries"]
     # The roots come last, so that the user can still name them if the purge is interrupted.
     roots = reach.roots & reach.whole

@@ -1,8 +1,8 @@
 """Keeps the history of a space within its share of the quota (I33). ``thinning`` runs it.
 
-History may take half of a quota. Moments with a name stay, and do not count. One file can take the whole quota, and
-replacing or restoring it must not destroy it. So the states of the last day may take one quota more, and for a day
-after a restore, all states may take two more.
+History may take half of a quota. Named snapshots stay, and do not count. One file can take the whole quota, and its
+earlier version must survive when it is replaced or restored. So the states of the last day may take one quota more, and
+for a day after a restore, all states may take two more.
 
 The counters of the chunks tell cheaply that a history is small enough. They cannot tell which files share bytes, so
 ``exclusive`` measures a larger history, and selects what goes.
@@ -25,13 +25,16 @@ from cloudverge_metaserver.upkeep.history.exclusive import (
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import DAY_S
 
-PAUSE_IN_VAIN_S: Final = 60.0  # after a measurement that has found nothing to delete
+PAUSE_IN_VAIN_S: Final = 60.0  # the pause after a measurement that found nothing to delete
 
 _WAS_RESTORED: Final = "select copied_back_at > now() - interval '1 day' from meta.spaces where space = $1"
 
 
 class _Use(NamedTuple):
-    """The size of a history by the counters, and the sizes above which its older part and its last day give way."""
+    """The size of a history, as the counters estimate it, and two limits.
+
+    Above ``limit_bytes``, history older than a day is deleted. Above ``last_day_limit_bytes``, newer history is, too.
+    """
 
     size_bytes: int
     limit_bytes: int
@@ -39,7 +42,7 @@ class _Use(NamedTuple):
 
 
 class QuotaShare:
-    """Measures and selects, but deletes nothing."""
+    """Measures the history of spaces, and selects what exceeds their share. It deletes nothing."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -51,7 +54,7 @@ class QuotaShare:
         self._snapshots_bytes.pop(space, None)
 
     async def may_be_exceeded(self, space: SpaceId) -> bool:
-        """Whether ``excess`` is worth its cost now."""
+        """Whether the counters say that the history may be too large, so that the costly ``excess`` should run now."""
         if time.monotonic() < self._pause_until_s.get(space, 0.0):
             return False
         async with self._database.snapshot() as connection:
@@ -79,7 +82,10 @@ class QuotaShare:
 
 
 async def _select(connection: Connection, space: SpaceId, use: _Use) -> Selection | None:
-    """The last day is selected only when no older history frees anything."""
+    """Choose the history that exceeds the limits.
+
+    That of the last day is chosen only if no older one frees anything.
+    """
     counted, now_s = await find_counted(connection, space), await cluster_time_s(connection)
     size = min(use.size_bytes, counted.size_bytes) if counted.has_all_chunks else use.size_bytes
     for limit, before_s in ((use.limit_bytes, now_s - DAY_S), (use.last_day_limit_bytes, math.inf)):

@@ -1,6 +1,17 @@
-"""Decides which history is deleted early when the disks lack room (I33). Pure.
+"""Decides what to give up next when the disks lack free space (I33). Pure. ``makingroom`` carries out the plan.
 
-All sizes are the bytes that a deletion would free on the disks with little room, with all their copies.
+Deleted history is gone for good, so the plan gives up the least valuable contents first, and few at a time:
+1. If all history and backup holds together would free nothing noticeable, nothing is deleted, and nobody is warned.
+2. If the disks are low on space but do not lack any yet, there is only a warning.
+3. Backup holds end first, the oldest first, because users cannot see these contents any more.
+4. Then history goes, beginning with the space that has the most. The first step is small, because the disk may not get
+   the space back (``stepcheck``). Each step that has worked allows a larger one.
+
+For example, a disk with one chunkserver has 500 MiB free, and needs 2 GiB. No backup holds anything. Ann's space has 10
+GiB of history, and Bob's 5 MiB. Bob loses nothing, because 5 MiB is not noticeable. Ann loses 32 MiB, then 128 MiB,
+then 512 MiB, and then what is still lacking.
+
+All sizes are the bytes that a deletion would free on the disks that are low on space, with all their copies.
 """
 
 import math
@@ -11,12 +22,15 @@ from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 
-NOTICEABLE: Final = 0.05  # of the free space, or of the space that is lacking
+# An amount is noticeable from this share of the free space, or of the space that is lacking.
+NOTICEABLE: Final = 0.05
 REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
 WAIT_MAX_S: Final = 900.0
-# For each server with little room. It is above the noise in the free space, so that ``stepcheck`` can see the gain.
+# The size of the first step, for each server that is low on space. It is larger than the usual fluctuation of the free
+# space, so that ``stepcheck`` can see the gain.
 FIRST_STEP_BYTES: Final = 32 << 20
-STEP_GROWTH: Final = 4  # after a step that has made room, so that writers need not wait for many small ones
+# A step may be this many times as large as the last successful one, so that writers need not wait for many small ones.
+STEP_GROWTH: Final = 4
 
 
 class Freeable(NamedTuple):
@@ -41,12 +55,19 @@ class Freeable(NamedTuple):
         return self.held_bytes + sum(self.history.values())
 
     def sure_bytes(self, *, in_steps: bool) -> int:
-        """What a disk without room for a chunk gains at least. ``plan_room`` spares what is not noticeable."""
+        """The bytes that a full disk is sure to gain if all holds and history go.
+
+        This excludes the small amounts that ``plan_room`` leaves because they are not noticeable.
+        """
         return max(0, self.counted_bytes - _noticeable(CHUNK_BYTES) - (self.rest_bytes if in_steps else 0))
 
 
 class Plan(NamedTuple):
-    """End the ``hold`` of a backup, or delete the oldest history of ``spaces`` until ``wanted_bytes`` will be freed."""
+    """The next step: end the hold of the backup named ``hold``, or delete the oldest history of ``spaces`` until
+    ``wanted_bytes`` will be freed.
+
+    ``warns``: users are told that their history is at risk.
+    """
 
     warns: bool = False
     hold: str = ""
@@ -55,13 +76,15 @@ class Plan(NamedTuple):
 
 
 class Wait(NamedTuple):
-    """Lasts until released space has been freed, and the servers have had ``report_s`` to report that.
+    """The wait before the next step, while space that nothing needs any more is still being freed.
 
-    Freeing can fail for good, and users can release more all the time. So a wait ends after ``WAIT_MAX_S`` (I23).
+    It lasts until the background jobs have freed that space, and the servers have had ``report_s`` to report it.
+    Freeing can fail for good, and users can delete more all the time. So a wait ends after ``WAIT_MAX_S`` (I23).
     """
 
     began_s: float = -math.inf
-    freed_s: float = -math.inf  # since then, nothing noticeable is left to free; infinite while something is
+    # The time since which nothing noticeable is left to free. It is infinite while something is left.
+    freed_s: float = -math.inf
     report_s: float = REPORTED_AFTER_S
 
     def after_seeing(self, released_bytes: int, wanted_bytes: int, now_s: float) -> "Wait":
@@ -79,7 +102,7 @@ class Wait(NamedTuple):
 def plan_room(shortage: Shortage, freeable: Freeable, proven_bytes: int = 0) -> Plan:
     """The next step, which is taken when no ``Wait`` lasts. ``shortage`` comes from ``where_freeing_helps``.
 
-    ``proven_bytes``: the size of the last step in this shortage, if that has made room.
+    ``proven_bytes``: the size of the last step in this shortage, if the disks have gained its space.
     """
     noticeable = _noticeable(shortage.free_bytes)
     if freeable.total_bytes < noticeable:
@@ -107,7 +130,10 @@ def _noticeable(free_bytes: int) -> int:
 
 
 def _worth_deleting(sizes: Mapping[SpaceId | None, int], noticeable: int) -> list[SpaceId | None]:
-    """The largest first, without the smallest ones, which together would free nothing noticeable."""
+    """The spaces to delete from, the largest first; None stands for the backup holds.
+
+    The smallest ones are left out, as long as they would together free nothing noticeable.
+    """
     found, left = [], sum(sizes.values())
     for source in sorted(sizes, key=sizes.__getitem__, reverse=True):
         if left < noticeable:

@@ -37,7 +37,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 SHOWN_AFTER_S: Final = 90.0  # btrfs and ZFS show freed space only after their next commits
 
-# Servers of earlier releases report the free space only without the reserve, or only without their open chunks.
+# The fields of ``Gauge``. Servers of earlier releases report no ``available_bytes``. It is then estimated from two
+# other numbers, of which one excludes the server's reserve, and the other its open chunks.
 _GAUGES: Final = """
     select server, disk, disk_free_bytes - open_bytes > free_bytes, capacity_bytes,
         coalesce(available_bytes, greatest(disk_free_bytes, free_bytes + open_bytes)), stored_bytes, freed_bytes
@@ -61,7 +62,7 @@ _JUDGED: Final = """
 """
 _FORGET: Final = "delete from meta.room_steps where servers = $1"
 _FORGET_FAILED: Final = "delete from meta.room_steps where state <> 'waiting'"
-# The row without a server has the chunks that are only in a bucket.
+# Sums the sizes $2 of the chunks $1 by server. The row without a server has the chunks that are only in a bucket.
 _BY_SERVER: Final = f"""
     select r.server, sum(k.size)::bigint from unnest($1::bigint[], $2::bigint[]) k(chunk, size)
     left join meta.replicas r on r.chunk = k.chunk and r.state <> {ReplicaState.DOOMED} group by r.server
@@ -69,7 +70,7 @@ _BY_SERVER: Final = f"""
 
 
 class Checked(NamedTuple):
-    """What the stored steps allow. ``proven_bytes``: the size of those that have just made room."""
+    """What the stored steps allow next. ``proven_bytes``: the size of the steps whose gain was just confirmed."""
 
     may_delete: bool = True
     may_end_holds: bool = True
@@ -78,22 +79,26 @@ class Checked(NamedTuple):
 
 
 class Baseline(NamedTuple):
-    """The stored steps, and the pools with little room, just before a deletion."""
+    """The stored steps, and a reading of each pool that is low on space, just before a deletion."""
 
     steps: list[Step]
     readings: Mapping[Pool, Reading]
 
 
 class RoomSteps:
-    """Only the metaserver that runs the job ``thin`` may use this."""
+    """Checks the stored steps. Only the metaserver that runs the job ``thin`` may use this class."""
 
     def __init__(self, database: Database, servers: Servers) -> None:
         self._database, self._servers = database, servers
-        # A restart begins these waits anew. That delays only the report, because a waiting step allows no deletion.
+        # A restart begins these waits anew. That only delays the report of a failed step, because no history is deleted
+        # while a step waits.
         self._waits: dict[Step, Wait] = {}
 
     async def check(self, shortage: Shortage | None) -> Checked:
-        """Compare each step with its pool. This is needed without a shortage, too: a good step ends the shortage."""
+        """Compare each stored step with the free space of its pool.
+
+        This must also run when there is no shortage, because a successful step ends the shortage before it is checked.
+        """
         blocking, may_end_holds, proven = [], True, 0
         async with self._database.connection() as connection:
             steps = [step for step in await _steps(connection) if step.state != State.ALLOWS_NEXT]
@@ -103,7 +108,8 @@ class RoomSteps:
                 need = step.need_in(shortage)
                 is_awaited = step.state == State.WAITING and step.is_measurable
                 needs_held = is_awaited or (need != Need.NONE and step.state != State.GAINED)
-                held = (  # measuring this reads all chunks
+                # Measure the backup holds only if the result matters, because that reads all chunks.
+                held = (
                     await held_bytes(connection, step.pool.servers) if needs_held else step.before.held_bytes
                 )
                 after = await self._judge(connection, step, gauges, held, need)
@@ -116,7 +122,7 @@ class RoomSteps:
         return Checked(not blocking, may_end_holds, is_stopped, proven)
 
     async def baseline(self, connection: Connection, servers: Sequence[ServerId]) -> Baseline:
-        """Call this before a deletion for these servers."""
+        """Take the readings with which a deletion for these servers will be compared. Call this before it."""
         gauges, readings = await self._gauges(connection), {}
         for pool in pools_of(gauges):
             if {*pool.servers} & {*servers} and (
@@ -133,7 +139,8 @@ class RoomSteps:
         # The readings of a pool cannot be compared any more once the operator has removed one of its servers.
         if {*servers} <= {each.server for each in gauges}:
             if (now := reading_of(step.pool, gauges, held)) is None:
-                self._waits.pop(step, None)  # they free their pages when they return
+                # The servers of the pool are away, and will free their pages when they return.
+                self._waits.pop(step, None)
                 return step
             is_overdue = step.state == State.WAITING and await self._is_overdue(connection, step)
             after = judge(step, now, need, is_overdue=is_overdue)
@@ -159,10 +166,11 @@ class RoomSteps:
 
 
 async def expect_pages(connection: Connection, baseline: Baseline, freed: Mapping[ChunkId, int]) -> None:
-    """Store the step that frees so many bytes of each chunk. A later call with the same baseline replaces it."""
+    """Store a step that should free ``freed`` bytes of each chunk. A later call with the same baseline replaces it."""
     rows = await connection.fetch(_BY_SERVER, list(freed), list(freed.values()))
     sizes = Counter({server: size for server, size in rows})
-    # A full bucket that has lost contents takes as much from the disks, but it is not known from which.
+    # Deleting from a full bucket lets as many bytes move there from the disks. It is not known from which disks, so
+    # each pool expects an equal share.
     share = sizes[None] // max(1, len(baseline.readings))
     new = [
         Step(pool, share + sum(sizes[each] for each in pool.servers), reading)
@@ -187,7 +195,7 @@ async def allow_retry(connection: Connection) -> None:
 
 
 async def failed_steps(connection: Connection) -> list[Step]:
-    """Those that have made no room, whether or not their disks lack room now."""
+    """The steps whose space the disks have not gained, whether or not these disks lack space now."""
     return [step for step in await _steps(connection) if step.state in (State.FAILED, State.DISTURBED)]
 
 

@@ -1,26 +1,26 @@
-"""Decides whether an early deletion of history has made room, and so whether another one may follow (I33). Pure.
+"""Decides whether an early deletion of history has freed space, so that another one may follow (I33). Pure.
 
 The database knows which pages a deletion releases, but not whether the disk gets them back. For example, a disk lacks
 100 MiB, and a snapshot of btrfs keeps all its blocks. Deleting 64 MiB of the trash frees nothing, the disk still lacks
 100 MiB, and the next deletion would follow until no history is left. A file system without holes does the same.
 
-So history goes in steps, and each step leaves a ``Step`` for each disk. A disk that lacks room allows no further
+So history goes in steps, and each step leaves a ``Step`` for each disk. A disk that lacks space allows no further
 step until it has gained half of what was expected:
 
     WAITING ---- the disk gains the space ------------------------------------------> GAINED
     WAITING ---- daily backups hold the contents, so ending their holds must follow -> ALLOWS_NEXT
     WAITING ---- nothing is left to free, and the disk has not gained the space -----> FAILED, or DISTURBED
-    GAINED ----- the disk has room, and the gain came at once -----------------------> the step is forgotten
-    GAINED ----- the disk lacks room, and the gain is gone --------------------------> a retry, or DISTURBED
+    GAINED ----- the disk has space, and the gain came at once ----------------------> the step is forgotten
+    GAINED ----- the disk lacks space, and the gain is gone -------------------------> a retry, or DISTURBED
     FAILED ----- the space arrives later, for example when a snapshot has expired ---> a retry
     DISTURBED -- the disk is so full that it refuses writers ------------------------> a retry
 
 A gain that comes late, or is too large, proves little: a job may remove its temporary file just then, and make it again
 an hour later. So such a step is *doubtful*, and is compared with the disk again before the next one. A step is
 DISTURBED instead of FAILED if the mounts of those who wrote meanwhile can have taken the space, on the same disk. Its
-retry decides: a disk that keeps the pages goes on refusing writers, so little can disturb that step.
+retry waits until the disk refuses writers, because then their mounts can hardly disturb the measurement again.
 
-A FAILED step has one retry until a step has surely made room. Only the operator allows more, never time alone.
+A FAILED step has one retry until a step has surely freed space. Only the operator allows more, never time alone.
 """
 
 from collections import defaultdict
@@ -31,14 +31,17 @@ from typing import Final, NamedTuple
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_protocol.ids import ServerId
 
-# The database and the logs change the free space, too. They would hide a smaller gain.
+# A smaller gain cannot be measured, because the database and the logs change the free space, too.
 MEASURABLE_BYTES: Final = 8 << 20
-DISTURBED_MAX: Final = 3  # retries; writers can still fill their open chunks on a disk that refuses new ones
-CACHED_COPIES: Final = 2  # a mount has what it writes in its spill file, and in its cache
+# The most retries of disturbed steps. Even a disk that refuses new chunks can disturb one: writers fill their open
+# chunks.
+DISTURBED_MAX: Final = 3
+# A mount on the same disk can store what it writes twice: in its spill file, and in its cache.
+CACHED_COPIES: Final = 2
 
 
 class Gauge(NamedTuple):
-    """From the last heartbeat of a server. ``is_limited``: its own limit leaves it less room than its disk does."""
+    """The sizes in a server's last heartbeat. ``is_limited``: its own limit leaves it less space than its disk does."""
 
     server: ServerId
     disk: str
@@ -51,7 +54,10 @@ class Gauge(NamedTuple):
 
 
 class Pool(NamedTuple):
-    """The servers on one disk, or one server that ``is_limited``. Such a server gains room whatever its disk does."""
+    """Servers that share their free space: those on one disk, or a single server that ``is_limited``.
+
+    A limited server gains space below its limit by any deletion, even if its disk keeps the blocks.
+    """
 
     servers: tuple[ServerId, ...]
     is_limited: bool = False
@@ -101,7 +107,7 @@ class Step(NamedTuple):
 
     @property
     def is_measurable(self) -> bool:
-        """Smaller steps that show no gain add up until they are."""
+        """Whether the gain is large enough to be seen. Smaller steps without a gain are added up until it is."""
         return self.expected_bytes >= MEASURABLE_BYTES
 
     @property
@@ -109,7 +115,7 @@ class Step(NamedTuple):
         return self.state in (State.GAINED, State.ALLOWS_NEXT) or not self.is_measurable
 
     def need_in(self, shortage: Shortage | None) -> "Need":
-        """Of its own pool: a disk that has room does not keep the other disks full."""
+        """How full the pool of this step is. A step blocks others only while its own pool lacks space."""
         if shortage is None:
             return Need.NONE
         own = {*shortage.servers} & {*self.pool.servers}
@@ -119,7 +125,7 @@ class Step(NamedTuple):
         return Need.LACKS_ROOM if is_lacking else Need.NONE
 
     def lets_holds_end(self, held_bytes: int, need: Need) -> bool:
-        """Whether daily backups may give way although this step blocks. A purge must still free the disk (I23)."""
+        """Whether backup holds may end although this step blocks deletions. A purge must still free the disk (I23)."""
         has_grown = held_bytes - self.before.held_bytes >= MEASURABLE_BYTES
         return self.state != State.WAITING and (has_grown or need == Need.REFUSES_WRITERS)
 
@@ -140,7 +146,7 @@ def pools_of(gauges: Sequence[Gauge]) -> list[Pool]:
 
 
 def reading_of(pool: Pool, gauges: Sequence[Gauge], held_bytes: int) -> Reading | None:
-    """None if none of its servers answers."""
+    """The present state of a pool; None if none of its servers answers."""
     members = [each for each in gauges if each.server in pool.servers]
     available = [each.available_bytes for each in members if not each.is_silent]
     if not available:
@@ -168,7 +174,7 @@ def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | N
     has_arrived = 2 * (now.usable_bytes - step.before.usable_bytes) >= step.expected_bytes
     if step.state == State.FAILED and has_arrived and not step.retries:
         return _retry(step)
-    # Holds that have ended must not hide those of a later purge.
+    # Lower the baseline when holds end, or ``lets_holds_end`` would not notice the new holds after a later purge.
     return step._replace(before=step.before._replace(held_bytes=min(step.before.held_bytes, now.held_bytes)))
 
 
@@ -189,7 +195,10 @@ def _judge_waiting(step: Step, now: Reading, *, is_overdue: bool) -> Step:
 
 
 def _freed_for(step: Step, now: Reading) -> int:
-    """Other deletions free pages, too. They must not make up for those of this step that the disk has kept."""
+    """The bytes that the servers have freed since this step, but at most as many as it expects.
+
+    Other deletions free pages, too. These must not make up for pages of this step that the disk has kept.
+    """
     return min(now.freed_bytes - step.before.freed_bytes, step.expected_bytes)
 
 
@@ -199,7 +208,10 @@ def _has_gained(step: Step, now: Reading, more_bytes: int = 0) -> bool:
 
 
 def _failed(step: Step, now: Reading) -> Step:
-    """What the servers free from now on belongs to other deletions, and must not count for this one."""
+    """The step as FAILED, or as DISTURBED if the caches of writers can explain the missing gain.
+
+    Its baseline is adjusted, because what the servers free later belongs to other deletions, and must not count.
+    """
     before = step.before
     written = max(0, now.stored_bytes - before.stored_bytes + now.freed_bytes - before.freed_bytes)
     is_disturbed = step.retries < DISTURBED_MAX and _has_gained(step, now, CACHED_COPIES * written)
@@ -214,7 +226,10 @@ def _retry(step: Step) -> Step:
 
 
 def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
-    """The steps to store. Those that still wait or have failed stay, so that a later deletion cannot excuse them."""
+    """Merge new steps into the stored ones.
+
+    A step that waits or has failed stays, so that a later one cannot hide it.
+    """
     steps = list(old)
     for step in new:
         same = [each for each in steps if {*each.pool.servers} & {*step.pool.servers}]

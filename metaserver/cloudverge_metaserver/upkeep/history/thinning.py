@@ -1,11 +1,16 @@
-"""Removes old history: moments that the policy of a space does not keep any more, and the rows that only they needed.
+"""Removes old history: automatic snapshots (*moments*) whose retention has ended, and the rows that only they needed.
 
-First the moments are removed, and the gap between their kept neighbours is noted (``meta.past_gaps``). Then the rows
-that were true only in this gap are deleted, a few thousand at a time. Deleted files are in the trash, and their last
-rows stay until the time for it is over.
+A row of the history is valid for a range of seqs, and may belong to many moments. So first the expired moments are
+removed, and the *gap* between their remaining neighbours is noted (``meta.past_gaps``). Then the rows that were valid
+only within this gap are deleted, a few thousand at a time. After a crash, the noted gaps show what is left to do.
+
+For example, Ann's space has moments at the seqs 10, 20 and 30, and the one at 20 expires. The version of report.odt
+from seq 15 to 25 is deleted. The version from seq 25 to 35 stays, because the moment at 30 has it.
+
+The last rows of deleted files are the trash. They stay until the retention of the trash has ended, even in a gap.
 
 ``quotashare`` selects what goes early when history takes too much of a quota, and ``makingroom`` when the disks lack
-room. All that is removed early is recorded (``database.earlylosses``).
+free space. All that is removed early is recorded (``database.earlylosses``).
 """
 
 import asyncio
@@ -36,9 +41,9 @@ from cloudverge_protocol.retention import Moment, Retention, expired, gaps, rete
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-EVERY_S: Final = 600.0  # for each space
+EVERY_S: Final = 600.0  # between two thinnings of one space
 AT_ONCE: Final = 2_000  # rows in one transaction
-PIECES_AT_ONCE: Final = 100_000  # extents in them
+PIECES_AT_ONCE: Final = 100_000  # extents in one transaction
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
 _SPACES: Final = """
@@ -60,8 +65,9 @@ _FORGET: Final = "delete from meta.moments where space = $1 and number = any($2:
 _NOTE: Final = """
     insert into meta.past_gaps select $1, * from unnest($2::bigint[], $3::bigint[]) on conflict do nothing
 """
-# Rows that the last moment needs must be kept when they are replaced, also if only snapshots are left.
-# If the newest one is gone, nothing has the old files of the present, so the next change records a moment.
+# Updates the space after moments were removed. ``moment_seq`` becomes the seq of the newest remaining moment, even if
+# that is a named snapshot, so that commits keep the rows that it needs. If the newest moment was removed, the next
+# change records one at once, because no moment may have the present files.
 _LAST: Final = """
     update meta.spaces set moment_seq = coalesce(
         (select max(seq) from meta.moments where space = $1), case when moment_due < 'infinity' then 0 else -1 end
@@ -104,7 +110,8 @@ _FREE: Final = """
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
-# Brief saves that were no deletions, because the next save has continued their item: see ``commit.history``.
+# Short-lived files that are in the trash although they were not deleted: the next save has continued their item. See
+# ``commit.history``.
 _SUPERSEDED: Final = f"""
     select ino from meta.past_dentries d where space + 0 = $1 and is_brief and deleted and exists (
         select from {SUCCESSOR.format("d")} n where n.generation = d.generation offset 0
@@ -122,13 +129,14 @@ _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[])
 
 
 class Thinning:
-    """Runs one pass at a time. ``policy``: for spaces without one of their own."""
+    """The job that thins the history of all spaces. ``policy``: the retention of spaces that have none of their own."""
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._policy = database, policy
         self._room = MakingRoom(database, servers, partial(self.delete_early, Reason.DISKS))
         self._quota = QuotaShare(database)
-        # Two waits, because a pass in which nothing has expired must not restart the wait for room.
+        # Both kinds of deletion wait for running restores, for a limited time. Each has its own timer, because a pass
+        # in which nothing has expired resets the first, and must not prolong the wait of a full disk.
         self._expiry_waits, self._room_waits = RunningRestores(), RunningRestores()
         self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
 
@@ -148,7 +156,9 @@ class Thinning:
         return await self._room.run()
 
     def holds_up_cleaning(self) -> bool:
-        """Whether history is being deleted whose pages must be found in one pass."""
+        """Whether ``cleaning`` must wait, because ``makingroom`` is deleting history that must be cleaned in
+        one pass.
+        """
         return self._room.is_deleting_at_once
 
     async def _thin(self, space: SpaceId, kept: Retention, changed_s: float) -> None:
@@ -158,7 +168,7 @@ class Thinning:
         if is_turn:
             self._quota.forget_snapshots(space)
         is_large = (is_turn or changed_s >= done_s) and await self._quota.may_be_exceeded(space)
-        # What has expired goes first, because that may make enough room.
+        # Expired history goes first, because that may bring the space back within its quota.
         if not (is_turn or is_large) or not await self.forget(space, kept, now_s, is_urgent=is_large):
             return
         excess = await self._quota.excess(space) if is_large else None
@@ -227,7 +237,7 @@ class Thinning:
             await self._close(space, low_seq, high_seq)
 
     async def _is_due(self, space: SpaceId, kept: Retention, now_s: float) -> bool:
-        """Looks without the lock of the space, because taking that is a write."""
+        """Whether anything has expired. This takes no lock of the space, because locking is a write to the database."""
         async with self._database.connection() as connection:
             return bool(
                 expired(await moments_of(connection, space), now_s, kept)
@@ -238,7 +248,8 @@ class Thinning:
         """Delete the rows that were true only between these two moments."""
         for table in TABLES:
             at = low
-            while at < high:  # otherwise, each step would read all rows that stay
+            # Go through the gap in windows, or each deletion would read all the rows that stay again.
+            while at < high:
                 async with self._database.connection() as connection:
                     end = await connection.fetchval(_WINDOW.format(table), space, at, high, AT_ONCE) or high
                 await remove(self._database, table, _IN_GAP, space, at, end, low)
@@ -274,7 +285,10 @@ async def _forget_moments(
 
 
 async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
-    """Take these rows out of the trash. They stay in their moments. ``which``: as in ``remove``."""
+    """Take the rows that match ``which`` (as in ``remove``) out of the trash.
+
+    The snapshots that have them keep them.
+    """
     query, done = _OUT.format(table=table, which=which, most=AT_ONCE), ""
     while done != "UPDATE 0":
         async with database.on_space(space) as connection:
@@ -282,7 +296,10 @@ async def take_out(database: Database, table: str, which: str, space: SpaceId, *
 
 
 async def remove(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
-    """Delete these rows of the past, and free the bytes that only they needed. ``which``: SQL, with ``space`` as $1."""
+    """Delete the rows of the history that match ``which``, and subtract their bytes from the counters of the chunks.
+
+    ``which`` is an SQL condition about the row ``p``, with ``space`` as $1 and ``arguments`` from $2 on.
+    """
     size, packed = ("pieces", "packed") if table == "extents" else ("0", "1")
     query = _REMOVE.format(
         table=table, which=which, size=size, packed=packed, most=AT_ONCE, pieces=PIECES_AT_ONCE
