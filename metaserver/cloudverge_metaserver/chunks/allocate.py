@@ -5,9 +5,9 @@ session: their number, and the quotas of the space and of its owner. The maximum
 that a session cannot exceed these quotas by more than a small amount (see ``limit_within``), whatever the mount does,
 even with several spaces of the same owner.
 
-An open chunk counts with its maximum size, so the empty chunks of one device can take all that is left. Other devices
-then get small chunks from a reserve, and each may have a few open even after that is taken. Sealing the empty ones
-instead would let a guest interrupt all other writers.
+An open chunk counts with its maximum size, so the empty open chunks of Ann's laptop can take the rest of the quota.
+Bob's desktop then gets small chunks from a reserve, and may have a few of them open even when the reserve is used up.
+Sealing the laptop's chunks instead would let any device, even a guest's, interrupt all other writers.
 """
 
 import random
@@ -49,17 +49,19 @@ from cloudverge_protocol.messages import (
 )
 
 ALLOCATE_MAX: Final = 16
-PINNED_MAX: Final = 256  # chunks of one session that are pinned
+PINNED_MAX: Final = 256  # the most pinned chunks of one session
 SMALL_CHUNKS_PER_PIN: Final = 16  # this many sealed small chunks count as one
 LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
 SMALL_CHUNK_BYTES: Final = CHUNK_AT_LEAST_BYTES
 RESERVE_BYTES: Final = CHUNK_BYTES // 2  # the part of ``OVER_QUOTA_BYTES`` that only small chunks may take
-SESSION_MIN_BYTES: Final = 4 * SMALL_CHUNK_BYTES  # for two lanes, a spare, and one that is being sealed
-SMALL_CHUNKS_MAX_BYTES: Final = 1024 * SMALL_CHUNK_BYTES  # of all sessions, whose number has no limit
+# The small chunks that each session may have open: two to append to, a spare one, and one that is being sealed.
+SESSION_MIN_BYTES: Final = 4 * SMALL_CHUNK_BYTES
+# The limit for the open small chunks of all sessions together, because the number of sessions has no limit.
+SMALL_CHUNKS_MAX_BYTES: Final = 1024 * SMALL_CHUNK_BYTES
 FREED_AFTER_S: Final = 1.0
-FEW_SERVERS: Final = 8  # reading them all costs no more than reading some
+FEW_SERVERS: Final = 8  # With so few servers, reading all of them costs no more than reading the chosen ones.
 FIRST_EPOCH: Final = Epoch(1)
 
 _HELD: Final = f"""
@@ -93,7 +95,8 @@ _ALLOCATE: Final = """
         select made.chunk, k.server, k.position from made, unnest($7::bigint[]) with ordinality k(server, position)
     ) select chunk from made
 """
-# Whether deleted and replaced contents still use disk space. The conditions are those of the indexes.
+# Whether deleted or replaced contents still use disk space that will be freed, so that a refused mount should retry.
+# The conditions repeat those of the partial indexes, so that PostgreSQL uses these.
 _FREEABLE: Final = f"""
     select exists (select from meta.chunks \
 where state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and live_bytes = 0 and pinned_by is null)
@@ -147,7 +150,10 @@ class _Held(NamedTuple):
     own_open_small_bytes: int
 
     def may_use_reserve(self, quota_bytes: int, used_bytes: int, owner_quota_bytes: int) -> bool:
-        """Whether the session gets a small chunk. Others may sleep for days, so most of theirs do not count."""
+        """Whether the session gets a small chunk from the reserve.
+
+        The open and the large chunks of other sessions do not count here, because these devices may sleep for days.
+        """
         in_space = self.unreferenced_bytes - self.ignored_bytes
         of_owner = self.unreferenced_of_owner_bytes - self.ignored_of_owner_bytes
         has_few = self.own_open_small_bytes + SMALL_CHUNK_BYTES <= SESSION_MIN_BYTES
@@ -171,7 +177,7 @@ class _Held(NamedTuple):
         return self.pinned <= PINNED_MAX // 2 and self.largest_chunk(admitted) == CHUNK_BYTES
 
     def with_pin(self, unreferenced_bytes: int) -> "_Held":
-        """The same after a sealed chunk was pinned again."""
+        """These numbers after a sealed chunk was pinned again."""
         return self._replace(
             pinned=self.pinned + 1,
             unreferenced_bytes=self.unreferenced_bytes + unreferenced_bytes,
@@ -179,7 +185,7 @@ class _Held(NamedTuple):
         )
 
     def with_another(self, limit_bytes: int) -> "_Held":
-        """The same after another chunk of this maximum size."""
+        """These numbers after another chunk of this maximum size was allocated."""
         small_bytes = limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0
         return self._replace(
             pinned=self.pinned + 1,
@@ -210,14 +216,15 @@ def _sites(placement: Placement) -> set[tuple[ServerId, str, str, str]]:
 
 
 class Chunks:
-    """The handlers."""
+    """Handles CHUNK_ALLOCATE, CHUNK_LOCATE and TICKETS."""
 
     def __init__(
         self, database: Database, servers: Servers, desk: TicketDesk, free_space: Callable[[], bool]
     ) -> None:
         self._database, self._servers, self._desk = database, servers, desk
         self._ranges, self._ids = RangeTickets(database, desk), Jumps(database, CHUNKS)
-        self._free_space = free_space  # begins with it; returns whether it is under way
+        # Wakes the jobs that free disk space, and returns whether they are at work.
+        self._free_space = free_space
 
     async def allocate(self, identity: Identity, message: ChunkAllocate) -> ChunkGrants:
         """Create chunks for this incarnation."""
@@ -279,7 +286,11 @@ class Chunks:
     async def _place(
         self, connection: Connection, among: Callable[[Sequence[ServerState]], Placement]
     ) -> Placement:
-        """Choose by the recent state of all servers, and read only the chosen ones. If they have changed, read all."""
+        """Choose servers for a chunk without reading all of them from the database.
+
+        The choice uses their cached state, and only the chosen ones are read to confirm it. If that fails, all are
+        read.
+        """
         if len(recent := self._servers.recent()) > FEW_SERVERS:
             with suppress(NoRoom, Unavailable):
                 guess = among(recent)
@@ -321,7 +332,7 @@ class Chunks:
     async def locate(self, identity: Identity, message: ChunkLocate) -> ChunkLocateReply:
         """The places of replicas. Chunks of other spaces are left out.
 
-        A session with range tickets gets no places here, but with these tickets.
+        A session that may read only with range tickets gets no places here. It gets them together with those tickets.
         """
         check_space(identity, message.space)
         if not identity.sees_past:

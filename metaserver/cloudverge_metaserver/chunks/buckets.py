@@ -10,7 +10,8 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import NoRoom
 
-SOON_S: Final = 15.0  # mounts wait a little longer for room
+# A wait below this is worth a retry, because mounts wait a little longer than this for free space.
+SOON_S: Final = 15.0
 
 State = Literal["up", "full", "draining", "read-only", "away", "unknown"]
 
@@ -42,17 +43,17 @@ class Bucket:
 
     @property
     def working(self) -> list[ServerRow]:
-        """The gateways that reach it."""
+        """The running gateways that can reach this bucket."""
         return [row for row in self.gateways if row.reaches_bucket and row.is_known and not row.state.silent]
 
     @property
     def is_ours(self) -> bool:
-        """Whether it is known that this database may change it."""
+        """Whether this database is known to own the bucket, and so may change it."""
         return bool(self.working) and all(row.owns_bucket for row in self.working)
 
     @property
     def state(self) -> State:
-        """In one word."""
+        """The state of the bucket, as ``cv nodes`` shows it."""
         if not self.working:
             is_known = all(row.state.silent or (row.is_known and row.trouble) for row in self.gateways)
             return "away" if is_known else "unknown"

@@ -25,9 +25,10 @@ Address = tuple[str, int]
 
 
 class Links:
-    """``call`` sends requests, ``read`` fetches bytes.
+    """The connections to all chunkservers. ``call`` sends requests, and ``read`` fetches bytes.
 
-    ``is_admitted``: whether this database is known to be the server's own. Until then, nothing is deleted there.
+    ``is_admitted``: whether a server's chunks are known to belong to this database. Until then, requests that delete or
+    clean are refused, because a wrong database would delete contents that it does not know (I15).
     """
 
     def __init__(

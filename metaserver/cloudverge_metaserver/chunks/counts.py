@@ -16,7 +16,9 @@ from cloudverge_metaserver.database.database import Database
 STEP: Final = cap(20_000, tiny=5)  # chunks in one statement
 SILENT_S: Final = SILENT_AFTER_S
 SEALED_WITHIN_S: Final = (
-    20.0  # after a start, a chunk is DAMAGED until its servers answer and it is tried again
+    # For this time after a start, the replicas of DAMAGED chunks still count. Such a chunk may only be waiting for its
+    # servers to answer, and for the next attempt to seal it.
+    20.0
 )
 
 _RUNS: Final = "($3 or s.last_seen > (select clock_timestamp()) - $4::float8 * interval '1 s')"
@@ -72,7 +74,10 @@ _UNHEARD: Final = """
 
 
 class Lack(NamedTuple):
-    """Readable chunks with too few copies. ``holders`` have good replicas, ``mendable`` damaged or stale ones."""
+    """A group of readable chunks with too few copies.
+
+    ``holders`` are the servers with good replicas of them, and ``mendable`` those with damaged or stale ones.
+    """
 
     holders: tuple[int, ...]
     mendable: tuple[int, ...]
@@ -112,7 +117,9 @@ async def count_chunks(database: Database) -> ChunkCounts:
     spaces, lacks = set[int](), dict[object, Lack]()
     async with database.connection() as connection:
         steady_s = time.monotonic() - database.steady_since_s
-        was_away = steady_s < SILENT_S  # and heard of no chunkserver meanwhile
+        # The metaserver or its database has just been away, and could store no heartbeats. So all servers count as
+        # running.
+        was_away = steady_s < SILENT_S
         is_known = not (was_away and await connection.fetchval(_UNHEARD, steady_s))
     while True:
         async with database.connection() as connection:

@@ -1,11 +1,16 @@
-"""Compares the copies of a chunk by their contents, before one counts as a copy or takes the place of another.
+"""Compares the copies of a chunk by their contents, before one counts as a copy or replaces another (I20).
 
-A chunk gets its digest soon after its seal, from the replicas that its writer has filled. That digest *decides*: a copy
-that differs is replaced. A chunk of an earlier release may share its id with other contents. It gets a digest only if
-all its copies agree, and that digest decides nothing: a copy that differs is not used, but kept and reported. If its
-copies disagree from the start, all stay as they are.
+The id of a chunk does not prove its contents. In earlier releases, a database that was rolled back could give out an id
+again. For example, chunk 42 then has Ann's report.odt on one disk, and Bob's later photo.jpg on another. If repair took
+the two for copies of each other, it could delete the only copy of one file.
 
-What cannot be compared is no difference: a server of an earlier release makes no digests.
+So each chunk gets a digest, which is trusted in one of two ways:
+- A chunk with ``has_unique_id`` gets its digest soon after its seal, from the replicas that its writer has filled. That
+  digest *decides*: a copy that differs is replaced.
+- A chunk of an earlier release gets a digest only if all its copies agree. That digest decides nothing: a copy that
+  differs is not used, but kept and reported. If the copies disagree from the start, all stay as they are.
+
+A copy that cannot be compared does not count as different. Servers of earlier releases make no digests.
 """
 
 import asyncio
@@ -37,7 +42,8 @@ from cloudverge_protocol.messages import (
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-OBJECT: Final = ServerId(0)  # in meta.differing_copies
+# In meta.differing_copies, this server id stands for the chunk's object in a bucket.
+OBJECT: Final = ServerId(0)
 ASK_WITHIN_S: Final = 60.0
 VERIFY_WITHIN_S: Final = 700.0
 UPGRADED_WITHIN_S: Final = 600.0  # a server that does not know the request is asked again after this time
@@ -80,7 +86,7 @@ _AGREES: Final = """
         select from meta.servers s where s.server = d.server and s.removed_at is null
     ))
 """
-# Readers are sent neither to a STALE replica nor to a SENDING object.
+# Stops using a copy without deleting it: readers are sent neither to a STALE replica nor to a SENDING object.
 _UNLIST: Final = f"""
     with object as (
         update meta.objects set state = {ObjectState.SENDING}, due_at = null, changed_at = clock_timestamp()
@@ -88,7 +94,8 @@ _UNLIST: Final = f"""
     ) update meta.replicas set state = {ReplicaState.STALE}, changed_at = clock_timestamp()
     where chunk = $1 and server = $2 and state + 0 < {ReplicaState.STALE}
 """  # noqa: S608
-# The next upload replaces an object that has no row. A replica's row stays noted until its server has deleted it.
+# Gives up differing copies. An object loses its row, so the next upload replaces it. A replica becomes DOOMED, and
+# stays in meta.differing_copies until its server has deleted it.
 _DISCARD: Final = f"""
     with note as (delete from meta.differing_copies where chunk = $1 and server = 0 and 0 = any($2::bigint[])),
     object as (delete from meta.objects \
@@ -100,7 +107,7 @@ where chunk = $1 and state + 0 = {ObjectState.SENDING} and 0 = any($2::bigint[])
 
 
 class _Copy(NamedTuple):
-    """``holder``: a server, or OBJECT. ``is_listed``: the database counts it as a good copy."""
+    """One copy of a chunk. ``holder``: its server, or OBJECT. ``is_listed``: the database counts it as a good copy."""
 
     holder: ServerId
     place: Place
@@ -108,18 +115,21 @@ class _Copy(NamedTuple):
     runs: bool = True
 
 
-_Answers = Mapping[_Copy, Digest | None]  # None: there is no copy with checksums
+_Answers = Mapping[_Copy, Digest | None]  # None: the server has answered, but can give no digest
 
 
 class Digests:
-    """Any number of tasks may use it, also for the same chunk."""
+    """Compares copies, and stores digests. Any number of tasks may use it at once, also for the same chunk."""
 
     def __init__(self, database: Database, links: Links, desk: TicketDesk) -> None:
         self._database, self._links, self._desk = database, links, desk
         self._released: TTLCache[Place, bool] = TTLCache(LINKS_MAX, UPGRADED_WITHIN_S, time.monotonic)
 
     async def is_same(self, place: Place, chunk: ChunkId, *, is_object: bool = False) -> bool:
-        """False if this copy is known to have other contents. It is then noted. Raises if its server is away."""
+        """Returns False if this copy is known to differ from the chunk, and records that.
+
+        Raises if its server is away.
+        """
         if (row := await self._chunk(chunk)) is not None and row["packed"] is None and row["is_sealed"]:
             await self.examine(chunk)
             row = await self._chunk(chunk)
@@ -136,7 +146,10 @@ class Digests:
             return not await connection.fetchval(_IS_NOTED, chunk, copy.holder)
 
     async def _is_odd(self, row: asyncpg.Record, copy: _Copy, found: Digest) -> bool:
-        """Whether an unlisted copy differs from the listed ones. They give no digest while one of them is away."""
+        """Whether a copy that the database does not list differs from the listed ones.
+
+        This is needed for a chunk that has no digest yet, as happens while the server of a listed copy is away.
+        """
         if row["packed"] is not None or not row["is_sealed"]:
             return False
         listed = [each for each in await self._copies(row) if each.is_listed]
@@ -186,7 +199,7 @@ class Digests:
         return None
 
     async def _ask_all(self, copies: Iterable[_Copy], chunk: ChunkId, expected: Digest) -> _Answers:
-        """Copies whose servers are away are left out."""
+        """Ask for the digests of these copies. Copies whose servers are away are left out."""
         answers: dict[_Copy, Digest | None] = {}
 
         async def ask(copy: _Copy) -> None:
@@ -235,9 +248,9 @@ class Digests:
         fullest = min(good.values(), key=digests.unused_bytes, default=expected)
         async with self._database.connection() as connection:
             await connection.execute(_AGREES, chunk, [copy.holder for copy in right])
-            if (
-                fullest.unused != expected.unused
-            ):  # or copies that were cleaned could not be compared any more
+            # Cleaning has freed other ranges since the digest was stored. Renew it, or cleaned copies could not be
+            # compared.
+            if fullest.unused != expected.unused:
                 await connection.execute(_STORE, chunk, "", digests.pack(fullest))
         await self._reject(row, wrong)
         if wrong and row["has_unique_id"] and await self._has_whole(row, good):
@@ -267,5 +280,5 @@ class Digests:
 
 
 def _expected(row: asyncpg.Record) -> Digest:
-    """Without a digest, only the space of a chunk is known."""
+    """The stored digest of a chunk. If it has none, the result has only its space and length to compare."""
     return Digest(row["space"], row["length"], ()) if row["packed"] is None else digests.unpack(row["packed"])

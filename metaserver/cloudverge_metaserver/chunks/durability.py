@@ -51,8 +51,9 @@ class ChunkFacts:
     pinned_by: Incarnation | None
     is_cleaned: bool = False  # the disk space of bytes without references has been freed
     is_sealing: bool = False  # its final length is not known yet
-    receipted: dict[ServerId, int] = field(default_factory=dict)  # length per replica
-    keys: Mapping[ServerId, bytes] = field(default_factory=dict)  # receipt keys of their servers
+    # The highest receipted length of each replica.
+    receipted: dict[ServerId, int] = field(default_factory=dict)
+    keys: Mapping[ServerId, bytes] = field(default_factory=dict)  # the receipt key of each replica's server
 
 
 def count_receipts(

@@ -1,7 +1,8 @@
 """Keeps the heartbeats of idle chunkservers in memory (docs/decisions/0040-idle-clusters.md).
 
-The ``last_seen`` of an idle server is 'infinity', so every query counts it as running. When its heartbeats stop, the
-true time is stored before the server could count as silent. So no query ever believes an old time.
+Storing each heartbeat would keep the database of an unused cluster writing. So the ``last_seen`` of an idle server is
+set to 'infinity' once, and every query counts it as running. When its heartbeats stop, the true time is stored before
+the server would count as silent. So no query takes a dead server for a running one for longer than usual.
 """
 
 import asyncio
@@ -19,7 +20,8 @@ from cloudverge_wire.clusterclock import uptime_s
 _log = structlog.get_logger("cloudverge.metaserver")
 
 MISSED_AFTER_S: Final = 8.0  # less than ``servers.SILENT_AFTER_S``
-UNKNOWN_S: Final = 11.0  # more than that: for a server that only a former leader has heard
+# The age that is stored for a server that only a former leader has heard. It is above ``servers.SILENT_AFTER_S``.
+UNKNOWN_S: Final = 11.0
 SHORTEST_PAUSE_S: Final = 1.0
 
 _END: Final = """
@@ -30,12 +32,13 @@ _END: Final = """
 
 
 class IdleServers:
-    """The leader keeps ``run`` running."""
+    """Tracks the idle chunkservers. The leader must keep ``run`` running."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
-        self._heard_s: dict[ServerId, float] = {}  # of all servers whose rows may say that they are idle
-        self._idle: set[ServerId] = set()  # those whose rows certainly do
+        # The time of the last heartbeat of each server whose row may say that it is idle.
+        self._heard_s: dict[ServerId, float] = {}
+        self._idle: set[ServerId] = set()  # the servers whose rows certainly say that they are idle
         self._turn = asyncio.Lock()
         self._doubted = asyncio.Event()
 
@@ -61,16 +64,18 @@ class IdleServers:
                 self._idle.add(server)
 
     def end(self, server: ServerId) -> None:
-        """The caller will store a true time. If that fails, ``run`` does it."""
+        """End the idle time of a server. The caller must store its ``last_seen``; if that fails, ``run`` does it."""
         self._idle.discard(server)
 
     def distrust_rows(self) -> None:
-        """A crash or a failover may have lost the beginning or the end of an idle time."""
+        """Have all rows checked again, because a crash or failover of PostgreSQL may have lost recent changes
+        of them.
+        """
         self._idle.clear()
         self._doubted.set()
 
     async def end_unheard(self) -> None:
-        """Store a time for each server that this metaserver does not hear. Raises Unavailable."""
+        """Replace 'infinity' by a real time for each server that is not known to be idle. Raises Unavailable."""
         async with self._turn:
             ages = {server: self.unheard_s(server) for server in self._heard_s}
             ended = {server: age_s for server, age_s in ages.items() if age_s >= MISSED_AFTER_S}

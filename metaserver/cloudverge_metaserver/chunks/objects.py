@@ -1,6 +1,6 @@
-"""The objects of chunks in buckets: their states, and what they count for, as SQL about a chunk ``c``.
+"""The states of the objects that store chunks in buckets, and SQL conditions about the object of a chunk ``c``.
 
-Whoever counts copies uses these conditions, so that all agree on whether a chunk has enough.
+All code that counts copies uses these conditions, so that it agrees on whether a chunk has enough.
 """
 
 from enum import IntEnum
@@ -25,12 +25,13 @@ def _has_object(*states: ObjectState, join: str = "") -> str:
 
 # A verified object counts as all copies, however many the space wants.
 HAS_ALL_COPIES: Final = _has_object(ObjectState.STORED, ObjectState.RETURNING)
-# Then repair makes no replica, unless the chunk is on its way back.
+# Repair makes no replicas for a chunk with a verified object, unless the chunk is RETURNING to the disks.
 NEEDS_NO_REPLICAS: Final = _has_object(ObjectState.STORED)
 # The gateways ``g`` that readers may need. A damaged object still has good blocks.
 GATEWAYS: Final = f"""meta.objects o join meta.servers g on g.bucket = o.bucket and g.removed_at is null
     and o.state in ({ObjectState.STORED:d}, {ObjectState.BAD:d}, {ObjectState.RETURNING:d})"""
-# A replica has appeared beside the object of chunk $1. It goes once the object is verified again.
+# Schedules a check of the object of chunk $1, because the chunk has got a replica again. ``moving`` removes that
+# replica after the check.
 VERIFY_AGAIN: Final = f"""
     update meta.objects set due_at = clock_timestamp()
     where chunk = $1 and state = {ObjectState.STORED:d} and due_at is null
@@ -38,7 +39,10 @@ VERIFY_AGAIN: Final = f"""
 
 
 def has_all_copies_now(is_running: str) -> str:
-    """``HAS_ALL_COPIES``, and a gateway ``s`` for which this condition holds reaches the bucket."""
+    """SQL: ``HAS_ALL_COPIES``, and a running gateway reaches the bucket.
+
+    ``is_running``: SQL about the gateway ``s``.
+    """
     join = f"""join meta.servers s on s.bucket = o.bucket and s.removed_at is null and s.bucket_trouble = ''
         and {is_running}"""
     return _has_object(ObjectState.STORED, ObjectState.RETURNING, join=join)

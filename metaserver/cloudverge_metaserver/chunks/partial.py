@@ -4,11 +4,12 @@ from typing import Final
 
 from cloudverge_metaserver.chunks.durability import ReplicaState
 
-# It has all blocks that are not lost.
+# The replica is damaged, but has all blocks of its chunk that are not lost.
 IS_HOLDER: Final = f"""(r.state = {ReplicaState.BAD} and exists (
     select from meta.partial_chunks p where p.chunk = r.chunk and r.server = any(p.holders) offset 0
 ))"""
-# Enough servers that stay have all its good blocks. It is not deleted, because its disk may give a lost block later.
+# The good blocks of this damaged replica are on enough other servers that are not being removed. The replica is still
+# not deleted, because its disk may return a lost block later.
 IS_SALVAGED: Final = f"""(r.state in ({ReplicaState.BAD}, {ReplicaState.STALE}) and exists (
     select from meta.partial_chunks p join meta.chunks k on k.chunk = p.chunk
     where p.chunk = r.chunk and r.server = any(p.examined) and k.wanted_replicas <= (

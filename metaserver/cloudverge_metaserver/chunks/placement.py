@@ -16,7 +16,7 @@ from cloudverge_protocol.messages import Place
 from cloudverge_protocol.plurals import count_in_words
 
 CHUNK_AT_LEAST_BYTES: Final = 1024 * 1024  # smaller chunks are not worth their cost
-MEDIANS_MAX: Final = 8  # free space of a server that counts, in medians of all
+MEDIANS_MAX: Final = 8  # A server's free space counts for at most this many times the median of all servers.
 
 
 @dataclass(frozen=True, slots=True)
@@ -33,18 +33,25 @@ class ServerState:
     draining: bool = False
     silent: bool = False
     disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
-    is_disk_stale: bool = False  # ``disk`` may be from before a reboot, which changes it
+    is_disk_stale: bool = False  # ``disk`` may be outdated, because a reboot changes the names of disks.
     is_at_limit: bool = False  # it is full although its disk has room
-    over_limit_bytes: int = 0  # to free here before its own limit allows a chunk; released servers report 0
+    # The bytes to free on this server before its own limit allows a chunk. Servers of earlier releases report 0.
+    over_limit_bytes: int = 0
 
     @property
     def drive(self) -> str:
-        """Equal for servers that are lost together, as on two partitions. Released ones name only a file system."""
+        """The name of the physical disk. It is equal for servers on two partitions, which fail together.
+
+        Servers of earlier releases report only their file system.
+        """
         return self.disk.partition("/")[0]
 
     @property
     def on_disk(self) -> tuple[str, str]:
-        """Equal for servers on one disk. Those of a machine whose disks are unknown count as sharing one."""
+        """A key that is equal for servers on one disk.
+
+        Servers on one machine with unknown disks count as sharing one.
+        """
         return self.host, self.drive
 
     @property

@@ -28,11 +28,11 @@ from cloudverge_protocol.messages import Place, RangeTicket, Span
 from cloudverge_protocol.moments import moment_of, present
 
 SPANS_MAX: Final = 256
-RANGES_MAX: Final = 4_096  # of one request
+RANGES_MAX: Final = 4_096  # the most ranges for one request
 RANGES_PER_TICKET: Final = 64
-REGIONS_MAX: Final = 64  # that are read for one request
+REGIONS_MAX: Final = 64  # the most regions of files that are read for one request
 
-PIECES_MAX: Final = 100_000  # that are read for one request, or one region
+PIECES_MAX: Final = 100_000  # the most extents for one request, unless its first region has more
 
 _REGIONS: Final = f"""
     select n, packed from (
@@ -101,7 +101,8 @@ async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]
     for span in dict.fromkeys(spans):
         first, last = region_of(span.offset), region_of(span.offset + span.length - 1)
         for region in range(first, min(last, first + REGIONS_MAX) + 1):
-            # Many spans name numbers that are no files. Looking for the first region of each costs little.
+            # Always look up the first region of a span, even beyond the limit. That costs little, and many spans have
+            # no extents.
             if region == first or len(keys) < REGIONS_MAX or (span.ino, region) in keys:
                 keys.setdefault((span.ino, region), []).append(span)
     found: list[Extent] = []
@@ -119,7 +120,10 @@ async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]
 
 
 async def _past_extents(connection: Connection, space: SpaceId, spans: Sequence[Span]) -> list[Extent]:
-    """The same for the spans in the moment of the first one. The mount asks for the others again."""
+    """Like ``_extents``, for spans in snapshots.
+
+    Only the spans in the same snapshot as the first one are read. The mount asks for the others again.
+    """
     moment = moment_of(spans[0].ino) if spans else 0
     rows = await enter(connection, space, moment) if moment else None
     own = [

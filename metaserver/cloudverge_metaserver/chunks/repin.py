@@ -1,8 +1,13 @@
-"""CHUNK_PIN: pins chunks of a session again, so that its Writes may name their bytes instead of uploading them.
+"""CHUNK_PIN: pins chunks of a session again, so that its writes may refer to their bytes instead of uploading them.
 
-A pinned chunk is neither cleaned nor deleted. Both begin under the lock of the space, as this does, and a chunk
-whose cleaning may free a page is refused. So is one that lacks a copy or a block: an upload mends the file.
-The answer is the same for chunks that do not exist, and for those of other sessions.
+For example, Ann saves a large file again with one page changed. Her mount wants to reuse the bytes that it has uploaded
+before. They must not be freed between its decision and its commit, so it pins their chunks first.
+
+A pinned chunk is neither cleaned nor deleted. Cleaning, deleting and pinning all begin under the lock of the space, and
+a chunk of which cleaning may free a page is not pinned. Nor is a chunk that lacks a copy or a block: the mount then
+uploads the bytes again, which gives the file healthy copies.
+
+Chunks that do not exist and chunks of other sessions are left out of the answer alike.
 """
 
 from typing import Final
@@ -19,7 +24,8 @@ from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.messages import ChunkPin, ChunksPinned
 
 _RUNS: Final = "s.last_seen > (select clock_timestamp()) - $5::float8 * interval '1 s'"
-# Only the incarnation that appends to an open chunk knows how much of it stays.
+# The chunks that may be pinned. An open chunk qualifies only for the incarnation that appends to it, because no other
+# one knows how much of it will remain after the seal.
 _HEALTHY: Final = f"""
     select c.chunk, c.durable_length, c.pinned_by is not null as is_pinned,
         greatest(0, c.sealed_length - c.live_bytes) as unreferenced
@@ -41,13 +47,15 @@ _PIN: Final = (
 
 
 class Repinning:
-    """The handler."""
+    """Handles CHUNK_PIN."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
 
     async def pin(self, identity: Identity, message: ChunkPin) -> ChunksPinned:
-        """Pin the chunks that are healthy, as far as that leaves room for the session's next allocation."""
+        """Pin the chunks that are healthy, as far as that leaves the session enough of its limits for its next
+        allocation.
+        """
         check_writer(identity)
         wanted, lengths = [chunk for chunk in set(message.chunks) if 0 < chunk <= ID_MAX], {}
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:

@@ -1,8 +1,8 @@
 """Reads chunks and replicas from the database, for transactions on a space and for readers of bytes.
 
 Replicas for readers are sorted: the one that will most probably answer correctly comes first. Replicas that will be
-deleted are left out. Incomplete ones are left out unless the chunk has no better one. Gateways follow the
-disks, and only if the chunk relies on its object.
+deleted are left out. Incomplete ones are left out unless the chunk has no better one. Gateways come after the servers
+with disks, and are listed only if the chunk relies on its object in a bucket.
 """
 
 from collections.abc import Collection, Iterable

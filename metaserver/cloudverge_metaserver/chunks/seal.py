@@ -10,12 +10,13 @@ A seal has three steps:
 If the process dies in between, a background job seals the chunk again. Replicas that were not told the final length
 are told later.
 
-The writer gets the durable length. This is the final length if all R replicas have it. Otherwise it is the length
-before the seal, because bytes above it are on fewer than R servers until repair has copied them, and the writer still
-has them.
+The answer to the writer has the durable length. This is the final length if all R replicas have it. Otherwise it is the
+length before the seal, because bytes above it are on fewer than R servers until repair has copied them, and the writer
+still has them.
 
-A writer that has not asked for the seal may still append. So step 3 waits while no replica has the fence on its disk.
-That ends when the writer's tickets have expired.
+A writer that has not asked for the seal may still append. So step 3 waits until at least one server has stored the new
+epoch on its disk, and will refuse appends even after a restart. The wait also ends when the writer's tickets have
+expired.
 
 Two metaservers may seal one chunk at the same time. The one with the lower epoch gives up.
 """
@@ -202,7 +203,8 @@ class Sealer:
             await connection.execute(_DAMAGED, chunk)
             return plan.length
         durable = await connection.fetchval(_SEALED, chunk, plan.length, len(plan.members))
-        others = ReplicaState.STALE if plan.members else ReplicaState.BAD  # readers need their good blocks
+        # If no replica is good, they become BAD and not STALE, because readers still need their good blocks.
+        others = ReplicaState.STALE if plan.members else ReplicaState.BAD
         await connection.execute(_MEMBERS, chunk, list(plan.members), int(others))
         return int(durable)
 

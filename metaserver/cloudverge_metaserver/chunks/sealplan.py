@@ -17,9 +17,10 @@ from cloudverge_protocol.ids import ServerId
 
 @dataclass(frozen=True, slots=True)
 class SealPlan:
-    """The decision. ``damaged``: no replica reaches ``length``; all are kept and asked again later.
+    """How a chunk is sealed. ``members`` are the replicas that stay.
 
-    Otherwise, if there are no ``members``, all replicas are kept as damaged ones.
+    ``damaged``: no replica reaches ``length``, so all are kept and asked again later. If the chunk is not ``damaged``
+    and has no ``members``, it is sealed, and all replicas are kept as damaged ones.
     """
 
     length: int
@@ -37,7 +38,7 @@ def plan_seal(
 ) -> SealPlan:
     """Decide for a chunk whose replicas can prove these lengths (None: unreachable).
 
-    ``held_length``: that of the longest damaged replica, with its damaged blocks.
+    ``held_length``: the length of the longest damaged replica, including its damaged blocks.
     """
     promised = max(durable, committed_end)
     reached = {server: length for server, length in verified.items() if length is not None}

@@ -1,12 +1,26 @@
-"""The chunkservers: registration, heartbeats, detection of failures, and snapshots for planners.
+"""The list of chunkservers: their registration and heartbeats, whether they run, and how much free space they have.
+
+The metaserver must notice a dead server, so that its replicas are made anew. But it must not copy a whole disk because
+a server has restarted, or because the metaserver itself was away. So a server is in one of these states:
+- *up*: it sends a heartbeat every 3 s.
+- *silent*: it has missed three heartbeats. It gets no new chunks, but its replicas still count.
+- *lost*: it has been silent for ``lost_after_s``. Repair makes its replicas anew on other servers.
+- *unknown*: this metaserver has just started or regained its database, and has not heard the server since.
+
+A heartbeat makes the server up again. Silence counts only while the metaserver and its database could have heard a
+heartbeat (``steady_s``). Independently of this, the operator can *drain* a server, which moves its chunks to others,
+and then remove it (``serverremoval``).
+
+For example, the storage node in Ann's basement loses power at 12:00. After 10 s it is silent, and new chunks go to
+other servers. At 12:05 it is lost, and repair begins. Had the metaserver restarted at 12:04, it would wait until 12:09.
 
 A server is identified by its uuid. It keeps its id when it registers again, after a restart or with another address.
 The receipt key of its first registration is stored and never given out. It proves that later registrations and
-heartbeats come from the same server. Its token cannot prove this, because servers can share one, and an attacker on
-one of them must not take the place of another.
+heartbeats come from the same server. The server's token cannot prove this, because servers can share a token, and an
+attacker on one of them must not take the place of another.
 
-A server is *silent* after three missed heartbeats, and *lost* after a longer time, when its replicas are made anew.
-Only the time counts during which the metaserver and its database could have heard it.
+A server is *admitted* once this metaserver has checked that the server's chunks belong to this database. Until then
+nothing is deleted there (I15).
 """
 
 import math
@@ -36,15 +50,19 @@ from cloudverge_wire.jointoken import INVALID_MESSAGE, may_be_at
 
 HEARTBEAT_S: Final = 3.0
 MISSED: Final = 3
-HEARD_AFTER_S: Final = 2 * HEARTBEAT_S  # every server has sent a heartbeat since then
+HEARD_AFTER_S: Final = 2 * HEARTBEAT_S  # Within this time, every running server has sent a heartbeat.
 SILENT_AFTER_S: Final = MISSED * HEARTBEAT_S + 1.0
-# Free space is reported late, so history and daily backups do not give way while space is being freed. But a user who
-# deletes and writes all the time must not keep the servers full: after the first time, they give way during the second.
+# Servers report freed space late, so history and backup holds are not deleted early while space is being freed. But a
+# user who deletes and writes all the time must not keep the servers full that way. So the two times alternate: wait for
+# up to 60 s, then allow early deletions for 15 s in any case.
 WAIT_WHILE_FREEING_S: Final = 60.0
 GIVE_WAY_ANYWAY_S: Final = 15.0
 LOST_AFTER_S: Final = 300.0  # a server that was restarted or updated comes back sooner
-RECENT_S: Final = 10.0  # background jobs read all servers more often, unless the cluster is quiet
-FREE_NOISE: Final = 0.01  # of the free space: other programs change it all the time
+# How long ``recent`` may use the last reading of all servers. Background jobs renew it sooner, unless the cluster is
+# quiet.
+RECENT_S: Final = 10.0
+# A change of the free space by less than this share is no news, because other programs change it all the time.
+FREE_NOISE: Final = 0.01
 _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
@@ -64,7 +82,8 @@ _REMOVED: Final = """
         or exists (select from meta.servers where uuid = $1 and removed_at is not null and $2 = '')
 """
 ONE_AT_A_TIME: Final = "select pg_advisory_xact_lock(hashtext('cloudverge registration'))"
-# A machine that joins again still has its old token. The removal of its server would not end that one.
+# Revoke the former token of a storage node that joins again. Otherwise the machine could still use that token after its
+# server is removed, because a removal revokes only the present one.
 _END_FORMER_NODE: Final = """
     insert into meta.removed_nodes (node)
     select node from meta.servers where uuid = $1 and receipt_key = $3 and node not in ('', $2) on conflict do nothing
@@ -73,8 +92,9 @@ _HAS_ANOTHER: Final = """
     select $2 <> '' and exists (select from meta.servers where node = $2 and uuid <> $1 and removed_at is null)
         and not exists (select from meta.servers where node = $2 and uuid = $1 and removed_at is null)
 """
-# The cluster's own gateway has the key from ``secrets``, also if the database is from before the bucket. One whose data
-# folder is new takes the place of its former self, which has no contents.
+# Registers a gateway on the cluster's own machine. It has the bucket's key from the cluster's ``secrets``, so its proof
+# is stored unchecked, even if the database was restored from before the bucket was added. If the gateway has a new uuid
+# because its data folder was made anew, its old row is deleted: a gateway has no contents to lose.
 _OWN_GATEWAY: Final = """
     with former as (
         delete from meta.servers where bucket is not null and node = '' and folder = $3 and folder <> '' and uuid <> $4
@@ -116,14 +136,15 @@ _OF_GATEWAYS: Final = _SNAPSHOT.format("and s.bucket is not null")
 
 
 def is_silent(unheard_s: float, steady_s: float) -> bool:
-    """Whether a server is silent. ``unheard_s``: since its last heartbeat; ``steady_s``: since this server can hear
-    it.
+    """Whether a server has missed too many heartbeats.
+
+    ``unheard_s``: the time since its last heartbeat. ``steady_s``: for how long this metaserver could have heard it.
     """
     return min(unheard_s, steady_s) > SILENT_AFTER_S
 
 
 def is_lost(unheard_s: float, steady_s: float, after_s: float = LOST_AFTER_S) -> bool:
-    """Whether its replicas count as lost (they are used again if it returns)."""
+    """Whether the replicas of a server count as lost. They are used again if it returns."""
     return min(unheard_s, steady_s) > after_s
 
 
@@ -165,7 +186,7 @@ class Heartbeat:
     available_bytes: int | None = None
 
     def is_like(self, other: "Heartbeat") -> bool:
-        """Whether the two differ at most by a little free space."""
+        """Whether two heartbeats are equal, except for a small change of the free space."""
         free = ("free_bytes", "disk_free_bytes", "available_bytes")
         theirs = {name: getattr(other, name) for name in free}
         is_near = all(
@@ -186,12 +207,12 @@ class ServerRow:
     unheard_s: float
     lost: bool
     stored_bytes: int  # the disk space that its chunks use
-    is_known: bool = True  # False: the metaserver has just started, and has not heard of it yet
+    is_known: bool = True  # False if the metaserver has just started, and has not heard this server yet.
     folder: str = ""
     clock_ahead_s: float = 0.0
-    bucket: str = ""  # of a gateway, as are the others below
+    bucket: str = ""  # This and the following fields are set only for gateways.
     reaches_bucket: bool = False
-    owns_bucket: bool = False  # this database may change it
+    owns_bucket: bool = False  # this database may change the bucket
     trouble: str = ""
 
     @property
@@ -214,18 +235,22 @@ class Servers:
     ) -> None:
         self._activity = activity or Activity()
         self.idle = IdleServers(database)
-        self._noted: dict[ServerId, Heartbeat] = {}  # the last one that counted as activity
+        # For each server, the last heartbeat that had news, and so counted as activity of the cluster.
+        self._noted: dict[ServerId, Heartbeat] = {}
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
         self._full_since_s: float | None = None
         self._receipt_keys: dict[ServerId, bytes] = {}  # they never change
-        self._clocks: dict[ServerId, float] = {}  # of those that have reported to this process
-        self._beating: set[ServerId] = set()  # have sent this process a heartbeat since they registered
+        # The admitted servers, each with how far its clock is ahead of ours.
+        self._clocks: dict[ServerId, float] = {}
+        # The servers that have sent this process a heartbeat since they registered.
+        self._beating: set[ServerId] = set()
         self._recent: tuple[float, Sequence[ServerState]] = (0.0, ())
-        self.copies_changed = copies_changed  # called when a space keeps another number
+        # Call this when the wanted number of copies, or the places of copies, have changed.
+        self.copies_changed = copies_changed
 
     def admit(self, server: ServerId, clock_ahead_s: float = 0.0) -> None:
-        """A server has reported, and this database is its own."""
+        """Note that a server has reported, and that its chunks are known to belong to this database."""
         self._clocks[server] = clock_ahead_s
 
     def is_admitted(self, server: ServerId) -> bool:
@@ -329,7 +354,7 @@ class Servers:
             return await self.read_gateways(connection)
 
     async def read_gateways(self, connection: Connection) -> list[ServerRow]:
-        """The same, read through this connection."""
+        """Every server with a bucket, read through this connection."""
         return self._rows(await connection.fetch(_OF_GATEWAYS))
 
     async def with_gateways(self) -> list[ServerRow]:
@@ -346,10 +371,11 @@ class Servers:
         return any(disk.is_tight for disk in _disks(await self.all()))
 
     async def shortage(self) -> Shortage | None:
-        """How little room new contents have; None: they have enough.
+        """Describe the lack of free space for new contents; None if there is enough.
 
-        A single server, which may belong to somebody else, cannot cause this. Servers that are away are not full.
-        Nor are any while a bucket has room, even one that is away: writers can wait, and deleted history is gone.
+        Deleted history is gone for good, whereas writers can wait. So one full server among many, which may belong to
+        somebody else, causes no shortage. Servers that are away do not count as full. And there is no shortage while a
+        bucket has free space, even if that bucket is away.
         """
         disks = _disks(rows := await self.all())
         if not any(disk.is_low for disk in disks):
@@ -357,7 +383,8 @@ class Servers:
         async with self._database.connection() as connection:
             if await connection.fetchval(_MAY_LEAVE):
                 return None
-        # Each of them may have room for one copy. A lost server may never return, and must not keep the others full.
+        # Assume that each silent server has space for one copy. Do not assume that of a lost server: it may never
+        # return, and the others would stay full for ever.
         away = sum(row.state.silent and not row.lost for row in rows)
         return shortage_of(disks, *(max(0, copies - away) for copies in await self._copy_counts()))
 
@@ -376,7 +403,7 @@ class Servers:
         return [self.copies, *(row["replicas"] for row in rows)]
 
     async def must_give_way(self) -> bool:
-        """Whether history and daily backups must give way to new contents now, if that makes room."""
+        """Whether history may be deleted early now, and backup holds be ended, provided that this frees space."""
         if not await self.is_full():
             self._full_since_s = None
             return False
@@ -387,7 +414,7 @@ class Servers:
         return not self.will_report_more() or in_cycle_s > WAIT_WHILE_FREEING_S
 
     def space_was_freed(self) -> None:
-        """One of the servers has more free space now than it has reported."""
+        """Note that a server has freed space that its heartbeats have not reported yet."""
         self._freed_at_s = time.monotonic()
 
     def will_report_more(self) -> bool:
@@ -401,12 +428,15 @@ class Servers:
         return rows
 
     def recent(self) -> Sequence[ServerState]:
-        """All servers as they were some seconds ago; none if that is not known."""
+        """All servers as they were read in the last ``RECENT_S``; empty if they were not read in that time."""
         at_s, states = self._recent
         return states if time.monotonic() < at_s + RECENT_S else ()
 
     async def reread(self, connection: Connection, some: Sequence[ServerState]) -> list[ServerState]:
-        """The present state of some recent servers. Those that share their disks are read, too, for their claims."""
+        """Read the present state of some servers from ``recent``.
+
+        The other servers on their disks are read, too, because their open chunks reduce the shared free space.
+        """
         wanted, disks = {each.server for each in some}, {each.disk for each in some} - {""}
         sharing = {each.server for each in self._recent[1] if each.disk in disks}
         rows = self._rows(await connection.fetch(_OF_SOME, list(wanted | sharing)))
@@ -443,9 +473,9 @@ class Servers:
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
         if silent:
-            self._noted.pop(state.server, None)  # its return is news
+            self._noted.pop(state.server, None)  # its next heartbeat must count as activity
             if not lost:
-                self._activity.note()  # repair must begin on time
+                self._activity.note()  # keep the jobs at full pace, so that repair begins on time
         return ServerRow(
             state,
             record["uuid"],
@@ -480,7 +510,10 @@ async def _admit_node(connection: Connection, said: Registration) -> None:
 
 
 async def _admit_gateway(connection: Connection, said: Registration) -> None:
-    """Replicas go on the word of a gateway, so a storage node cannot become one without the bucket's key."""
+    """Refuse a storage node that claims to be a gateway, but cannot prove that it has the bucket's key.
+
+    Replicas are deleted when a gateway reports that the bucket has their chunk, so a false one could destroy data.
+    """
     if said.bucket is None:
         return
     proof = sha256(said.bucket_proof.encode()).hexdigest()

@@ -1,7 +1,16 @@
-"""Finds out whether the disks of the chunkservers lack room for new contents. Pure.
+"""Finds out whether the disks of the chunkservers lack free space for new contents. Pure.
 
-The limits are numbers of free bytes, so a large disk that other programs keep at 90 % has enough room. Only on a small
-disk, where these numbers would be most of it, are the limits shares of its size.
+As a disk fills, it passes these limits:
+- *tight*, below a quarter of its size: ``cleaning`` frees small amounts, too;
+- *low*, below 10 GiB: users are warned that history is at risk;
+- *lacking*, below 2 GiB: history is deleted early, and backup holds end;
+- *refusing*, below the size of a chunk: it takes no new chunks.
+
+There is a ``Shortage`` only if too few servers are left for the copies of a new chunk. With two copies and three
+servers on separate disks, one full disk is no shortage, but two are.
+
+The limits for history are numbers of free bytes, so a large disk that other programs keep at 90 % has enough space.
+Only on a small disk, where these numbers would be most of it, are the limits shares of its size.
 """
 
 import math
@@ -17,10 +26,11 @@ NEEDED_SHARE: Final = 0.15
 NEEDED_BYTES_MIN: Final = CHUNK_BYTES + (1 << 20)  # a chunkserver without space for a chunk refuses writes
 WARNING_BYTES: Final = 10 << 30
 WARNING_SHARE: Final = 0.25
-# A server is further over its own limit only if the operator has lowered the limit, perhaps by mistake.
-# What a large deletion frees is known only roughly, so all history could go without making room.
+# No history is deleted for a server that is further above its own limit than this. That happens only if the operator
+# has lowered the limit, perhaps by mistake. What a large deletion frees is known only roughly, so all history could go
+# without bringing the server below its limit.
 OVER_LIMIT_BYTES_MAX: Final = 2 * CHUNK_BYTES
-TIGHT_SHARE: Final = 0.25  # of its size that a server should have free
+TIGHT_SHARE: Final = 0.25  # a disk is tight if less than this share of it is free
 
 
 @dataclass(frozen=True, slots=True)
@@ -37,7 +47,7 @@ class Disk:
 
     @property
     def copies(self) -> int:
-        """How many copies of a new chunk its servers would take, if they had room."""
+        """How many copies of a new chunk its servers would take, if they had free space."""
         return sum(not each.draining and each.server not in self.over_limit for each in self.servers)
 
     @property
@@ -46,7 +56,7 @@ class Disk:
 
     @property
     def needed_bytes(self) -> int:
-        """The free space below which history gives way."""
+        """The free space below which history is deleted early."""
         return max(NEEDED_BYTES_MIN, min(NEEDED_BYTES, int(NEEDED_SHARE * self.size_bytes)))
 
     @property
@@ -56,7 +66,10 @@ class Disk:
 
     @property
     def is_tight(self) -> bool:
-        """Whether cleaning frees small amounts, too. It must do so wherever history gives way (I33)."""
+        """Whether cleaning frees small amounts, too.
+
+        It must do so on every disk for which history is deleted early (I33).
+        """
         return self.is_low or self.free_bytes < TIGHT_SHARE * self.size_bytes
 
 
@@ -77,9 +90,10 @@ def disks_of(servers: Sequence[tuple[ServerState, int]]) -> list[Disk]:
 
 @dataclass(frozen=True, slots=True)
 class Shortage:
-    """The disk that limits new contents has little room. ``servers``: all that are on disks with little room.
+    """Too few disks have enough free space for the copies of new contents.
 
-    ``disks`` and ``copy_counts`` are the arguments of ``shortage_of``.
+    ``free_bytes`` and ``needed_bytes`` are those of the fullest disk that a new chunk would have to use. ``servers``:
+    all servers on disks that are low. ``disks`` and ``copy_counts`` are the arguments of ``shortage_of``.
     """
 
     free_bytes: int
@@ -90,12 +104,12 @@ class Shortage:
 
     @property
     def lacking_bytes(self) -> int:
-        """0: there is still time for a warning."""
+        """How much must be freed. It is 0 while the disk is only low, and a warning is enough."""
         return max(0, self.needed_bytes - self.free_bytes)
 
     @property
     def refusing(self) -> list[Disk]:
-        """The disks without room for a chunk, once history is to give way. The claims of open chunks count as used."""
+        """The disks that have no space for a chunk; none while ``lacking_bytes`` is 0. Open chunks count as full."""
         return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
 
     @property
@@ -128,7 +142,7 @@ class Shortage:
         return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
 
     def with_room_after(self, freeable: Mapping[tuple[ServerId, ...], int]) -> set[ServerId]:
-        """The servers that have room for a chunk once ``freeable`` is freed."""
+        """The servers that have space for a chunk once ``freeable`` is freed."""
         return {each for disk in self._usable(freeable) for each in disk.ids if each not in disk.over_limit}
 
     def _usable(self, freeable: Mapping[tuple[ServerId, ...], int]) -> list[Disk]:
@@ -148,9 +162,9 @@ def _staying_over_limit(disk: Disk, freeable: Mapping[tuple[ServerId, ...], int]
 
 
 def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
-    """None if enough servers have room for each number of copies, so one full server among many causes no shortage.
+    """The shortage on these disks for spaces that keep ``copy_counts`` copies; None if enough servers have space.
 
-    A draining server with room counts. Cancelling its drain lets writers go on without a loss.
+    A draining server with free space counts, because cancelling its drain lets writers go on without losing history.
     """
     ranked = sorted(
         (
