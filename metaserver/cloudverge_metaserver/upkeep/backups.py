@@ -3,8 +3,9 @@
 A backup contains names and places of contents, not the contents. ``cv backup`` notes it in ``meta.backups`` before it
 reads the database, so everything that was in use then is kept from the start.
 
-If the disks lack room, daily backups can lose their holds (see ``makingroom``). They can still be restored, but without
-the contents of files that were deleted since. So can the hold of a restore (see ``database.restored``).
+If the disks lack free space, daily backups can lose their holds (see ``makingroom``). They can still be restored, but
+without the contents of files that were deleted since. The hold that a restore of the database leaves (see
+``database.restored``) can end in the same way.
 
 Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
 loss of one disk would take all copies.
@@ -21,8 +22,9 @@ _NEWEST: Final = """
     select coalesce(extract(epoch from meta.date_of(max(taken_at))), 0)::float8 from meta.backups
     where finished_at > taken_at
 """
-# The target and the text of the trouble may contain paths, and a ticket does not say who is an administrator. So they
-# are not even read. A run that was killed leaves no trouble, only a ``running_at`` that it does not renew.
+# The target and the error text may contain paths that only administrators should see, and a ticket does not say who is
+# one. So this query does not read them. A run that was killed stores no error: it counts as failed when its
+# ``running_at`` is a minute old.
 _COMPLETE: Final = """
     select true as is_set_up,
         extract(epoch from now() - o.set_at)::float8 as set_up_for_s,
@@ -54,9 +56,9 @@ class CompleteBackups:
 
 
 def keeps(unused_at: str) -> str:
-    """SQL: whether the backup ``b`` needs what the chunk ``c`` contains and nothing has used since this time.
+    """SQL: whether the backup ``b`` needs contents of the chunk ``c`` that have been unused since ``unused_at``.
 
-    A backup sees a change only after its commit, which can take a while.
+    The extra minute covers slow commits: a backup that is taken before a deletion commits still has the file.
     """
     return f"""b.keeps_until > clock_timestamp()
         and b.taken_at < {unused_at} + interval '1 min' and c.created_at < coalesce(b.finished_at, 'infinity')

@@ -1,6 +1,7 @@
 """Frees the disk space of deleted and replaced contents whose chunk also has contents that are in use.
 
-Chunkservers free the unused pages of a chunk (``ReplicaClean``). Nothing else changes: the other bytes keep their
+For example, Ann's a.txt and b.txt share a chunk, and a.txt has left the trash. Chunkservers then free the unused pages
+of the chunk (``ReplicaClean``) by punching holes into its file. Nothing else changes: the other bytes keep their
 places, so neither extents nor mounts notice it. Chunks without any used byte are deleted as a whole (``deadchunks``).
 
 No index leads from a chunk to its files. So one pass reads all extents of a space, and finds the used pages of many
@@ -8,8 +9,8 @@ chunks. It only runs if that frees a good part of the space.
 
 A page that no extent uses stays unused, if its chunk is sealed and not pinned:
 
-* A ``write`` names only chunks that are pinned by its session. Once ``kept_bytes`` is set, the commit refuses a chunk
-  that is not pinned. So it is set first. Such a chunk is pinned again only if the pass finds that it ``has_all_pages``.
+* No late ``write`` can refer to it. A pass first sets ``kept_bytes``, and from then on commits refuse the chunk unless
+  it is pinned. It can be pinned again only if the pass finds no unused page (``has_all_pages``).
 * A copy takes its ranges from extents that exist at its commit.
 
 The extents and the chunks are read in one database snapshot. The unused pages are stored in the database, and freed
@@ -50,12 +51,13 @@ _log = structlog.get_logger("cloudverge.metaserver")
 Ranges = tuple[tuple[int, int], ...]
 
 CHUNKS_MAX: Final = 2000  # in one pass; each needs 16 KiB of memory
-PAUSE_FACTOR: Final = 5  # pauses are longer than the work between them
+PAUSE_FACTOR: Final = 5  # each pause is this many times as long as the work before it
 CLEAN_WITHIN_S: Final = 60.0
 
 _UNUSED: Final = "coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes + c.past_bytes"
-# The first condition is that of the index. After random writes, each page of a chunk is freed by itself, which is slow:
-# so it waits until more of the chunk is unused.
+# The chunks that are worth cleaning. The first size condition repeats that of the partial index, and $3 can be
+# stricter. After random writes, the unused pages are scattered and must be freed one by one, which is slow. So cleaning
+# waits until a larger share of the chunk is unused.
 _UNCLEAN: Final = f"""c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0
     and ({_UNUSED}) * 8 > c.sealed_length and ({_UNUSED}) > $3::float8 * c.sealed_length"""
 _SPACES: Final = f"""
@@ -110,7 +112,11 @@ _PLACES: Final = f"""
 
 
 class Worth(NamedTuple):
-    """A pass cleans chunks of which a larger share than this is unused, and needs so much of that in one space."""
+    """The thresholds from which cleaning is worth its cost.
+
+    A chunk is cleaned if more than ``share_of_chunk`` of it is unused. A space gets a pass if the unused bytes of such
+    chunks exceed both ``unused_bytes`` and ``share_of_space`` of its size.
+    """
 
     unused_bytes: int
     share_of_space: float
@@ -119,7 +125,8 @@ class Worth(NamedTuple):
 
 NORMAL: Final = Worth(64 * 1024 * 1024, 0.25, 0.33)
 TIGHT: Final = Worth(8 * 1024 * 1024, 0.0125, 0.125)  # if a server is getting full
-# History is deleted early until the disks have room. So its bytes must be freed, however few they are in their space.
+# On full disks, history is deleted early until space is free. So its bytes must be freed however few they are, or more
+# history would be deleted.
 FULL: Final = TIGHT._replace(unused_bytes=0, share_of_space=0.0)
 
 
@@ -164,7 +171,8 @@ class Pages:
 class Cleaning:
     """Cleans the space with the most unused bytes in each pass.
 
-    ``grace_s``: for reads under way. While ``must_wait`` is true, no search for unused pages begins.
+    ``grace_s``: how long unused pages stay, for reads that are under way. While ``must_wait`` is true, no search for
+    unused pages begins.
     """
 
     def __init__(
@@ -178,7 +186,7 @@ class Cleaning:
     ) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
         self._grace_s, self._must_wait = grace_s, must_wait
-        self._answering = set[ServerId]()  # in this pass
+        self._answering = set[ServerId]()  # the servers that answer in this pass
 
     async def run(self) -> bool:
         """Clean the space with the most unused bytes; returns whether that worked, because then there may be more."""
@@ -195,7 +203,10 @@ class Cleaning:
         return await self._free(grace_s, is_tight) > 0
 
     async def _find(self, space: SpaceId, chunk_share: float, pause_factor: int) -> None:
-        """Store the unused pages of the chunks with most of them. From now on, no late ``write`` may name them."""
+        """Find and store the unused pages of the space's emptiest chunks.
+
+        From then on, no late ``write`` may use them.
+        """
         async with self._database.on_space(space) as connection:
             rows = await connection.fetch(_BEGIN, space, CHUNKS_MAX, chunk_share)
         pages = {ChunkId(row["chunk"]): Pages(row["sealed_length"]) for row in rows}
@@ -239,7 +250,7 @@ class Cleaning:
     ) -> tuple[bool, list[ServerId]]:
         """Free these ranges on all servers with a replica, or on those in ``only``.
 
-        Returns whether one of them did, and which are away.
+        Returns whether at least one server has freed them, and the servers that are away.
         """
         async with self._database.connection() as connection:
             rows = await connection.fetch(_PLACES, chunk, only)

@@ -1,7 +1,7 @@
 """Deletes chunks to which nothing refers, and replicas that are not needed.
 
 A chunk is deleted when it is sealed, is not pinned, no backup needs it, and it has had no live bytes for the grace
-period, because reads under way may need it. While a chunkserver is getting full, this period is short. Under the
+period, because reads under way may need it. While a chunkserver is getting full, the grace period is short. Under the
 space's lock, the chunk becomes DELETED and its replicas DOOMED. Doomed replicas are removed as soon as their servers
 can be reached. The row of the chunk stays for a day after the last of them, so that late requests get a clear answer.
 ``bucketjob`` deletes the objects of DELETED chunks.
@@ -26,7 +26,7 @@ from cloudverge_protocol.messages import Empty, FrameType, Place, ReplicaDelete
 _log = structlog.get_logger("cloudverge.metaserver")
 
 AT_ONCE: Final = 500
-TIGHT_GRACE_S: Final = 3.0  # if a chunkserver is getting full
+TIGHT_GRACE_S: Final = 3.0  # the grace period while a chunkserver is getting full
 REMEMBER_S: Final = 24 * 3600.0
 
 _DEAD: Final = f"""
@@ -64,7 +64,7 @@ _FORGET: Final = f"""
 
 
 class Deletion:
-    """Runs one pass at a time."""
+    """The job that deletes unused chunks, and removes DOOMED replicas from their servers."""
 
     def __init__(
         self, database: Database, servers: Servers, links: Links, desk: TicketDesk, grace_s: float

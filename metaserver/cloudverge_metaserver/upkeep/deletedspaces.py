@@ -75,7 +75,7 @@ _FORGET: Final = """
 
 
 class Purger:
-    """Runs one pass at a time. ``deleted`` returns the spaces to remove."""
+    """The job that removes deleted spaces. ``deleted`` returns the spaces to remove."""
 
     def __init__(
         self, database: Database, authority: Authority, deleted: Callable[[], Collection[SpaceId]]
@@ -83,7 +83,7 @@ class Purger:
         self._database, self._authority, self._deleted = database, authority, deleted
 
     async def run(self) -> bool:
-        """Remove all deleted spaces. There is never more to do afterwards."""
+        """Remove all deleted spaces. Always returns False, because a pass leaves no work for the next one."""
         for space in sorted(self._deleted()):
             try:
                 await self.purge(space)

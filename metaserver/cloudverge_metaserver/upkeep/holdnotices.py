@@ -1,8 +1,8 @@
 """Tells ``cv status`` of the disk space that absent devices hold with their pinned chunks.
 
 The holds are read from the metaserver's own tables, so they are also found after their device, user or token has been
-deleted. A revocation does not end a hold: the user may sign in again with the same cache folder, and then the journal
-still needs the chunks. Only the operator ends one early, with ``cv backups --release``.
+deleted. A revocation does not end a device hold: the user may sign in again with the same cache folder, and then the
+journal still needs the chunks. Only the operator ends one early, with ``cv backups --release``.
 """
 
 import time
@@ -14,9 +14,9 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.database.database import Database
 
 NOTICE_AFTER_S: Final = 7 * 24 * 3600.0
-NOTICE_BYTES: Final = (
-    256 << 20
-)  # of one user in one space, because each start of a container can leave a hold
+# Holds are reported from this size on. Those of one user in one space are added up, because each start of a container
+# can leave a small one.
+NOTICE_BYTES: Final = 256 << 20
 NOTICES_MAX: Final = 5
 
 _OLD: Final = """
@@ -40,9 +40,9 @@ class DeviceHold(NamedTuple):
 
 
 async def old_holds(database: Database, viewer: Identity | None) -> list[DeviceHold]:
-    """Those that ``viewer`` may see. None: the operator, who sees all.
+    """The device holds older than a week that ``viewer`` may see. With None, the viewer is the operator, who sees all.
 
-    Members see their own devices and machine tokens. A guest or a token sees only those with its grant.
+    Members see the holds of their own devices and machine tokens. A guest or a token sees only those under its grant.
     """
     async with database.connection() as connection:
         if viewer is None:

@@ -55,8 +55,10 @@ class Job:
     every_s: float
     exclusive_on: Database | None = None  # only one metaserver at a time does this work for this database
     kicked: Wakeup = field(default_factory=Wakeup)
-    activity: Activity | None = None  # with it, the job runs less often while the cluster is quiet
-    keeps_pace: Callable[[], bool] = lambda: False  # nevertheless, because a pass does only a fixed amount
+    activity: Activity | None = None  # If this is set, the job runs less often while the cluster is quiet.
+    # While this returns True, the job keeps its usual interval even in a quiet cluster. That is for jobs whose passes
+    # each do only a fixed amount of work.
+    keeps_pace: Callable[[], bool] = lambda: False
 
     async def loop(self) -> None:
         """Run passes until cancelled."""
@@ -98,10 +100,11 @@ class Job:
 
 
 class Abandoned:
-    """Seals OPEN chunks whose writer is gone, away or has finished, or whose server is being emptied; interrupted
-    seals, and DAMAGED chunks, again.
+    """The job that seals the chunks that no writer will seal.
 
-    Only sealed chunks are repaired. So those of a sleeping laptop must not stay OPEN until it returns.
+    These are OPEN chunks whose writer is gone, away or has finished, or whose server is being drained. It also retries
+    interrupted seals and DAMAGED chunks. Only sealed chunks are repaired, so the chunks of a sleeping laptop must not
+    stay OPEN until it returns.
     """
 
     def __init__(self, database: Database, sealer: Sealer) -> None:

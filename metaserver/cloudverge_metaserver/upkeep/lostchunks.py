@@ -1,7 +1,8 @@
 """Deletes the chunks of changes that a restore or ``cv new-history`` has given up.
 
-They are in no list of the database, but use disk space. They stay for a week, so that a newer backup can still be
-restored. Without such a decision of the operator, a chunk that the database does not know is never deleted (I15).
+These chunks were written after the backup was taken, so the database does not know them, but they use disk space. They
+stay for a week, so that a newer backup can still be restored. Without such a decision of the operator, a chunk that the
+database does not know is never deleted (I15).
 """
 
 import time
@@ -21,12 +22,13 @@ from cloudverge_protocol.messages import Empty, FrameType, Place, ReplicaDelete,
 _log = structlog.get_logger("cloudverge.metaserver")
 
 LOST_AFTER_S: Final = 7 * 24 * 3600.0
-EVERY_S: Final = 10.0  # the operator can release them, and then needs the space
+# The job looks so often because the operator can give up these chunks early, and then needs their space at once.
+EVERY_S: Final = 10.0
 AGAIN_AFTER_S: Final = 600.0  # if a server has not answered
 AT_ONCE: Final = 1000
 ANSWER_WITHIN_S: Final = 60.0
 
-# The chunks of several restores cannot be told apart, so the last one counts.
+# The chunks that several restores have lost cannot be told apart, so the week counts from the last restore.
 _DUE: Final = f"""
     select array_agg(first) from meta.lost_chunks
     having max(since) < clock_timestamp() - $1::float8 * interval '1 s' and not {HAS_WITNESS}
@@ -38,14 +40,14 @@ _DONE: Final = "delete from meta.lost_chunks where first = any($1::bigint[])"
 
 
 class LostChunks:
-    """Runs one pass at a time."""
+    """The job that deletes the chunks that a restore has lost."""
 
     def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
         self._again_at_s = 0.0
 
     async def run(self) -> bool:
-        """Delete them if their time is over. A server that is away has its turn in a later pass."""
+        """Delete the lost chunks once their week has passed. A server that is away is swept in a later pass."""
         if time.monotonic() < self._again_at_s:
             return False
         async with self._database.connection() as connection:
@@ -60,7 +62,7 @@ class LostChunks:
         return False
 
     async def _sweep(self, place: Place) -> bool:
-        """Returns whether the server has answered."""
+        """Delete the chunks on one server that the database does not know. Returns whether the server has answered."""
         try:
             count = sum([await self._sweep_part(place, part) for part in range(LIST_PARTS)])
         except CloudVergeError as error:
@@ -74,7 +76,11 @@ class LostChunks:
         return True
 
     async def _sweep_part(self, place: Place, part: int) -> int:
-        """A new chunk has its row before it has a file. So the server must be asked before the database."""
+        """Delete the unknown chunks in one part of a server's list; returns their number.
+
+        The server must be asked before the database. A new chunk gets its row before its file, so in this order it
+        cannot be mistaken for an unknown one.
+        """
         request = ReplicaList(self._desk.control(place.server, time.time()), part)
         held = await self._links.call(place, FrameType.REPLICA_LIST, request, ReplicaListed, ANSWER_WITHIN_S)
         count = 0

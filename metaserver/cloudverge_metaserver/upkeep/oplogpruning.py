@@ -31,7 +31,7 @@ _PRUNE: Final = """
 
 
 class Pruner:
-    """Runs one pass at a time."""
+    """The job that deletes old oplog entries."""
 
     def __init__(self, database: Database, keep_s: float = KEEP_S) -> None:
         self._database, self._keep_s = database, keep_s

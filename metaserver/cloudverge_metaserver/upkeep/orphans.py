@@ -1,11 +1,13 @@
-"""Deletes unlinked files of closed sessions. The metaserver itself adds these operations to the oplog.
+"""Deletes the orphans of sessions that have ended, and unpins the chunks of devices that do not return.
 
-An incarnation that was fenced and has not returned is released after 7 days: its orphans end, and its empty
-chunks. Its other chunks may have the only copy of bytes that its journal names, so they stay pinned for a year, unless
-the operator ends that (``cv backups --release``). If its entries arrive later, they are still accepted, as far as their
-chunks exist.
+A mount deletes its own orphans when programs close them, and unpins its chunks when their writes are committed. If the
+device disappears, this job does it, and writes the deletions into the oplog. For example, Ann's laptop is stolen:
+1. After 7 days of silence, the job fences its session. That happens sooner if another device needs one of its leases.
+2. 7 days after the fencing, its incarnation is *released*: its orphans are deleted, and its empty chunks unpinned.
+3. A year after the fencing, its other chunks are unpinned, unless the operator has done so (``cv backups --release``).
+   They stay so long because they may have the only copy of bytes to which the laptop's journal refers.
 
-A lost device that holds nothing that others need is not fenced by them. So this job fences it after 7 days of silence.
+If the device returns later, its entries are still accepted, as far as their chunks exist.
 """
 
 import time
@@ -34,7 +36,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 OFFLINE_WINDOW_S: Final = 7 * 24 * 3600.0
 UPLOADS_WAIT_S: Final = 365 * 24 * 3600.0
-RENEWED_WITHIN_S: Final = 600.0  # after a start, all devices that are there have renewed their leases
+# The job fences nobody for this time after a start, so that all running devices can renew their leases first.
+RENEWED_WITHIN_S: Final = 600.0
 AT_ONCE: Final = 500
 NOBODY: Final = SessionId(0)
 
@@ -75,7 +78,7 @@ _COUNTERS: Final = "select seq, used_inodes, moment_seq, moment_every_s from met
 
 
 class Reaper:
-    """Runs one pass at a time."""
+    """The job that fences and releases lost devices, and deletes their orphans."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -117,7 +120,7 @@ class Reaper:
         """Delete some orphans of an incarnation, so that the space is not locked for long; returns whether it could."""
         if await self._reap(space, incarnation, session):
             return True
-        # They are too large together, or one of them is too large by itself.
+        # The orphans are too large for one transaction, together or singly. Try them one by one.
         async with self._database.connection() as connection:
             rows = await connection.fetch(_ORPHANS, space, incarnation, AT_ONCE, None)
         return any([await self._reap(space, incarnation, session, row["ino"]) for row in rows])
@@ -147,7 +150,7 @@ async def _reap(connection: Connection, space: SpaceId, session: SessionId, inos
         ws.mark(Seq(applied.seq + 1), Incarnation(0))
         try:
             rules.apply(op, ws)
-        except Refused as error:  # it has a name again
+        except Refused as error:  # the inode has a name again
             _log.warning("orphan not reaped", space=space, ino=op.ino, reason=error.message)
             ws.undo()
             ws.drop_orphan(op.ino)

@@ -55,7 +55,10 @@ class Barring:
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
     async def _keep(self, raised: dict[SpaceId, Epoch]) -> None:
-        """Store the epochs and the owners. An owner may have left a space for which no new ticket will come."""
+        """Store the raised epochs, and the present owners of these spaces.
+
+        The owner is otherwise learned from tickets, and after an owner has left, nobody may ask for a new ticket.
+        """
         owners = [self._revocations.owners.get(space) for space in raised]
         async with self._database.connection() as connection:
             await connection.execute(_RAISE, list(raised.keys()), list(raised.values()), owners)

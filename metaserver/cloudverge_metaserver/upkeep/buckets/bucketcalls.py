@@ -24,11 +24,11 @@ from cloudverge_protocol.messages import (
 )
 
 ASK_WITHIN_S: Final = 60.0
-TRANSFER_WITHIN_S: Final = 700.0  # longer than a gateway tries
+TRANSFER_WITHIN_S: Final = 700.0  # longer than a gateway's own time limit for a transfer
 
 
 class Calls:
-    """All methods raise the error of the server, or Unavailable."""
+    """Sends these requests. All methods raise the error that the server answers, or Unavailable."""
 
     def __init__(self, links: Links, desk: TicketDesk) -> None:
         self.links, self.desk = links, desk
@@ -58,14 +58,17 @@ class Calls:
         await self.links.call(gateway, FrameType.REPLICA_DELETE, request, Empty, ASK_WITHIN_S)
 
     async def mark(self, gateway: Place, expected: str, new: str) -> str:
-        """The mark in the bucket. ``new``, if given, replaces it if it is ``expected``."""
+        """Return the database mark that the bucket had.
+
+        If it was ``expected``, then ``new`` replaces it, unless empty.
+        """
         request = BucketMark(self._ticket(gateway), expected, new)
         return (
             await self.links.call(gateway, FrameType.BUCKET_MARK, request, BucketMarked, ASK_WITHIN_S)
         ).mark
 
     async def listing(self, gateway: Place, after: ChunkId) -> dict[ChunkId, int]:
-        """The sizes of the next objects."""
+        """One page of the bucket's listing: the sizes of the objects that follow the chunk ``after``."""
         request = BucketList(self._ticket(gateway), after)
         reply = await self.links.call(gateway, FrameType.BUCKET_LIST, request, BucketListed, ASK_WITHIN_S)
         return dict(reply.objects)

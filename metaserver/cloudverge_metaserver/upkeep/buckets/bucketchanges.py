@@ -32,7 +32,8 @@ _NEEDED: Final = f"""
     where o.bucket || '' = $1 \
 and not exists (select from meta.replicas r where r.chunk = o.chunk and r.state = {ReplicaState.GOOD})
 """  # noqa: S608
-# The gateways of the cluster's own machine have no token that must end, and their names are used again.
+# Forgets the objects and gateways of a bucket. Gateways on the cluster's own machine are deleted, because they have no
+# token to revoke, and their names are used again. Those on storage nodes are recorded as removed.
 _REMOVE: Final = """
     with objects as (delete from meta.objects where bucket || '' = $1),
     own as (delete from meta.servers where bucket = $1 and node = ''),
@@ -54,7 +55,7 @@ class Needed:
 
 
 class BucketChanges:
-    """All methods but ``change`` raise Refused(NOT_FOUND) for an unknown name."""
+    """Carries out ``cv bucket``. ``find``, ``drain`` and ``remove`` raise Refused(NOT_FOUND) for an unknown name."""
 
     def __init__(self, database: Database, servers: Servers) -> None:
         self._database, self._servers = database, servers
@@ -73,7 +74,9 @@ class BucketChanges:
         async with self._database.transaction() as connection:
             await connection.execute(_ADD, name)
             await connection.execute(_CHANGE, name, after_s, settle_s, limit)
-        if settle_s is not None:  # by itself, because the trigger locks an object before its bucket
+        # This needs its own transaction. The trigger on meta.objects locks an object and then its bucket, and the
+        # opposite order could deadlock.
+        if settle_s is not None:
             async with self._database.connection() as connection:
                 await connection.execute(_SETTLE, name, settle_s)
 

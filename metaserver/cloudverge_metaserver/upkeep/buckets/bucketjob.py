@@ -1,4 +1,5 @@
-"""The job for buckets. It alone changes objects, one step after another, so that no two steps meet at one chunk.
+"""The job for buckets. Only it writes and deletes objects, one at a time for each chunk, so that these steps cannot
+race.
 
 A bucket that this database does not own is only read. Its objects are verified, and can be copied to the disks.
 """
@@ -27,7 +28,8 @@ from cloudverge_protocol.messages import Place
 _log = structlog.get_logger("cloudverge.metaserver")
 
 EVERY_S: Final = 2.0
-REWRITE_EVERY_S: Final = 10.0  # finding the objects reads all unused pages
+# The search for objects to rewrite is rare, because it reads all of meta.unused_pages.
+REWRITE_EVERY_S: Final = 10.0
 
 # ``deadchunks`` has decided that no file and no backup needs a DELETED chunk.
 _DEAD: Final = f"""
@@ -55,7 +57,7 @@ order by verified_at nulls first limit 1
 
 
 class BucketJob:
-    """``kick``: called when replicas are to be made or removed."""
+    """The job that moves chunks to and from buckets. It calls ``kick`` when replicas must be made or removed."""
 
     def __init__(self, database: Database, servers: Servers, calls: Calls, kick: Callable[[], None]) -> None:
         self._database, self._servers, self._calls, self._kick = database, servers, calls, kick
@@ -77,7 +79,8 @@ class BucketJob:
         pressure = pressure._replace(size_bytes=await self._moving.lacking_bytes(pressure, buckets))
         may_rewrite = not pressure.servers and time.monotonic() > self._rewritten_at_s + REWRITE_EVERY_S
         self._rewritten_at_s = time.monotonic() if may_rewrite else self._rewritten_at_s
-        # Chunks on their way to another bucket need not crowd out new contents.
+        # A drain passes its chunks through the disks. While these are tight, and another bucket is the destination, it
+        # waits, so that it leaves the space to new contents.
         may_drain = not pressure.servers or not any(bucket.state == "up" for bucket in buckets)
         more = False
         for bucket in buckets:
@@ -106,7 +109,10 @@ class BucketJob:
         return await self._delete_dead(bucket, gateways) or more
 
     async def _delete_dead(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
-        """Objects that must stay are only forgotten. A later listing finds them again."""
+        """Delete the objects of deleted and unknown chunks; returns whether there were any.
+
+        An object that may not be deleted, yet or by this database, only loses its row. A later listing finds it again.
+        """
         async with self._database.connection() as connection:
             chunks = [
                 row[0] for row in await connection.fetch(_DEAD, bucket.name, OBJECTS_AT_ONCE, bucket.draining)

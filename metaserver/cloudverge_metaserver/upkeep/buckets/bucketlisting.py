@@ -1,8 +1,9 @@
 """Compares the list of objects with the listings of the buckets, a page at a time. It changes only the database.
 
-A listing can be late, so an object that it lacks is asked for by itself. An object without a row gets one, and then
-shares the fate of its chunk. One of a chunk that the database does not know was made after a backup that was restored.
-Like such replicas, it stays for a week, so that a newer backup can still be restored.
+A listing can be outdated, so an object that it lacks is looked up directly before it counts as missing. An object
+without a row gets one, and is then deleted together with its chunk. If the database does not know the chunk, the object
+was made after a backup that has been restored. Like such replicas (``lostchunks``), it stays for a week, so that a
+newer backup can still be restored.
 """
 
 from typing import Final
@@ -42,7 +43,8 @@ _BACK: Final = (
     f"where chunk = any($1::bigint[]) and state = {ObjectState.BAD}"
 )
 _RESIZE: Final = "update meta.objects set size_bytes = $3 where chunk = $1 and changed_at = $2"
-# An id that this database has not given out yet is not its to judge (I15).
+# Adds rows for objects that have none. Objects with ids that this database has not given out yet get no row, and so are
+# never deleted: they belong to a later state or a copy of the cluster (I15).
 _UNKNOWN: Final = f"""
     insert into meta.objects (chunk, bucket, state, size_bytes, due_at)
     select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end, \
@@ -55,7 +57,7 @@ k.size_bytes, case when c.chunk is null then
 
 
 class Listing:
-    """Each pass compares one page, and the next one continues there."""
+    """Compares the buckets' listings with the database. Each pass takes one page, and the next one continues there."""
 
     def __init__(self, database: Database, servers: Servers, calls: Calls) -> None:
         self._database, self._servers, self._calls = database, servers, calls
@@ -84,7 +86,7 @@ class Listing:
         return True
 
     async def _compare(self, bucket: Bucket, gateway: Place, after: int) -> int:
-        """Returns the chunk up to which all is compared."""
+        """Compare one page of a bucket's listing. Returns the chunk id after which the next page begins."""
         sizes = await self._calls.listing(gateway, ChunkId(after))
         last = max(sizes, default=ID_MAX)
         async with self._database.connection() as connection:
@@ -99,7 +101,7 @@ class Listing:
             if unknown and bucket.is_ours:
                 await connection.execute(_UNKNOWN, bucket.name, [*unknown], [*unknown.values()], LOST_AFTER_S)
         if unknown:
-            self._servers.copies_changed()  # they may be of chunks that have no other copy
+            self._servers.copies_changed()  # the new objects may be the only copies of their chunks
         relied_on = [
             row
             for row in rows

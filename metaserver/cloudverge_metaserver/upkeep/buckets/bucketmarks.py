@@ -1,6 +1,10 @@
-"""Leaves a mark in a bucket before changing it, and notices the mark of a later state or of a copy of the cluster.
+"""Writes a database mark into a bucket before changing it, and notices a mark that this database does not know.
 
-Of two copies, the one that changes a bucket first keeps it. The other one becomes read-only (``database.witnesses``).
+Such a database mark was written by a later state of the cluster, or by a copy of it. This database must then not change
+the bucket, because it would delete objects that the other one needs (I19).
+
+For example, an operator starts a clone of the cluster's machine for a test. Whichever of the two changes the bucket
+first keeps it. The other one finds an unknown database mark, and only reads from then on (``database.witnesses``).
 """
 
 import math
@@ -28,18 +32,21 @@ class _Known:
     mark: str = ""
     looked_at_s: float = -math.inf
     renewed_at_s: float = -math.inf
-    has_later_changes: bool = False  # than the mark
+    has_later_changes: bool = False  # the bucket has changed since ``mark`` was written
 
 
 class BucketMarks:
-    """Both methods raise if the bucket must not be changed now. ``gateways``: those that reach it."""
+    """Keeps the database marks of the buckets up to date.
+
+    Both methods raise if the bucket must not be changed now. ``gateways``: those that reach the bucket.
+    """
 
     def __init__(self, database: Database, calls: Calls) -> None:
         self._database, self._calls = database, calls
         self._known: dict[str, _Known] = {}
 
     async def watch(self, bucket: str, gateways: Sequence[Place]) -> None:
-        """Call this in each pass, so that a cluster without changes notices a witness, too."""
+        """Renew or check the database mark. Call this in each pass, so that an idle cluster notices a witness, too."""
         known = self._known.setdefault(bucket, _Known())
         if known.has_later_changes:
             await self._renew_if_due(bucket, gateways)
@@ -47,7 +54,7 @@ class BucketMarks:
             await self._examine(bucket, await self._exchange(gateways, "", ""))
 
     async def before_change(self, bucket: str, gateways: Sequence[Place]) -> None:
-        """Call this before an object is stored or deleted, and before replicas go on its account."""
+        """Call this before an object is stored or deleted, and before replicas are removed because an object exists."""
         self._known.setdefault(bucket, _Known()).has_later_changes = True
         await self._renew_if_due(bucket, gateways)
 
@@ -71,7 +78,7 @@ class BucketMarks:
             try:
                 return await self._calls.mark(gateway, expected, new)
             except ProtocolFault:
-                continue  # a gateway of an earlier release knows no marks
+                continue  # a gateway of an earlier release knows no database marks
         return expected
 
     async def _examine(self, bucket: str, found: str) -> None:

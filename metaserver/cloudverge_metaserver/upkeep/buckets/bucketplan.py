@@ -12,7 +12,9 @@ from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import ReplicaState
 
 FREE_SHARE: Final = (
-    0.5  # that a tight disk gets back, as room for what is written until the next chunks may go
+    # Chunks leave a tight disk until this share of it is free. That leaves space for what is written while the next
+    # chunks wait for their move.
+    0.5
 )
 SCRUB_ALL_WITHIN_S: Final = 100 * 30 * 24 * 3600.0  # 1 % a month, because providers charge for downloads
 
@@ -25,7 +27,10 @@ class Pressure(NamedTuple):
 
 
 def pressure_on(rows: Iterable[ServerRow]) -> Pressure:
-    """Servers on one disk share its space. A small one is full before it is tight: it has no room for a chunk."""
+    """Find the disks from which chunks should move to a bucket early. Servers on one disk share its free space.
+
+    A full disk counts even if it is not tight: a quarter of a small disk can be less than one chunk.
+    """
     disks: dict[str, list[ServerRow]] = defaultdict(list)
     for row in rows:
         if not row.state.silent:

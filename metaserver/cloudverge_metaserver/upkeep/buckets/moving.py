@@ -1,8 +1,9 @@
-"""Moves sealed chunks that no journal can name any more from the disks to a bucket.
+"""Moves sealed chunks that are not pinned from the disks to a bucket.
 
 1. The object gets a row (SENDING), so that a crash leaves nothing unknown in the bucket.
 2. A gateway reads the replicas, and uploads the object (SENT).
-3. After the bucket's time to settle, a gateway reads all of it back. Some stores confirm a PUT before it is durable.
+3. After a delay (the bucket's ``settle_s``), a gateway reads all of it back. Some stores confirm a PUT before it is
+   durable.
 4. In one transaction, the object becomes STORED and the replicas DOOMED.
 
 Replicas go only in step 4, straight after a complete check, and only if this database owns the bucket. Steps 3 and 4
@@ -39,11 +40,13 @@ LOOK_AT: Final = 2000  # replicas in one statement
 VERIFIED_AT_ONCE: Final = 4
 PAUSE_MAX_S: Final = 60.0
 PUT_OFF_S: Final = 30.0
-MISSING_AGAIN_S: Final = 3600.0  # a store may get an object back, such as with one of its disks
-DAMAGED_AGAIN_S: Final = 24 * 3600.0  # this costs a download
+# When to look for a missing object again. A store can get it back, for example when one of its disks returns.
+MISSING_AGAIN_S: Final = 3600.0
+DAMAGED_AGAIN_S: Final = 24 * 3600.0  # checking a damaged object again costs a download
 
-# It begins at the replicas, because most chunks may be in a bucket already. A chunk waits for pages that can be freed
-# now, so that its object leaves them out.
+# The next chunks that may move to the bucket. The query starts from the replicas, because most chunks may be in a
+# bucket already. A chunk with unused pages that can be freed now waits for ``cleaning``, so that its object leaves them
+# out.
 _CANDIDATES: Final = f"""
     select k.chunk, c.space, c.epoch, c.sealed_length, c.wanted_replicas,
         exists (select from meta.objects o where o.chunk = c.chunk offset 0) as has_object,
@@ -112,7 +115,7 @@ _PUT_OFF: Final = """
     update meta.objects set due_at = greatest(due_at, clock_timestamp() + $2::float8 * interval '1 s')
     where chunk = $1 and due_at is not null
 """
-# Repair may have made one while the object was read.
+# Schedules another check if the chunk still has a replica. Repair may have made one while the object was being read.
 _HAS_LATE_REPLICA: Final = f"""{VERIFY_AGAIN}
     and exists (select from meta.replicas where chunk = $1 and state <> {ReplicaState.DOOMED})
 """  # our own text
@@ -128,16 +131,18 @@ and not exists (select from meta.differing_copies where chunk = $1)
 
 
 class Moving:
-    """Its place among the chunks is in memory only: a new metaserver begins with the oldest."""
+    """Uploads chunks, and verifies their objects.
+
+    Its position among the chunks is only in memory, so a new metaserver begins with the oldest chunk.
+    """
 
     def __init__(self, database: Database, servers: Servers, calls: Calls, marks: BucketMarks) -> None:
         self._database, self._servers, self._calls, self._marks = database, servers, calls, marks
         self._digests = Digests(database, calls.links, calls.desk)
         self._after: dict[str, int] = {}  # by bucket, the chunk that was looked at last
         self._was_pressed = False
-        self._pauses: dict[
-            str, tuple[float, float]
-        ] = {}  # by bucket: the next pause, and the end of this one
+        # For each bucket whose uploads fail: the length of the next pause, and the end of the present one.
+        self._pauses: dict[str, tuple[float, float]] = {}
 
     async def lacking_bytes(self, pressure: Pressure, buckets: Sequence[Bucket]) -> int:
         """How much more must leave the tight disks than is on its way already."""
@@ -202,7 +207,7 @@ class Moving:
         await self._note_result(bucket, "")
 
     async def _note_result(self, bucket: Bucket, refusal: str) -> None:
-        """Each try reads and sends a whole chunk, so a store that refuses them is tried more and more rarely."""
+        """Record the result of an upload. After a failure, back off, because each try reads and sends a whole chunk."""
         pause_s, _ = self._pauses.pop(bucket.name, (0.5, 0.0))
         if refusal:
             _log.warning("an upload has failed", bucket=bucket.name, reason=refusal)
@@ -233,7 +238,8 @@ class Moving:
             self._servers.copies_changed()
             return
         if sources and await self._lacks_bytes(gateway, row, sources):
-            await self._set(row, ObjectState.RETURNING)  # and is written anew, from all copies
+            # The chunk returns to the disks, and its object is then written anew from all copies.
+            await self._set(row, ObjectState.RETURNING)
             return
         verified = await self._calls.verify(gateway, chunk)
         if is_whole(verified, row["sealed_length"]):
@@ -253,7 +259,10 @@ class Moving:
             self._servers.copies_changed()
 
     async def _lacks_bytes(self, gateway: Place, row: asyncpg.Record, sources: Sequence[Place]) -> bool:
-        """A restore can put bytes on the disks that an object of another time has left out."""
+        """Whether the replicas have bytes that the object has left out as unused.
+
+        That happens when a restore brings back files that had been deleted by the time the object was written.
+        """
         (stored,) = await self._calls.states(gateway, [row["chunk"]])
         if not stored.is_cleaned:
             return False

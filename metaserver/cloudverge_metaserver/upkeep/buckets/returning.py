@@ -26,7 +26,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 DRAINED_AT_ONCE: Final = 32
 REWRITTEN_AT_ONCE: Final = 4
-STUCK_AFTER_S: Final = 600.0  # then a chunk that does not come back keeps no others waiting
+# After this time, a chunk that has not returned stops counting for the limits above, so that it blocks no others.
+STUCK_AFTER_S: Final = 600.0
 
 _BEGIN: Final = f"""
     update meta.objects set state = {ObjectState.RETURNING}, changed_at = clock_timestamp(), due_at = null
@@ -38,7 +39,8 @@ _BEGIN: Final = f"""
 _BEGIN_DRAIN: Final = _BEGIN.format(
     f"select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED}"  # noqa: S608
 )
-# Its pages wait in the database until no backup needs any of them, so that one rewrite frees them all.
+# Chooses objects of which at least half is unused. An object waits until no backup needs any of its unused pages, so
+# that one rewrite frees them all.
 _BEGIN_REWRITE: Final = _BEGIN.format(f"""
     select distinct p.chunk from meta.unused_pages p
     join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = {ObjectState.STORED}
@@ -74,7 +76,7 @@ _FORGET: Final = "delete from meta.objects where chunk = $1 and bucket = $2"
 
 
 class Returning:
-    """Runs one pass at a time."""
+    """The part of ``bucketjob`` that brings chunks back to the disks."""
 
     def __init__(self, database: Database, calls: Calls, marks: BucketMarks) -> None:
         self._database, self._calls, self._marks = database, calls, marks
@@ -89,7 +91,7 @@ class Returning:
             return await connection.execute(query, bucket.name, most, STUCK_AFTER_S) != "UPDATE 0"
 
     async def finish(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
-        """Let go of the objects whose chunks are on the disks; returns whether there were any."""
+        """Stop relying on the objects whose chunks are back on the disks; returns whether there were any."""
         async with self._database.connection() as connection:
             states = [ObjectState.SENDING, ObjectState.SENT, ObjectState.BAD] if bucket.draining else []
             states.append(ObjectState.RETURNING)
@@ -115,7 +117,8 @@ class Returning:
                 return False
         is_same = await self._digests.is_same(gateway, chunk, is_object=True)
         async with self._database.connection() as connection:
-            if not is_same:  # it stays in the bucket, which is not in the way of a drain
+            # An object with different contents is never deleted. A drain forgets it, and leaves it in the bucket.
+            if not is_same:
                 await connection.execute(_LEAVE_BEHIND, chunk, bucket.draining)
                 return bucket.draining
             if not await connection.fetchval(_RELEASE, chunk, row["changed_at"]):

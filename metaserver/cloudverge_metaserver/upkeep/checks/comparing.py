@@ -29,15 +29,19 @@ from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state
 
 
 class Comparing:
-    """``changed``: called when copies may have been taken off the list."""
+    """The job that compares copies. It calls ``changed`` when the set of differing copies has changed."""
 
     def __init__(self, database: Database, digests: Digests, changed: Callable[[], None]) -> None:
         self._database, self._digests, self._changed = database, digests, changed
-        self._up_to, self._differing_after = ID_MAX, 0  # where the two rounds go on
+        # The chunk ids at which the rounds through the new chunks and through the differing ones continue.
+        self._up_to, self._differing_after = ID_MAX, 0
         self._differing_at_s = -math.inf
 
     async def run(self) -> bool:
-        """One pass. Chunks that wait for a server keep no others waiting, least of all the new ones."""
+        """Compare the next chunks.
+
+        The newest come first in every pass, so chunks on absent servers cannot delay them.
+        """
         newest = await self._chunks(_WAITING, ID_MAX, NEWEST) if self._up_to < ID_MAX else []
         chunks = await self._chunks(_WAITING, self._up_to, AT_ONCE)
         self._up_to = chunks[-1] - 1 if len(chunks) == AT_ONCE else ID_MAX
@@ -78,7 +82,7 @@ class Comparing:
 
 
 async def differing_problem(database: Database) -> str:
-    """For ``cv status``; "" if all copies agree."""
+    """The message for ``cv status`` about differing copies; "" if all copies agree."""
     async with database.connection() as connection:
         count = await connection.fetchval(_COUNT)
     chunks = "a chunk" if count == 1 else f"{count} chunks"

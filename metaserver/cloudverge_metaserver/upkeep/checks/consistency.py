@@ -1,8 +1,8 @@
 """Checks that the metadata does not contradict itself (``cv fsck``), while the cluster is running.
 
-Each space is read in one database snapshot. Numbers that are counted anew can be corrected: a wrong number stays wrong
-by the same amount, whatever mounts do meanwhile, so the difference is added under the space's lock. All other faults
-are reported only.
+Each space is read in one database snapshot. Wrong counters, such as of links or used bytes, can be corrected. A counter
+stays wrong by the same amount, whatever mounts do meanwhile, so the difference is added later, under the space's lock.
+All other faults are reported only.
 """
 
 import asyncio
@@ -38,7 +38,7 @@ SETTLED_WITHIN_S: Final = 15
 QUERY_WITHIN_S: Final = 3600.0
 DIFFERING: Final = "copies with different contents, which are kept"
 
-# The planner must be free here: these statements read whole tables.
+# Undoes our usual restrictions of PostgreSQL's planner, because these statements read whole tables.
 _PLANNER: Final = """
     set local enable_seqscan = on; set local enable_hashjoin = on; set local enable_mergejoin = on;
     set local enable_bitmapscan = on; set local enable_material = on; set local plan_cache_mode = force_custom_plan;
@@ -211,7 +211,9 @@ class Consistency:
         raise Unavailable(Code.UNAVAILABLE, "it is not known yet which storage servers run: try again")
 
     async def _check_contents(self, progress: Progress) -> None:
-        """Compare the copies that wait for it, read all of them if that is wanted, and name those that differ."""
+        """Compare the copies that have no digest yet, read all copies if that was asked for, and report
+        differing ones.
+        """
         await self._known_servers()
         if self._comparing is not None:
             await self._comparing.catch_up()
@@ -240,7 +242,8 @@ class Consistency:
             if files:
                 shown = tuple(map(str, files[:EXAMPLES]))
                 progress.findings.append(Finding(space, "files that cannot be read", len(files), shown))
-        # The copies on silent servers are counted as missing. Those on these servers are not, yet.
+        # Report servers that send heartbeats but have failed to answer. Unlike those of silent servers, their copies
+        # are not counted as missing below.
         if failed := [row.label for row in servers if row.state.server in away and not row.state.silent]:
             fault = "storage servers that do not answer"
             if any(row.bucket for row in servers if row.label in failed):
@@ -251,7 +254,8 @@ class Consistency:
         """Ask the chunkservers for all copies that they should have. The job ``repair`` replaces missing ones."""
         while await self._inventory.run():
             pass
-        for waited_s in range(SETTLED_WITHIN_S + 1):  # just after a start, chunks may still be examined
+        # Just after a start, a chunk can be DAMAGED only because its seal has not been retried yet.
+        for waited_s in range(SETTLED_WITHIN_S + 1):
             async with self._database.connection() as connection:
                 damaged = [row["chunk"] for row in await connection.fetch(_DAMAGED)]
             if not damaged or waited_s == SETTLED_WITHIN_S:

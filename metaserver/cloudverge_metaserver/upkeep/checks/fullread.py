@@ -1,7 +1,7 @@
 """``cv fsck --read-data``: has every copy on a disk or in a bucket read completely, and compared with its digest.
 
-It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks
-that are known to be lost are no fault of each copy: ``cv fsck`` names the files that need them.
+It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks that
+are known to be lost are not reported for each copy. Instead, ``cv fsck`` names the files that need them.
 """
 
 import asyncio
@@ -23,7 +23,7 @@ from cloudverge_protocol.messages import Place
 
 AT_ONCE: Final = cap(200, tiny=3)  # chunks
 EXAMPLES: Final = 5
-FAILURES_MAX: Final = 3  # in a row: then the other copies on that server count as not read
+FAILURES_MAX: Final = 3  # After so many failures in a row, the other copies on that server count as not read.
 COUNTED_WITHIN_S: Final = 3600.0
 DAMAGED: Final = "copies that are damaged or missing"
 NOT_READ: Final = "copies that were not read, because their storage server or bucket does not answer"
@@ -65,7 +65,7 @@ class Faults:
 
 @dataclass
 class ReadProgress:
-    """Sizes count each copy, and include the ranges that cleaning has freed."""
+    """The progress of reading all copies. The sizes count each copy, and include the ranges that cleaning has freed."""
 
     wanted_bytes: int = 0
     read_bytes: int = 0
@@ -81,13 +81,17 @@ class ReadProgress:
 
 
 def copy_in_words(chunk: int, server: int, bucket: str, place: str | None = None) -> str:
-    """The id has the form of the names of its files and its object. A node's number is not that of its folder."""
+    """Name a copy so that an operator can find it.
+
+    The chunk's id is in hex, as in the names of its files and its object. ``place`` is shown because the number of a
+    storage node can differ from the number in the name of its folder.
+    """
     node = f"storage node {server} ({place})" if place else f"storage node {server}"
     return f"chunk {chunk:016x} " + (f"in the bucket {bucket}" if bucket else f"on {node}")
 
 
 class FullRead:
-    """Each server reads one copy at a time. Chunks that are made after the start are left out."""
+    """Has all copies read, one at a time on each server. Chunks that are made after the start are left out."""
 
     def __init__(self, database: Database, calls: Calls, digests: Digests) -> None:
         self._database, self._calls, self._digests = database, calls, digests
@@ -124,7 +128,9 @@ class FullRead:
                 progress.note(fault, copy)
 
     async def _read(self, copy: asyncpg.Record, progress: ReadProgress) -> str:
-        """Returns the fault, if any. Copies with other contents are in a table of their own."""
+        """Verify one copy, and return its fault or "". A copy with different contents is recorded by ``Digests``
+        instead.
+        """
         place, chunk = Place(copy["server"], copy["host"], copy["frame_port"]), ChunkId(copy["chunk"])
         verified = await self._calls.verify(place, chunk)
         is_good, size = is_whole(verified, copy["length"]), min(verified.length, copy["length"])

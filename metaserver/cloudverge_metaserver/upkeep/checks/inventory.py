@@ -45,7 +45,7 @@ _BAD: Final = f"""
 
 
 class Inventory:
-    """Each pass compares some replicas, and the next one continues there."""
+    """The job that checks that listed copies exist. Each pass compares some, and the next one continues there."""
 
     def __init__(
         self, database: Database, links: Links, desk: TicketDesk, servers: Servers | None = None
@@ -77,7 +77,7 @@ class Inventory:
         return goes_on
 
     async def _compare(self, place: Place, listed: list[asyncpg.Record]) -> bool:
-        """Returns whether the server has answered."""
+        """Set the listed replicas that a server lacks to BAD. Returns whether the server has answered."""
         ticket = self._desk.control(place.server, time.time())
         question = ReplicaStat(ticket, tuple(row["chunk"] for row in listed))
         try:

@@ -1,7 +1,8 @@
 """Changes the number of copies that spaces keep (``cv copies``).
 
-The number of the space counts. Its chunks follow it: most at once, those of a very large space in a job, which also
-finishes after a crash. ``repair`` then makes the missing copies, and removes others after it has verified the rest.
+The setting is stored in the space, and copied to each of its chunks. The request does that for the first chunks. A job
+does it for the rest of a very large space, and after a crash. ``repair`` then makes the missing copies, and removes
+others after it has verified the rest.
 """
 
 from collections.abc import Callable, Collection
@@ -18,7 +19,7 @@ from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.plurals import count_in_words
 
 AT_ONCE: Final = cap(10_000, tiny=3)
-EVERY_S: Final = 3600.0  # for a pass that has failed
+EVERY_S: Final = 3600.0  # a change wakes the job, so this only repeats a pass that has failed
 
 _SPACES: Final = f"""
     select s.space, s.replicas as copies, coalesce(c.size_bytes, 0)::bigint as size_bytes
@@ -28,7 +29,8 @@ _SPACES: Final = f"""
     ) c on c.space = s.space order by s.space
 """  # noqa: S608  # our own text
 _SET: Final = "update meta.spaces set replicas = $2 where space = $1"
-# With a lower number, a chunk can be complete at once. Commits that wait for this would otherwise wait for ever.
+# Copies the number of a space to some of its chunks. With a lower number, a sealed chunk may have enough replicas at
+# once, so its durable length is raised here. Commits that wait for that length would otherwise wait for ever.
 _FOLLOW: Final = f"""
     update meta.chunks c set wanted_replicas = s.replicas, durable_length = case
         when c.state = {ChunkState.SEALED} and s.replicas <= (
@@ -51,7 +53,7 @@ filter (where c.state <> {ChunkState.DELETED} and c.wanted_replicas <> s.replica
 
 @dataclass(frozen=True, slots=True)
 class SpaceCopies:
-    """``size_bytes``: of one copy on the disks, with the earlier states."""
+    """The number of copies that a space keeps. ``size_bytes``: the size of one copy on the disks, with the history."""
 
     space: SpaceId
     copies: int
@@ -65,7 +67,7 @@ async def list_copies(database: Database) -> list[SpaceCopies]:
 
 
 async def set_copies(database: Database, servers: Servers, spaces: Collection[int], copies: int) -> None:
-    """Raises Refused if a space is unknown, or if the servers cannot take more copies."""
+    """Set the number of copies. Raises Refused if a space is unknown, or if the servers cannot take more copies."""
     chosen = [each for each in await list_copies(database) if each.space in spaces]
     if unknown := set(spaces) - {each.space for each in chosen}:
         raise Refused(Code.NOT_FOUND, f"there is no space {min(unknown)}, or it has never been opened")
@@ -81,7 +83,7 @@ async def set_copies(database: Database, servers: Servers, spaces: Collection[in
 
 
 async def _check_room(servers: Servers, copies: int, more_bytes: int) -> None:
-    """Otherwise nothing could be written to these spaces any more."""
+    """Refuse more copies than the servers can take, because nothing could be written to these spaces any more."""
     able = [row.state for row in await servers.all() if row.state.takes_more]
     advice = "add one with cv add-disk or cv add-node"
     if len(able) < copies:
@@ -100,7 +102,7 @@ async def _check_room(servers: Servers, copies: int, more_bytes: int) -> None:
 
 
 class CopyCount:
-    """Gives chunks the number of their space. ``changed`` is called when ``repair`` may have new work."""
+    """The job that gives each chunk its space's number of copies. It calls ``changed`` if ``repair`` may have work."""
 
     def __init__(self, database: Database, changed: Callable[[], None]) -> None:
         self._database, self._changed = database, changed

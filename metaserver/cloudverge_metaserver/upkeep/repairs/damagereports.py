@@ -1,8 +1,8 @@
 """Checks replicas that a mount (DAMAGE) or a chunkserver has reported as damaged.
 
 A report alone changes nothing. The chunkserver must verify the replica, and only its answer counts. The queue is
-bounded, replicas are checked one after another, and each one at most once a minute. The sender gets the same answer
-at once, whether the chunk exists, and whether it may see it.
+bounded, replicas are checked one after another, and each one at most once a minute. The sender always gets the same
+answer at once, so it cannot learn whether a chunk of another space exists.
 """
 
 import asyncio
@@ -40,7 +40,7 @@ _REPLICA: Final = f"""
     where c.chunk = $1 and c.state in ({ChunkState.OPEN}, {ChunkState.SEALED}) \
 and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
 """  # noqa: S608
-# The job for buckets verifies it.
+# If the report is about an object in a bucket, this makes it due for verification by ``bucketjob``.
 _OBJECT: Final = f"""
     update meta.objects o set due_at = clock_timestamp() from meta.chunks c, meta.servers s
     where o.chunk = $1 and o.state = {ObjectState.STORED} and o.due_at is null and c.chunk = o.chunk \
@@ -69,7 +69,8 @@ class Suspicions:
         """A mount has received damaged bytes."""
         check_space(identity, message.space)
         if identity.is_confined:
-            return Empty()  # it must not name arbitrary chunks; scrubbing finds real damage
+            # A guest must not make the servers read arbitrary chunks. Scrubbing will find real damage.
+            return Empty()
         if 0 < message.chunk <= ID_MAX and 0 < message.server <= ID_MAX:
             self._add(message.space, message.server, message.chunk)
         return Empty()

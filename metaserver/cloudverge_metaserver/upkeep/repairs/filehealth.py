@@ -58,8 +58,8 @@ from cloudverge_protocol.ranges import Ranges, common
 
 VERIFY_WITHIN_S: Final = 60.0
 FILES_MAX: Final = 500
-CHUNKS_MAX: Final = 500  # with too few copies
-ASKED_MAX: Final = 20_000  # chunks for which the extents are read once
+CHUNKS_MAX: Final = 500  # the most chunks with too few copies that are examined for a folder
+ASKED_MAX: Final = 20_000  # the most chunks that are checked in one pass over the extents
 NAMED_AT_ONCE: Final = 500
 EXAMINED_WITHIN_S: Final = 240.0
 _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
@@ -133,9 +133,9 @@ class Copy(NamedTuple):
 
     place: Place
     state: messages.ReplicaState | None
-    length: int  # that it should have
-    bucket: str = ""  # if the server is a gateway to one
-    has_file: bool = False  # it is damaged, but not in the blocks of the file in question
+    length: int  # the length that the copy should have
+    bucket: str = ""  # the name of the bucket, if the server is a gateway
+    has_file: bool = False  # The copy is damaged, but has all blocks of the file that is being examined.
 
     @property
     def is_good(self) -> bool:
@@ -163,14 +163,14 @@ class Chunk(NamedTuple):
 
 
 class Blocks(NamedTuple):
-    """Of a chunk that lacks copies: the blocks without any good copy, and those with too few."""
+    """The blocks of a chunk that have no good copy (``lost``), and those that have too few (``weak``)."""
 
     lost: frozenset[int]
     weak: frozenset[int]
 
 
 class FileHealth:
-    """Answers one question at a time, because each can read a lot."""
+    """Examines the copies of files. It answers one request at a time, because each can read a lot."""
 
     def __init__(
         self, database: Database, links: Links, desk: TicketDesk, paths: Paths, servers: Servers
@@ -222,7 +222,9 @@ class FileHealth:
             number: ranges for number, each in chunks.items() if (ranges := await self._cleaned(number, each))
         }
         affected: dict[InodeId, int] = defaultdict(int)
-        if lost or cleaned:  # the extents are read last, so that those which cleaning has seen end are gone
+        # Read the extents after asking the servers. Otherwise a file that was deleted and cleaned in between would seem
+        # to have lost bytes.
+        if lost or cleaned:
             async for ino, extent in self._extents(space, file):
                 if (blocks := lost.get(extent.chunk)) and lost_bytes(extent, blocks.weak):
                     affected[ino] += lost_bytes(extent, blocks.lost)
@@ -338,11 +340,15 @@ class FileHealth:
             return [None] * len(chunks)
 
     async def _blocks(self, number: ChunkId, chunk: Chunk, used: set[int] | None) -> Blocks:
-        """Also sets ``has_file`` for the copies that have all ``used`` blocks."""
+        """Find the lost and weak blocks of a chunk.
+
+        Also sets ``has_file`` for the copies that have all ``used`` blocks.
+        """
         if any(copy.is_good for copy in chunk.copies):
             return Blocks(frozenset(), _ALL_BLOCKS)
         if not chunk.has_only_damaged_copies:
-            return Blocks(_ALL_BLOCKS, _ALL_BLOCKS)  # shared, because a lost disk has very many such chunks
+            # Share one set, to save memory: a lost disk has very many such chunks.
+            return Blocks(_ALL_BLOCKS, _ALL_BLOCKS)
         copies = Counter[int]()
         for at, copy in enumerate(chunk.copies):
             if copy.state is not None and copy.state.state != "ABSENT":
@@ -378,7 +384,7 @@ class FileHealth:
 
 
 def _copy(place: Place, row: asyncpg.Record, state: messages.ReplicaState | None) -> Copy:
-    """A gateway keeps no notes, so the database adds what the last check of an object has found."""
+    """Describe one copy. A gateway remembers no damage, so the database adds the result of an object's last check."""
     if state is not None and row.get("bucket"):
         word = "DAMAGED" if row["is_bad"] and state.state == "SEALED" else state.state
         state = replace(state, state=word, verified_at_s=row["verified_at_s"])

@@ -1,7 +1,7 @@
 """Finds the present files that need a lost block, so that the alarm names them, and ends when they are replaced.
 
-No index leads from a chunk to its files. So all extents of a space are read, but only when the lost blocks of one of
-its chunks have changed, or the use of such a chunk.
+No index leads from a chunk to its files. So all extents of a space are read, but only if a chunk's list of lost blocks
+has changed, or files have begun or stopped using such a chunk.
 """
 
 import asyncio
@@ -22,7 +22,7 @@ from cloudverge_metaserver.upkeep.repairs.filehealth import lost_bytes
 from cloudverge_protocol.ids import SpaceId
 
 EVERY_S: Final = 3.0
-FILES_MAX: Final = 20  # of one chunk; cv doctor lists all
+FILES_MAX: Final = 20  # the most files that are stored for one chunk; cv doctor lists all
 CHUNKS_AT_ONCE: Final = 2000
 NAMES_MAX: Final = 5
 
@@ -56,7 +56,7 @@ where p.chunk > 0 and p.files = '{{}}' and c.state = {ChunkState.SEALED} and c.p
 
 
 class LostFiles:
-    """Runs one pass at a time."""
+    """The job that stores which present files need a lost block."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -101,7 +101,7 @@ async def files_with_lost_blocks(database: Database, space: SpaceId) -> list[int
 
 
 async def lost_files_problems(database: Database, paths: Paths, identity: Identity) -> list[str]:
-    """For ``cv status``. A guest learns only the names in its own folder."""
+    """The message for ``cv status`` that names files with lost bytes. A guest learns only names in its own folder."""
     inos = await files_with_lost_blocks(database, SpaceId(identity.space))
     names = sorted((await paths.places(identity, [shown_ino(identity, ino) for ino in inos])).values())
     shown = ", ".join(names[:NAMES_MAX]) + (", and others" if len(names) > NAMES_MAX else "")

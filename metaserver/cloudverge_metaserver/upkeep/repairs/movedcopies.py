@@ -1,9 +1,9 @@
 """Finds copies that a restored database does not list.
 
-Repair or an operator may have moved copies since the backup. If no running server has a good listed
-copy of a chunk, all chunkservers are asked for others. A chunk that was still written at the backup is sealed there.
-The buckets are asked, too, because chunks may have moved there. An object that is found counts at once, but the
-replicas that are listed stay until it is verified.
+Repair or an operator may have moved copies since the backup. If no running server has a good listed copy of a chunk,
+all chunkservers are asked for others. A chunk that was open at the time of the backup may be found sealed. The buckets
+are asked, too, because chunks may have moved there. An object that is found counts at once, but the replicas that are
+listed stay until it is verified.
 """
 
 import time
@@ -61,7 +61,7 @@ and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
 changed_at = clock_timestamp(),
         due_at = excluded.due_at
 """  # noqa: S608
-# An unsealed chunk gets another member, which its seal then asks.
+# Lists a copy that was found. For a chunk that is not sealed, it becomes an OPEN replica, which the seal will ask.
 _FOUND: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
     select chunk, $2, case when state = {ChunkState.SEALED} then {ReplicaState.GOOD} else {ReplicaState.OPEN} end, \
@@ -71,7 +71,7 @@ and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state in ({ReplicaState.BAD}, {ReplicaState.STALE})
 """  # noqa: S608
-# A copy with damaged or lost blocks may have the last copies of the others. Repair reads it.
+# Lists a damaged copy as BAD, so that repair reads it. Its good blocks may exist nowhere else.
 _FOUND_DAMAGED: Final = f"""
     insert into meta.replicas (chunk, server, state, position)
     select chunk, $2, {ReplicaState.BAD}, 100 from meta.chunks \
@@ -93,7 +93,8 @@ async def _held(
 class MovedCopies:
     """Finds complete copies on servers that the database does not list, and lists them.
 
-    It remembers its questions for each server, because after a restore, the server with the copy may register late.
+    It remembers for each server, and not only for each chunk, what it has asked, because after a restore, the server
+    with the copy may register late.
     """
 
     def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:
@@ -126,7 +127,7 @@ class MovedCopies:
     async def _note(
         self, server: ServerState, bucket: str, row: asyncpg.Record, state: messages.ReplicaState
     ) -> bool:
-        """List a copy; returns whether that is news."""
+        """Record a copy in the database; returns whether it was not listed there before."""
         try:
             if not await self._digests.is_same(server.place, row["chunk"], is_object=bool(bucket)):
                 return False
@@ -146,7 +147,7 @@ class MovedCopies:
     async def _ask(
         self, server: ServerState, bucket: str, rows: Sequence[asyncpg.Record], found: set[ChunkId]
     ) -> bool:
-        """Whether the server has answered."""
+        """Ask a server for these chunks, and add those that it has to ``found``. Returns whether it has answered."""
         held = await _held(self._links, self._desk, server, [row["chunk"] for row in rows])
         for row, state in zip(rows, held.states if held else (), strict=False):
             is_damaged = not bucket and state.held_length >= row["length"]

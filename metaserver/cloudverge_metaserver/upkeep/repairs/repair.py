@@ -3,11 +3,14 @@
 Each chunkserver makes one copy at a time, so repair becomes faster with their number. A chunkserver that does not
 answer gets no more work in the same pass.
 
-Replicas that were not told the final length are told now, and ``openchunks`` seals those that have lost a server. Then
-the job carries out the decisions of ``repairplan``. A replica is removed only after R others have been verified
+Replicas that were not told the final length are told now, and ``openchunks`` seals open chunks that have lost a server.
+Then the job carries out the decisions of ``repairplan``. A replica is removed only after R others have been verified
 completely (REPLICA_VERIFY). With nothing else to do, it takes the chunks that ``spreading`` finds. A chunk in a bucket
 needs no replicas, unless it is to come back. If no running server has a whole replica, ``salvage`` copies the blocks
 that are left.
+
+For example, a chunk has replicas on the servers A and B, and B dies. Once B counts as lost, C fetches the chunk from A.
+When B returns, the chunk has three good replicas. Two of them are read completely, and only then is the third removed.
 """
 
 import asyncio
@@ -60,9 +63,10 @@ R = TypeVar("R", bound=Message)
 
 AT_ONCE: Final = 200
 COPY_WITHIN_S: Final = 120.0
-COMPLETE_AGAIN_S: Final = 300.0  # for chunks that only wait for the return of a server
+# A chunk that has enough copies, and only waits for a server to return, is looked at again after this time.
+COMPLETE_AGAIN_S: Final = 300.0
 SPEED_OVER_S: Final = 60.0
-FAILURES_MAX: Final = 2  # of one chunkserver in a pass
+FAILURES_MAX: Final = 2  # after so many failures, a chunkserver gets no more work in this pass
 DAMAGED_MAX: Final = 10_000
 WRITES_AT_ONCE: Final = 3  # so that repair leaves database connections for others
 
@@ -74,10 +78,13 @@ _UNTOLD: Final = f"""
         and r.changed_at not between clock_timestamp() - interval '2 s' and clock_timestamp()
     limit $2
 """  # noqa: S608
-# A lost server can have had hundreds of thousands of chunks, so the query stops at the first ones. In each round, every
-# chunk is tried once: those that cannot be repaired keep no others waiting. A stale replica has time to come back,
-# unless its server has been gone for that long ($5). Times in the future come from a wrong clock, and delay nothing.
-# A chunk that was complete is skipped for COMPLETE_AGAIN_S, but only while it stays complete.
+# The next chunks that may need repair: those with a BAD or STALE replica, with a replica on a lost, draining ($1) or
+# removed server, or with a RETURNING object. A lost server can have had hundreds of thousands of chunks, so the query
+# stops at the first $3.
+# - Each chunk is tried once in a round, which began at $4. So chunks that cannot be repaired keep no others waiting.
+# - A STALE replica gets $2 seconds to come back, unless its server has been gone for that long already ($5).
+# - A chunk that had enough copies has a ``tried_at`` up to COMPLETE_AGAIN_S in the future. It is skipped until then,
+# but only while it still has enough. Other times in the future come from a wrong clock, and delay nothing.
 _UNWELL: Final = f"""
     select c.chunk from (
         select chunk from meta.replicas where state in ({ReplicaState.BAD}, {ReplicaState.STALE})
@@ -113,7 +120,8 @@ _CHUNKS: Final = f"""
         from meta.replicas where chunk = c.chunk and state <> {ReplicaState.DOOMED} and server <> all(d.differing)
     ) r
 """  # noqa: S608  # our own text
-# In random order, or chunks that no server has would keep all later ones from being looked for.
+# The DAMAGED chunks, for which ``movedcopies`` searches. The order is random, or chunks that no server has would keep
+# all later ones from being searched for.
 _DAMAGED: Final = (
     f"select chunk from meta.chunks where state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) "  # noqa: S608
     f"and state = {ChunkState.DAMAGED} order by random() limit $1"
@@ -121,14 +129,16 @@ _DAMAGED: Final = (
 _TRIED: Final = """
     update meta.chunks set tried_at = clock_timestamp() + $2::float8 * interval '1 s' where chunk = any($1::bigint[])
 """
-# Repairs wait for busy chunkservers, and their chunk may be deleted meanwhile.
+# Stores the state of a replica, but only if its chunk is still SEALED and the replica is not DOOMED. A repair can wait
+# long for a busy chunkserver, and the chunk may be deleted meanwhile.
 _PUT: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
     select chunk, $2, $3, 100 from meta.chunks where chunk = $1 and state = {ChunkState.SEALED}
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state <> {ReplicaState.DOOMED}
 """  # noqa: S608
-# Only with enough others that were verified just now: another metaserver may have removed some of them.
+# Dooms the replicas $2, but only if enough of the just verified replicas $3 are still listed. Another metaserver may
+# have removed some of these meanwhile.
 _DOOM: Final = f"""
     update meta.replicas set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
     where chunk = $1 and server = any($2::bigint[])
@@ -145,7 +155,7 @@ _WHOLE: Final = f"""
 
 
 class Repairer:
-    """Runs one pass at a time."""
+    """The job that repairs sealed chunks."""
 
     def __init__(
         self,
@@ -158,9 +168,10 @@ class Repairer:
     ) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
         self._sealer = sealer
-        self._settle_s = settle_s  # a server that was only restarted is back by then
+        self._settle_s = settle_s  # a server that was only restarted is back within this time
         self._alone_with: defaultdict[ServerId, asyncio.Lock] = defaultdict(asyncio.Lock)
-        self._failures: Counter[ServerId] = Counter()  # in this pass; a time-out may be the fault of a source
+        # The failures of each server in this pass. One timeout is forgiven, because the source may have caused it.
+        self._failures: Counter[ServerId] = Counter()
         self._moved, self._digests = (
             MovedCopies(database, servers, links, desk),
             Digests(database, links, desk),
@@ -193,7 +204,7 @@ class Repairer:
         async with self._database.connection() as connection:
             damaged = [row["chunk"] for row in await connection.fetch(_DAMAGED, DAMAGED_MAX)]
         if await self._moved.find(damaged):
-            self.spreading.retry()  # when they are sealed
+            self.spreading.retry()  # look at these chunks again once they are sealed
         unwell = await self._plans(await self._unwell(leaving, gone), servers, leaving)
         idle = [plan for plan in unwell if is_idle(plan)]
         await self._note_tried([plan.chunk for plan in idle if plan.copies < plan.chunk.wanted])
@@ -227,7 +238,7 @@ class Repairer:
         ]
 
     async def _carry_out(self, plans: Sequence[RepairPlan]) -> bool:
-        """Whether each plan had an effect."""
+        """Carry out the plans, the most urgent first. Returns whether each of them had an effect."""
         plans = by_urgency([plan for plan in plans if not is_idle(plan)])
         self._failures.clear()
         worked = await asyncio.gather(*(self._try(plan) for plan in plans))
@@ -294,9 +305,9 @@ class Repairer:
     async def _work(
         self, server: ServerState, kind: FrameType, message: Callable[[], Awaitable[Message]], reply: type[R]
     ) -> R:
-        """Let a chunkserver copy or verify a replica, after those that it works on.
+        """Let a chunkserver copy or verify a replica, once it has finished its earlier work.
 
-        ``message`` is called then, because tickets are valid for a minute only.
+        ``message`` builds the request only after that wait, because its tickets are valid for just a minute.
         """
         async with self._alone_with[server.server]:
             if self._failures[server.server] >= FAILURES_MAX:
@@ -309,7 +320,7 @@ class Repairer:
                 raise
 
     async def _repair(self, plan: RepairPlan) -> bool:
-        """Whether a replica was made good, or the surplus was removed."""
+        """Carry out one plan. Returns whether a replica was made good, or the surplus replicas were removed."""
         chunk = plan.chunk
         await self._note_tried([chunk])
         if not await self._has_same_contents(plan):
@@ -337,12 +348,14 @@ class Repairer:
                 if not await self._digests.is_same(server.place, plan.chunk.chunk):
                     return False
             except Unavailable:
-                if plan.surplus:  # a missing copy cannot wait, and is compared once it is made
+                # A removal must wait for the comparison. Making a missing copy must not, and the new copy is compared
+                # afterwards.
+                if plan.surplus:
                     return False
         return True
 
     async def _take_back(self, chunk: SealedChunk, server: ServerState) -> bool:
-        """Whether a stale replica has the whole chunk after all."""
+        """Seal a stale replica, and list it as GOOD if it has the whole chunk after all. Returns whether it has."""
         ticket = self._desk.control(server.server, time.time())
         seal = messages.ReplicaSeal(ticket, chunk.chunk, chunk.epoch, chunk.length)
         state = await self._links.call(server.place, FrameType.REPLICA_SEAL, seal, messages.ReplicaState)
@@ -360,7 +373,8 @@ class Repairer:
     ) -> bool:
         """Copy the chunk without ``lost`` blocks to ``server``, or repair it there; returns whether that worked."""
         others = tuple(source.place for source in sources if source.server != server.server)
-        if not others:  # it may be whole again, for example with checksums from its digest
+        # There is no other source. But the replica may be whole again, as after ``salvage`` has restored its checksums.
+        if not others:
             return not lost and await self._take_back(chunk, server)
 
         async def message() -> ReplicaFetch:
@@ -368,7 +382,7 @@ class Repairer:
             if not await self._note(chunk, server.server, state):
                 raise ChunkFault(Code.NO_CHUNK, "the chunk has been deleted")
             now_s = time.time()
-            # The ticket also names its holder, so that it ends with the removal of that server.
+            # The ticket also names the fetching server, so that it becomes invalid if that server is removed.
             named = [*(place.server for place in others), server.server]
             return ReplicaFetch(
                 self._desk.control(server.server, now_s),

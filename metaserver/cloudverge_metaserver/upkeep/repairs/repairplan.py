@@ -4,12 +4,12 @@ A good replica counts if its server is not lost (silent for a long time, or abou
 
 If there are too few: replicas with damaged blocks are repaired in place, replicas that missed the seal are used again
 if they are complete, and the rest is copied to new servers. If there are enough: stale and surplus replicas may be
-removed after the others have been verified. A machine that is away may return, so it keeps its replica if the others
-are on fewer machines than they should be. The same holds for a disk.
+removed after the others have been verified. A machine or disk that is away may return, so it keeps its replica if the
+other replicas are on fewer machines or disks than they should be.
 
 Replicas on one machine are lost together, and so are those on one disk. So if they are on fewer machines or disks than
-possible, another one gets a replica, and the next plan removes one of the others. Nothing is decided by the name of a
-disk that may be stale.
+possible, another one gets a replica, and the next plan removes one of the others. A reboot renames disks, so nothing is
+decided by a name that a server has not confirmed since (``is_disk_stale``).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -34,15 +34,14 @@ class SealedChunk:
     wanted: int
     replicas: Mapping[ServerId, ReplicaState]
     is_cleaned: bool = False  # replicas may differ in unused bytes
-    gateways: tuple[ServerState, ...] = ()  # those that run, if its object is needed
-    differing: frozenset[ServerId] = (
-        frozenset()
-    )  # have other contents under its id, which repair leaves alone
+    gateways: tuple[ServerState, ...] = ()  # the running gateways, if the chunk relies on its object
+    # The servers that have other contents under this chunk's id. Repair leaves these copies alone.
+    differing: frozenset[ServerId] = frozenset()
 
 
 @dataclass(frozen=True, slots=True)
 class RepairPlan:
-    """The steps, in their order. Each list may be empty."""
+    """The steps that repair one chunk, in their order. Each list may be empty."""
 
     chunk: SealedChunk
     # reachable replicas, the best first; a copy may take good blocks from each of them
@@ -128,7 +127,8 @@ def _surplus(
             return False
         if away.host not in hosts and len(hosts) < chunk.wanted:
             return True
-        return away.on_disk not in disks and len(disks) < chunk.wanted  # in doubt after a reboot, it stays
+        # If a reboot has renamed the disks, this errs towards keeping the replica.
+        return away.on_disk not in disks and len(disks) < chunk.wanted
 
     useless = [s for s, state in chunk.replicas.items() if state not in WELL or (lost(s) and not is_apart(s))]
     if any(s.is_disk_stale for s in staying):
@@ -140,7 +140,7 @@ def _surplus(
 
 
 def _rank(kept: Sequence[ServerState], server: ServerState) -> tuple[int, int, int, ServerId]:
-    """Lower for a server that adds more to those that are kept."""
+    """A sort key that prefers a server on another disk and host than the ``kept`` ones, then more free space."""
     on_host = sum(s.host == server.host for s in kept)
     on_disk = sum(s.on_disk == server.on_disk for s in kept)
     return on_disk, on_host, -server.free_bytes, server.server

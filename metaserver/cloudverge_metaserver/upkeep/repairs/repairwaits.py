@@ -20,7 +20,7 @@ class Wait:
     reason: Reason
     chunks: int = 0
     missing_bytes: int = 0
-    servers: list[str] = field(default_factory=list)  # that have copies of them, and do not answer
+    servers: list[str] = field(default_factory=list)  # the silent servers that have copies of these chunks
     begins_in_s: float | None = None
 
 

@@ -1,12 +1,13 @@
 """Copies the good blocks of a chunk that no running server has whole (I35).
 
-Every replica is read completely, and ``salvageplan`` finds the blocks that none of them has. The new copies lack
-exactly these. They are BAD replicas, like the damaged ones: readers use their good blocks, but they never count as one
-of the whole replicas that allow a deletion. So nothing is given up. When a server returns with the lost blocks,
-``repair`` mends all these replicas in the usual way.
+For example, a chunk has lost the blocks 3 and 7 on server A, and 7 and 9 on server B. Then only block 7 is lost. Every
+replica is read completely, and ``salvageplan`` finds the blocks that none of them has. The new copies lack exactly
+these. They are BAD replicas, like the damaged ones: readers use their good blocks, but they never count as one of the
+whole replicas that allow a deletion. So nothing is given up. When a server returns with the lost blocks, ``repair``
+mends all these replicas in the usual way.
 
-A chunk can stay in this state for as long as an earlier state needs it. So a replica is read again only when its server
-reports a change, or after a day.
+A chunk can stay partial for as long as the history needs it. So a replica is read again only when its server reports a
+change, or after a day.
 """
 
 import random
@@ -53,7 +54,8 @@ _STORE: Final = f"""
         files = case when p.lost @> $2 then p.files end, files_for = case when p.lost = $2 then p.files_for end
         where (p.lost, p.holders, p.examined) is distinct from ($2, $3, $4)
 """  # noqa: S608
-# The writer's last bytes may wait for their copies, and can be committed if no lost block is among them.
+# Makes the whole chunk durable if no lost block lies above its durable length. The writer may be waiting for that, to
+# commit its last bytes.
 _DURABLE: Final = """
     update meta.chunks set durable_length = sealed_length
     where chunk = $1 and durable_length < sealed_length and durable_length >= $2
@@ -66,7 +68,7 @@ Fetch = Callable[[SealedChunk, ServerState, Sequence[ServerState], tuple[int, ..
 
 
 class _Reading(NamedTuple):
-    """The result of reading a copy. ``told``: a hash of what its server said about it then."""
+    """The result of reading a copy. ``told``: a hash of the state that its server reported then, to notice changes."""
 
     told: int
     has_checksums: bool
@@ -74,7 +76,7 @@ class _Reading(NamedTuple):
 
 
 class Salvage:
-    """The part of ``repair`` for such chunks. ``verify`` and ``fetch`` wait for the turn of their chunkserver."""
+    """The part of ``repair`` for chunks without a whole replica. ``verify`` and ``fetch`` wait for a busy server."""
 
     def __init__(
         self,
@@ -92,7 +94,7 @@ class Salvage:
         )
 
     async def run(self, repair: RepairPlan) -> bool | None:
-        """Returns whether a copy was made; None if no block is lost, or if there is nothing to copy."""
+        """Copy the good blocks. Returns whether a copy was made; None if no block is lost, or nothing can be copied."""
         chunk, readings = repair.chunk, await self._read_all(repair)
         rows = await self._servers.all()
         async with self._database.connection() as connection:
@@ -118,9 +120,9 @@ class Salvage:
         for target in plan.targets:  # chunkservers of earlier releases fail, and the next one is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
-        if (
-            plan.targets and len(made) < plan.missing
-        ):  # a source of an earlier release reports no further damage
+        # A source may have more damage by now, which servers of earlier releases do not report. So read all again next
+        # time.
+        if plan.targets and len(made) < plan.missing:
             for server in chunk.replicas:
                 self._readings.pop((chunk.chunk, server), None)
         holders = sorted({*plan.now.holders, *made})
@@ -131,7 +133,7 @@ class Salvage:
         return bool(made)
 
     async def _read_all(self, repair: RepairPlan) -> dict[ServerId, _Reading]:
-        """A server that fails to answer is left out, like one that is away."""
+        """Read all copies of the chunk. A server that fails to answer is left out, like one that is away."""
         readings, chunk = {}, repair.chunk
         for server in (*repair.holders, *chunk.gateways[:1]):
             try:
@@ -158,7 +160,10 @@ class Salvage:
         return known
 
     async def _state(self, chunk: SealedChunk, server: ServerState) -> messages.ReplicaState | None:
-        """None for a gateway: it keeps no list of damaged blocks, and each request to a bucket costs money."""
+        """Ask a server for the state of its replica.
+
+        Returns None for a gateway: it keeps no list of damaged blocks, and each request to a bucket costs money.
+        """
         if server.server not in chunk.replicas:
             return None
         request = ReplicaStat(self._desk.control(server.server, time.time()), (chunk.chunk,))
@@ -168,7 +173,10 @@ class Salvage:
     async def _restore_checksums(
         self, chunk: SealedChunk, server: ServerState
     ) -> messages.ReplicaState | None:
-        """The file with the checksums of this replica is damaged. The digest of the chunk has them, too."""
+        """Rebuild the damaged checksum file of a replica from the chunk's digest.
+
+        Returns None if that is not possible.
+        """
         async with self._database.connection() as connection:
             packed = await connection.fetchval(_DIGEST, chunk.chunk)
         if packed is None:

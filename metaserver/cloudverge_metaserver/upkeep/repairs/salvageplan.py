@@ -24,7 +24,7 @@ class Partial:
 
 @dataclass(frozen=True, slots=True)
 class SalvagePlan:
-    """``targets`` are tried in their order, until ``missing`` of them have a copy."""
+    """The partial copies to make: ``targets`` are tried in their order, until ``missing`` of them have a copy."""
 
     now: Partial
     missing: int
@@ -45,12 +45,16 @@ def plan_salvage(
     leaving: Collection[ServerId],
     random: Callable[[], float],
 ) -> SalvagePlan:
-    """``good``: the blocks of each server and gateway that has answered. ``before``: the last result."""
+    """Find the lost blocks of a chunk, and choose servers for copies of its other blocks.
+
+    ``good``: the good blocks of each server and gateway that has answered. ``before``: the result of the last plan.
+    """
     available = reduce(or_, good.values(), 0)
     lost = tuple(block for block in range(-(-chunk.length // BLOCK_BYTES)) if not available >> block & 1)
     held = {server: blocks for server, blocks in good.items() if server in chunk.replicas}
     holders = [server for server, blocks in held.items() if blocks == available]
-    if before is not None and {*before.lost} <= {*lost}:  # a server that restarts causes no further copy
+    # Earlier holders that do not answer now still count, so that the restart of a server causes no further copy.
+    if before is not None and {*before.lost} <= {*lost}:
         holders += [server for server in before.holders if server not in good and server in chunk.replicas]
     whole = [server for server, state in chunk.replicas.items() if state in WELL and server not in good]
     staying = [servers[s] for s in {*holders, *whole} if s in servers and s not in leaving]

@@ -4,7 +4,7 @@ The chunks of a dead server cannot be copied from it. The operator can remove it
 replicas at once. Chunks that had their only copy there stay in the database: they can be read again if the disk comes
 back.
 
-A replica with blocks that no server has is not in the way once its good blocks are copied. It stays on the disk.
+A replica of a chunk with lost blocks does not delay the removal once its good blocks are copied. It stays on the disk.
 """
 
 import asyncio
@@ -27,7 +27,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 PLACED_WITHIN_S: Final = 1.0  # a chunk that is being placed may still land on the server
 
 _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
-# Storage nodes come back with new credentials instead.
+# Undoes the removal of a server on the cluster's own machine. A removed storage node must join again instead.
 _TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
 _LEFT: Final = f"""
     select count(*) filter (where not is_salvaged) as chunks, count(*) \
@@ -77,7 +77,10 @@ class Removal:
         self._database, self._servers = database, servers
 
     async def keep(self, server: ServerId, *, only_own: bool = False) -> None:
-        """Cancel the removal of a server. One of the cluster's own is taken back even after its removal."""
+        """Cancel the removal of a server.
+
+        A server on the cluster's own machine is taken back even after its removal.
+        """
         async with self._database.connection() as connection:
             if only_own and await connection.fetchval(
                 "select node from meta.servers where server = $1", server
@@ -129,9 +132,9 @@ class Removal:
             if left.chunks:
                 return left
         async with self._database.transaction() as connection:
-            await connection.execute(
-                ONE_AT_A_TIME
-            )  # a registration that has passed its check would undo this
+            # Wait for running registrations. One that has already passed its check for removed servers would undo the
+            # removal.
+            await connection.execute(ONE_AT_A_TIME)
             found = await connection.fetchrow(_LEFT, server)
             assert found is not None
             removed = row.state.silent or not found["chunks"]

@@ -30,7 +30,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 LOOK_AT: Final = 2000
 EVERY_S: Final = 24 * 3600.0
-AT_ONCE: Final = 20  # so that chunks that lose a copy meanwhile wait for some seconds only
+# This is small, so that a chunk that loses a copy meanwhile waits only some seconds for its repair.
+AT_ONCE: Final = 20
 URGENT_AT_ONCE: Final = 100
 WAITING_MAX: Final = 100_000
 RETRY_AFTER_S: Final = 15.0  # doubles while the servers stay the same
@@ -50,16 +51,20 @@ filter (where state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.
 
 
 class Spreading:
-    """Its state is in memory only: a new metaserver looks at all chunks anyway."""
+    """Goes through all chunks in *rounds*, and queues the misplaced ones for ``repair``.
+
+    Its state is only in memory, because a new metaserver looks at all chunks anyway.
+    """
 
     def __init__(self, database: Database, sealer: Sealer) -> None:
         self._database, self._sealer = database, sealer
-        self._servers: set[object] = set()  # what was known of them in the last pass
+        # The servers' properties in the last pass. A new one begins a round.
+        self._servers: set[object] = set()
         self._after = 0  # the chunk that was looked at last
-        self._rounds = 0  # that are still to be done
+        self._rounds = 0  # the rounds that are still to be done
         self._has_news, self._began_s, self._retry_at_s = True, 0.0, math.inf
         self._retry_after_s = RETRY_AFTER_S
-        self._urgent: dict[ChunkId, None] = {}  # those that lack copies, in the order of their turn
+        self._urgent: dict[ChunkId, None] = {}  # the queue of the chunks that lack copies
         self._others: dict[ChunkId, None] = {}
 
     @property
@@ -76,14 +81,14 @@ class Spreading:
         self._retry_at_s = min(self._retry_at_s, time.monotonic() + self._retry_after_s)
 
     def follow_up(self, chunks: Iterable[ChunkId]) -> None:
-        """These chunks have got a copy. They come first, so that the one it replaces frees its room soon."""
+        """Queue chunks that have just got a new copy. They come first, so that the surplus copy is removed soon."""
         if len(self._others) < 2 * WAITING_MAX:
             self._others = dict.fromkeys(chunks) | self._others
         else:
             self.retry()
 
     async def next(self, servers: Mapping[ServerId, ServerState]) -> list[ChunkId]:
-        """The next chunks for ``repair``. There may be none in this part."""
+        """The next chunks for ``repair``. The list can be empty although the round goes on."""
         self._notice(servers.values())
         if self._rounds and len(self._urgent) + len(self._others) < WAITING_MAX:
             await self._look(servers)
@@ -106,7 +111,8 @@ class Spreading:
             self._retry_after_s = min(2 * self._retry_after_s, RETRY_WITHIN_S)
         else:
             return
-        self._rounds = 2 if self._after else 1  # a round that has begun missed some chunks
+        # If a round is under way, another must follow for the chunks that it has passed already.
+        self._rounds = 2 if self._after else 1
         self._has_news, self._began_s, self._retry_at_s = False, now_s, math.inf
 
     async def _look(self, servers: Mapping[ServerId, ServerState]) -> None:
