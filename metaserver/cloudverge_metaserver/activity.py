@@ -10,20 +10,24 @@ from contextlib import suppress
 from typing import Final
 
 QUIET_AFTER_S: Final = 30.0
-PAUSE_SHARE: Final = 0.25  # of the quiet time, so that a short deadline is not missed by much
+# A pause lasts this share of the time that the cluster has been quiet, so that work that is due soon is not very late.
+PAUSE_SHARE: Final = 0.25
 LONGEST_PAUSE_S: Final = 60.0
 OVERSLEPT_S: Final = 5.0
 
 
 class Activity:
-    """``count`` grows with each ``note``. ``is_quiet``: a job has found that there was none for ``QUIET_AFTER_S``."""
+    """Tracks whether the cluster is quiet, and lengthens the pauses of jobs while it is.
+
+    ``count`` grows with each ``note``. ``is_quiet``: a pausing job has found no ``note`` for ``QUIET_AFTER_S``.
+    """
 
     def __init__(self, longest_pause_s: float = LONGEST_PAUSE_S) -> None:
         self._longest_pause_s = longest_pause_s
         self.count = 0
         self.is_quiet = False
         self._last_s = time.monotonic()
-        self._extended: dict[asyncio.Timeout, float] = {}  # pauses, with their usual lengths
+        self._extended: dict[asyncio.Timeout, float] = {}  # the lengthened pauses, with their usual lengths
 
     def note(self) -> None:
         """Something has happened that may give work to a job, or change the answer to a renewal."""

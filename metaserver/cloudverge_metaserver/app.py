@@ -127,7 +127,7 @@ _Work = Callable[[], Coroutine[object, object, None]]
 
 
 async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) -> Continuity:
-    """Stay active, check that the database is no older copy, and write marks until the end."""
+    """Keep this metaserver active, refuse a database that is an older copy, and write database marks until the end."""
     roster, path = joined.roster, joined.settings.mark_file
     _keep_running(stack, joined.lock.run, roster.watch)
     file = MarkFile(path) if path else None
@@ -136,7 +136,9 @@ async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) 
 
     async def write_mark() -> bool:
         if len(roster.members) > 1:
-            activity.note()  # the others do not report theirs
+            # With several metaservers, the cluster never counts as quiet, because the others do not report their
+            # activity.
+            activity.note()
             await (continuity.cover_others() if roster.leads else continuity.trust_leader())
         return await continuity.run()
 
@@ -151,7 +153,7 @@ async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) 
 
 
 def _activity(settings: MetaSettings, roster: Roster) -> Activity:
-    """Jobs must notice a silent chunkserver well before it counts as lost."""
+    """Create the ``Activity``. Its pauses are so short that jobs notice a silent chunkserver well before it is lost."""
     activity = Activity(min(LONGEST_PAUSE_S, settings.lost_after_s / 4))
     roster.on_changed.append(activity.note)
     return activity
@@ -163,7 +165,7 @@ def _stop() -> None:
 
 
 def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
-    """Start background work. The metaserver does not go on without one of them."""
+    """Start background tasks. If one of them fails, the metaserver stops."""
 
     def ended(task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and task.exception() is not None:
@@ -177,7 +179,7 @@ def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
 
 
 def _report_standby(settings: MetaSettings) -> None:
-    """A metaserver that stands by has started, for its supervisor. It has no address yet."""
+    """Tell the supervisor that this metaserver has started as a standby. It has no address yet."""
     if settings.ready_file is not None:
         write_ready_file(settings.ready_file, Endpoints(""))
 
@@ -230,7 +232,9 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
         app = make_app(cluster, people, peers)
         endpoints = await _listen(stack, settings, cluster, app, forwarding, marks)
-        stack.callback(leasing.close)  # first of all: the frame port waits for its requests
+        # This runs first at the shutdown, because the frame port waits for open requests, such as those that wait for
+        # leases.
+        stack.callback(leasing.close)
         await _announce(settings, roster, endpoints, authority)
         yield endpoints
 
@@ -267,7 +271,7 @@ async def _keys_of_auth(
 
 
 async def _authority(stack: AsyncExitStack, joined: Joined, join_token: str) -> Authority:
-    """The client for auth. A further metaserver works only while both are in the same history."""
+    """Create the client for auth. A further metaserver stops if auth is in another database history than it is."""
     authority = Authority(
         joined.settings.auth_url, join_token, joined.settings.tls_ca, partial(_for_auth, joined.roster)
     )
@@ -298,7 +302,7 @@ def _links(
     stack: AsyncExitStack, joined: Joined, desk: TicketDesk, servers: Servers, tls: ssl.SSLContext | None
 ) -> Links:
     def may_delete(server: ServerId) -> bool:
-        """A leader that was stopped must not act on what it had decided before."""
+        """A leader that was frozen may have been replaced, and must not carry out deletions that it decided before."""
         return joined.roster.is_current and servers.is_admitted(server)
 
     links = Links(lambda: _hello(desk, joined.ids), tls, may_delete)
@@ -323,7 +327,8 @@ def _together(
     def is_home(space: SpaceId) -> bool:
         return peers.homes.is_here(space)
 
-    roster.on_gone.append(lambda gone: database.note_break())  # renewals may have gone to that one
+    # Mounts may have sent their renewals to the metaserver that has gone, so their silence must not count against them.
+    roster.on_gone.append(lambda gone: database.note_break())
     leasing = Leasing(database, joined.settings.lease_s, barring.check, is_home)
     peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
     stack.push_async_callback(peers.leader.close)
@@ -498,14 +503,19 @@ def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:
 
 
 async def _cancelled(task: "asyncio.Task[None]") -> None:
-    """A cancellation is lost if ending a transaction fails, too, because a job goes on after that error."""
+    """Cancel a task, and wait for its end.
+
+    This may take several tries. If the rollback of a transaction fails during the cancellation, its error replaces the
+    cancellation, and a job goes on after errors.
+    """
     while task.cancel():
         await asyncio.wait((task,), timeout=CANCEL_AGAIN_S)
 
 
 async def _first_keys(keys: PublishedKeys) -> None:
-    """Load the stored keys, or wait a few seconds for those of auth. Later, keys are fetched when a ticket needs
-    them.
+    """Load auth's public keys from the database, or wait a few seconds for auth to send them.
+
+    Later, keys are fetched when a ticket needs them.
     """
     await keys.load()
     for _ in range(KEYS_TRIES):
@@ -569,7 +579,7 @@ async def _listen(
 
 
 async def _listen_for_browsers(stack: AsyncExitStack, settings: MetaSettings, app: ASGIApp) -> None:
-    """Errors with the certificate or the port for browsers must not stop the server for mounts."""
+    """Open the port for browsers. A failure is only logged, because it must not stop the server for mounts."""
     tls = settings.links_tls
     host = settings.host if tls else "127.0.0.1"
     try:

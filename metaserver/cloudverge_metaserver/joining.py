@@ -1,7 +1,8 @@
 """How a metaserver joins those that work on one database.
 
-The first metaserver has no ``--name``. Only it migrates the database, begins a new history, and chooses the shared
-settings. A further one waits until that is done, and gets work when another one has reached its ports.
+The first metaserver has no ``--name``. Only it migrates the database, begins a new database history, and chooses the
+shared settings. A *further* metaserver, which has a name, waits until that is done. It gets work once the leader has
+connected to its ports.
 """
 
 import asyncio
@@ -80,7 +81,11 @@ async def prepare_database(dsn: str, cluster_id: str = "") -> ClusterIds:
 async def join(
     stack: AsyncExitStack, settings: MetaSettings, on_waiting: Callable[[], None], stop: Callable[[], None]
 ) -> Joined:
-    """Wait for PostgreSQL, and for the metaservers that are in the way. ``on_waiting`` is called if there are any."""
+    """Become an active metaserver of the database.
+
+    This waits for PostgreSQL, for an active metaserver of the same name to end, and for a migration that is due.
+    ``on_waiting`` is called if it must wait for another metaserver.
+    """
     dsn, run = read_dsn(settings.dsn_file), secrets.token_hex(8)
     lock, roster = ActiveLock(dsn, on_waiting, settings.name, run), Roster(dsn, settings.name, run, stop)
     stack.callback(lock.close)
@@ -137,9 +142,10 @@ async def _as_further(start: _Start) -> tuple[ClusterIds, str]:
     while True:
         if await _prepared(start):
             await start.lock.take()
-            if found := await _prepared(start):  # a standby may have waited for months
+            # Check again: a standby may have waited months for the lock, and the database may have changed since.
+            if found := await _prepared(start):
                 return found
-            start.lock.close()  # the first one migrates only when no lock is held
+            start.lock.close()  # the first metaserver migrates only while no other is active
         await waiting.pause()
 
 
@@ -180,23 +186,27 @@ class _Waiting:
 async def is_left_behind(joined: Joined, authority: Authority) -> bool:
     """Whether the cluster was restored into another database, while this metaserver still has the former one.
 
-    It would take changes that nobody will see, and have the chunks of newer files deleted.
+    It must then stop. Otherwise it would accept changes that nobody will see, and delete the chunks of newer files.
     """
     try:
         if await authority.history() in ("", joined.ids.history):
             return False
-        async with joined.database.connection() as connection:  # auth may have a database of its own
+        # Auth is in another database history. That proves nothing if auth has a database of its own.
+        async with joined.database.connection() as connection:
             return bool(await connection.fetchval("select to_regnamespace('auth') is not null"))
     except CloudVergeError:
         return False
 
 
 class Welcoming:
-    """``run`` is a job that gives new metaservers a rank. One behind a firewall would make its spaces unusable."""
+    """The job that gives each new metaserver a rank, which lets it get work, once the leader can reach its ports.
+
+    Without this check, a metaserver behind a firewall would become the home of spaces that nobody could then use.
+    """
 
     def __init__(self, roster: Roster, tls: ssl.SSLContext | None) -> None:
         self._roster, self._tls = roster, tls
-        self._told: set[str] = set()  # the runs whose trouble is in the log
+        self._told: set[str] = set()  # the unreachable metaservers that were logged already
 
     async def run(self) -> bool:
         """Try the ports of each metaserver that has no rank."""

@@ -10,7 +10,8 @@ from cloudverge_protocol.retention import POLICY, retention_of
 from cloudverge_wire.arguments import DatabaseSettings, settings_config
 from cloudverge_wire.listen import TlsFiles
 
-# Whichever metaserver leads, or is the home of a space, must decide in the same way.
+# The settings that all metaservers take from the first one. Whichever of them leads, or is the home of a space, must
+# decide in the same way.
 _SHARED: Final = {
     "replicas",
     "lease_s",
@@ -92,7 +93,7 @@ class MetaSettings(DatabaseSettings):
         return self.model_dump_json(include=_SHARED)
 
     def with_shared(self, shared: str) -> Self:
-        """The same with the ``shared`` of the first metaserver."""
+        """A copy of these settings, with the ``shared`` ones of the first metaserver."""
         return self.model_copy(update=json.loads(shared))
 
     @property

@@ -4,13 +4,13 @@ import asyncio
 
 
 class Wakeup(asyncio.Event):
-    """Set while a job may have new work."""
+    """An event that is set while a job may have new work. ``is_running``: the job is in a pass."""
 
     is_running = False
 
 
 class Wakeups:
-    """One for each job that others give work to."""
+    """The ``Wakeup`` of each job for which other parts of the metaserver make work."""
 
     def __init__(self) -> None:
         self.seal, self.reap, self.purge = Wakeup(), Wakeup(), Wakeup()
@@ -19,7 +19,7 @@ class Wakeups:
         self.all_chunks = asyncio.Event()  # repair must begin a round through all chunks
 
     def sessions_changed(self) -> None:
-        """Some may have ended."""
+        """Sessions may have ended, and left open chunks or orphans."""
         self.seal.set()
         self.reap.set()
 
@@ -39,7 +39,10 @@ class Wakeups:
         self.delete.set()
 
     def free_space(self) -> bool:
-        """Free unused space now; returns whether that takes a while."""
+        """Wake the jobs that free disk space.
+
+        Returns whether thinning or cleaning is at work, which can take a while.
+        """
         for each in (self.thin, self.delete, self.clean):
             each.set()
         return self.thin.is_running or self.clean.is_running

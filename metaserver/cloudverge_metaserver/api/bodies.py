@@ -8,7 +8,7 @@ from cloudverge_protocol.bucketfile import NAME_PATTERN
 from cloudverge_protocol.ids import ID_MAX
 from cloudverge_wire.marks import HISTORIES_MAX, Mark, Seen
 
-_NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store it
+_NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store NUL in a text
 Text255 = Annotated[str, pydantic.Field(max_length=255, pattern=_NO_NUL)]
 Bytes64 = Annotated[int, pydantic.Field(ge=0, le=ID_MAX)]
 OverLimit = Annotated[Bytes64, pydantic.Field(description="to free before its own limit allows a chunk")]
@@ -76,7 +76,8 @@ class HeartbeatBody(SeenBody):
     full: bool = False
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
-    stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0  # releases can count below zero
+    # Chunkservers of earlier releases can report a negative number.
+    stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0
     over_limit_bytes: OverLimit = 0
     freed_bytes: Bytes64 = pydantic.Field(default=0, description="by deleting and cleaning, since its start")
     available_bytes: Annotated[int, pydantic.Field(gt=-(1 << 62), lt=1 << 62)] | None = pydantic.Field(
@@ -103,7 +104,7 @@ class Greeting(pydantic.BaseModel):
     removed: list[int] = []
     mark: MarkBody | None = None
     now_s: float = 0.0
-    metaservers: list[str] = []  # their URLs, if they are several
+    metaservers: list[str] = []  # the URLs of all metaservers, if there are several
 
 
 class Registered(Greeting):

@@ -80,7 +80,7 @@ def _shown(bucket: Bucket, rollback: str = "") -> BucketOut:
 
 
 def add_bucket_routes(router: APIRouter, cluster: Cluster) -> None:
-    """Add them to the routes for the operator."""
+    """Add the routes of ``cv bucket`` to the operator's router."""
     changes = BucketChanges(cluster.database, cluster.servers)
 
     @router.get(BUCKETS)

@@ -29,7 +29,7 @@ from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.metrics import RequestMeter
 
-HURRIED_HEARTBEAT_S: Final = 0.5  # while a key is about to end
+HURRIED_HEARTBEAT_S: Final = 0.5  # the interval of heartbeats while a signing key is about to end
 _HOSTS: Final = "select server, host, removed_at is not null as is_removed from meta.servers order by server"
 
 
@@ -57,19 +57,21 @@ class Cluster:
     consistency: Consistency
     epochs: Callable[[], dict[SpaceId, Epoch]]
     lease_metrics: Callable[[], bytes]
-    registered: Callable[[], None]  # called when a chunkserver has started
+    registered: Callable[[], None]  # called when a chunkserver has registered
     repaired_bytes_per_s: Callable[[], float]
     meter: RequestMeter
-    certify: Callable[[str, str], Awaitable[str]]  # signs a request for a host
+    certify: Callable[[str, str], Awaitable[str]]  # has the CA sign a certificate request for a host
     continuity: Continuity
-    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]]  # has removed servers refused
-    metaservers: Callable[[], tuple[Member, ...]]  # all that serve, if they are several
+    # Tells the chunkservers to refuse the tickets of these removed servers.
+    bar: Callable[[tuple[ServerId, ...]], Awaitable[None]]
+    metaservers: Callable[[], tuple[Member, ...]]  # All serving metaservers; empty if there is only one.
     disk: DatabaseDisk
     activity: Activity
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
-        self._last_hosts: tuple[int, float, Hosts] | None = None  # with the activity before, and its end
+        # The cached hosts, with the ``Activity.count`` from before they were read, and the time at which they expire.
+        self._last_hosts: tuple[int, float, Hosts] | None = None
         self.counts = SharedQuery(partial(count_chunks, self.database))
         self._database_key: dict[str, str] = {}
         self._heartbeat_s = HEARTBEAT_S
@@ -93,7 +95,7 @@ class Cluster:
         return hosts
 
     async def announce_removal(self) -> None:
-        """Tell the chunkservers now, and not only with their next heartbeat."""
+        """Tell the chunkservers about removed servers now, and not only with their next heartbeat."""
         self.activity.note()
         self._hosts = SharedQuery(self._read_hosts)
         await self.bar((await self._hosts.get()).removed)

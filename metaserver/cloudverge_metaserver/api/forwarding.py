@@ -1,11 +1,12 @@
 """Brings each frame request to the home of its space.
 
-A caller that ``follows`` is told the address, and goes there. The requests of the others are forwarded, on one
-connection for each of theirs, with their own ticket. So the home checks them as if they had come directly, and
-metaservers need not trust each other.
+A caller that has set ``Hello.follows`` is told the address of the home, and connects to it. The requests of other
+callers are forwarded, with the caller's own ticket, on a separate connection for each caller. So the home checks them
+as if they had come directly, and metaservers need not trust each other.
 
-A request is sent again only after NOT_HOME, or if it was never sent. If its fate is unknown, the caller's connection
-is closed, as by a crash of its metaserver: the caller knows which requests it may repeat.
+A request is sent again only after NOT_HOME, or if it was never sent. If it is unknown whether the home has carried it
+out, the caller's connection is closed, as if the metaserver had crashed. Only the caller knows which requests are safe
+to repeat.
 """
 
 import asyncio
@@ -25,7 +26,7 @@ from cloudverge_protocol.messages import FrameType, Hello, Message
 from cloudverge_wire.frameclient import FrameClient
 from cloudverge_wire.peer import Answer, Peer
 
-FIND_WITHIN_S: Final = 2 * SILENT_S  # a dead home is replaced sooner
+FIND_WITHIN_S: Final = 2 * SILENT_S  # a dead home is replaced within this time
 AGAIN_S: Final = 0.1
 CONNECT_S: Final = 2.0
 ANSWER_WITHIN_S: Final = 120.0  # callers give up earlier
@@ -59,7 +60,9 @@ class _Upstream:
         self._calls += 1
         try:
             client = await self.connected()
-            if self._told is not self._peer.hello:  # the home reads no further until it has checked this one
+            # The caller has sent a new ticket. Pass it on without waiting: the home checks it before it reads the next
+            # request.
+            if self._told is not self._peer.hello:
                 greeting = client.begin(FrameType.HELLO, self._hello())
                 greeting.add_done_callback(lambda done: done.cancelled() or done.exception())
             try:
@@ -75,7 +78,7 @@ class _Upstream:
                 self.retire()
 
     async def connected(self) -> FrameClient:
-        """Raises NOT_HOME if the home does not answer."""
+        """Wait for the connection to the home. Raises NOT_HOME if the home does not answer."""
         await asyncio.wait((self._client,))
         if self._client.cancelled() or isinstance(self._client.exception(), Unavailable):
             raise Unavailable(Code.NOT_HOME)
@@ -103,7 +106,10 @@ class _Upstream:
 
 
 class Forwarding:
-    """``serve`` answers a request here. ``check`` refuses callers whose right has ended."""
+    """Answers, forwards or redirects each request.
+
+    ``serve`` answers a request on this metaserver. ``check`` refuses callers whose right has ended.
+    """
 
     def __init__(
         self,
@@ -139,7 +145,8 @@ class Forwarding:
                     if home is not None:
                         upstream = self._open(peer, home)
                 if upstream is not None and follows:
-                    # A caller that is sent to a dead home would suspect its own network.
+                    # Redirect only to a home that answers. Otherwise the caller would conclude that its own network is
+                    # down.
                     await upstream.connected()
                     break
                 if upstream is not None:
@@ -186,7 +193,7 @@ class Forwarding:
             upstream.close()
 
     def _lose(self, member: Member) -> None:
-        """A process that is stopped keeps its connections open."""
+        """Close the connections to a metaserver that has left the roster. A frozen process would keep them open."""
         for upstream in self._upstreams.values():
             if upstream.home.run == member.run:
                 upstream.close()

@@ -1,8 +1,9 @@
 """Passes frame requests to their handlers.
 
 Each request comes from a signed-in device on one space. Requests about other spaces get the same answer as requests
-about spaces that do not exist. The work of one user at a time is limited, whatever the number of connections.
-Handlers keep no state between requests except leases and caches (``recentrows``). ``forwarding`` comes before them.
+about spaces that do not exist. The work of one user at a time is limited, whatever the number of connections. Handlers
+keep no state between requests except leases and caches (``recentrows``). Each request has passed through ``forwarding``
+before.
 """
 
 from collections.abc import Awaitable, Callable
@@ -47,16 +48,17 @@ Handler = Callable[[Identity, Any], Awaitable[Message]]
 
 EMPTY: Final = Empty()
 FRAME_BYTES: Final = 2 * 1024 * 1024  # the longest request; a mount's batches have half of it
-USER_BYTES: Final = (
-    4 * 1024 * 1024
-)  # of all unanswered requests of one user; decoded, they take ten times as much
-AT_ONCE: Final = 3  # requests of one user that are handled at the same time
-SAVES_AT_ONCE: Final = 64  # in addition: small batches, while they need no connection of their own
-SEALS_AT_ONCE: Final = 1  # in addition: seals wait for chunkservers
-RENEWALS_AT_ONCE: Final = 2  # in addition: a lease must not expire while other requests wait
-RELEASES_AT_ONCE: Final = 8  # in addition: other requests may wait for them
-REPORTS_AT_ONCE: Final = 2  # in addition: a report of very many locks takes its time
-WAITING_AT_ONCE: Final = 4096  # in addition: requests that wait for other mounts; a user can have hundreds
+# The most bytes in all unanswered requests of one user. Decoded, they take ten times as much memory.
+USER_BYTES: Final = 4 * 1024 * 1024
+# How many requests of one user are handled at the same time. The kinds of requests below have their own limits, in
+# addition to this one.
+AT_ONCE: Final = 3
+SAVES_AT_ONCE: Final = 64  # small batches, while they need no database connection of their own
+SEALS_AT_ONCE: Final = 1  # seals wait for chunkservers
+RENEWALS_AT_ONCE: Final = 2  # a lease must not expire while other requests wait
+RELEASES_AT_ONCE: Final = 8  # other requests may be waiting for a release
+REPORTS_AT_ONCE: Final = 2  # a report of very many locks takes long
+WAITING_AT_ONCE: Final = 4096  # requests that wait for other mounts; a user can have hundreds
 _OWN_TURNS: Final = {
     FrameType.CHUNK_SEAL: SEALS_AT_ONCE,
     FrameType.SESSION_RENEW: RENEWALS_AT_ONCE,
@@ -66,7 +68,8 @@ _OWN_TURNS: Final = {
     FrameType.LOCK: WAITING_AT_ONCE,
     FrameType.LOCKS: REPORTS_AT_ONCE,
 }
-# All other requests may change a space, or end a session. Renewals decide that by their contents.
+# These requests do not count as activity. All others may change a space, or end a session. For a renewal,
+# ``IdleSessions`` decides that by its contents.
 _CHANGE_NOTHING: Final = frozenset({
     FrameType.SESSION_RENEW, FrameType.EVENTS, FrameType.TICKETS, FrameType.TREE, FrameType.LOAD, FrameType.FEED,
     FrameType.CHUNK_LOCATE,
@@ -160,7 +163,10 @@ class FrameRoutes:
         return self._change(identity, kind, answer)
 
     async def _with_proposal(self, identity: Identity, batch: Batch) -> Answer:
-        """All checks follow the wait for the receipts, so the wait is like a delay in the network."""
+        """Commit a batch with a proposal: a write whose receipts the metaserver fetches itself (``commit.proposals``).
+
+        All checks are repeated after the wait for the receipts. So the wait is as harmless as a delay in the network.
+        """
         async with self._proposing.of(caller_of(identity)):
             batch = await self._resolve_proposal(identity, batch)
         return await self.answer(identity, FrameType.BATCH, batch)
@@ -187,7 +193,9 @@ class FrameRoutes:
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         try:
             reply = await self._sessions.open(identity, message)
-        except Denied as error:  # the mount tells a dead device from a living one by the end of its lease
+        # The leases of idle sessions are renewed only in memory. Store their real ends and try again, because the mount
+        # tells a dead device from a running one by the end of its lease.
+        except Denied as error:
             if error.code != Code.SPACE_IN_USE or not await self._idle.store_expiries(identity.space):
                 raise
             reply = await self._sessions.open(identity, message)

@@ -28,7 +28,7 @@ class FullDiskOut(FullDiskBody):
 
 
 def add_full_disk_routes(router: APIRouter, database: Database) -> None:
-    """Add them to the routes of the operator."""
+    """Add the routes of ``cv full-disk`` to the operator's router."""
 
     @router.get(FULL_DISK)
     async def full_disk() -> FullDiskOut:

@@ -58,7 +58,7 @@ class SecretsOut(pydantic.BaseModel):
 
 
 def make_metaserver_routes(database: Database, join_token: str, peers: Peers | None) -> APIRouter:
-    """``peers`` None: this metaserver knows no others, and admits none."""
+    """The routes about metaservers. Without ``peers``, the list is empty, and every code for joining is refused."""
     router = APIRouter(tags=["operator"], responses=problems(400, 401, 413, 500, 503, 504))
 
     @router.get(LIST)

@@ -137,7 +137,7 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
 
 
 def _add_addresses(router: APIRouter, cluster: Cluster) -> None:
-    """The route of the relay."""
+    """Add the route that gives the relay, which tunnels connections to the servers, their addresses."""
 
     @router.get(ADDRESSES)
     async def addresses() -> list[str]:

@@ -80,7 +80,8 @@ def _add_servers(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
             shown["is_known"] = counts.is_known
             waits = explain(counts.lacks, [row for row in rows if not row.bucket], cluster.servers.lost_in_s)
             if any(each.reason == "no_target" and not each.servers for each in waits):
-                shown["problems"].append(NO_TARGET)  # silent servers are a problem by themselves
+                # If a silent server is the cause, that is reported as a problem of its own.
+                shown["problems"].append(NO_TARGET)
         return shown
 
 
@@ -110,7 +111,7 @@ def _add_status(router: APIRouter, cluster: Cluster) -> None:
 async def _protection(
     cluster: Cluster, rows: list[ServerRow], space: SpaceId | None = None
 ) -> dict[str, object]:
-    """With ``space``, lost history is reported only if it was that of this space."""
+    """The fields of ``ProtectionOut``. With ``space``, only the history that this space has lost is reported."""
     backup = await complete_backups(cluster.database)
     async with cluster.database.connection() as connection:
         problems = [await rollback_problem(connection), await failover_problem(connection)]
@@ -163,7 +164,7 @@ def _add_space(router: APIRouter, paths: Paths, log: AuditLog) -> None:
 
 
 def make_finding_routes(finding: Finding) -> APIRouter:
-    """The lists for the page and for apps."""
+    """The routes that list and search files, for the web page and for apps."""
     router = APIRouter(tags=["people"], responses=_REFUSALS | problems(400, 403))
     _add_searches(router, finding)
 

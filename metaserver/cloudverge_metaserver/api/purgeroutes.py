@@ -1,4 +1,5 @@
-"""The HTTP route by which a web server learns of purges, so that it deletes its pictures of the purged files.
+"""The HTTP route by which a web server learns of purges, so that it deletes its thumbnails and previews of the purged
+files.
 
 A mount finds purges in the oplog of its space. A web server cannot: it has no right to any space, and keeps pictures
 long after the visitor has left. So it asks here. The answer has no names, and tells only that a purge has happened.
@@ -19,7 +20,7 @@ PURGES: Final = "/v1/purges"
 SPACES_MAX: Final = 100
 SEARCHED_MAX: Final = 1_000_000  # operations of one space; a longer search could time out at each try
 
-# A part of the oplog that is pruned, lost in a restore, or too long to search may have had a purge.
+# If the oplog since the caller's seq is pruned, lost in a restore, or too long to search, the space counts as purged.
 _PURGES: Final = """
     select k.space, coalesce(s.seq, 0) as seq, case
         when s.space is null or s.membership_epoch = $4 then true
@@ -46,7 +47,7 @@ class PurgesOut(pydantic.BaseModel):
 
 
 def make_purge_routes(database: Database) -> APIRouter:
-    """The caller has the token of the web server."""
+    """The route /v1/purges. Its caller must have the token of the web server."""
     router = APIRouter(tags=["servers"], responses=problems(400, 401, 413, 500, 503, 504))
 
     @router.post(PURGES)

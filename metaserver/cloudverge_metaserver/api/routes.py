@@ -89,7 +89,8 @@ def _refusal(rule: Rule, claims: object) -> Denied | None:
     if rule.roles & TICKETS and role is Role.OPERATOR:
         return Denied(Code.FORBIDDEN, "this request is about one space and needs an identity ticket")
     if rule.roles & TICKETS and role in TICKETS:
-        what = "the log" if Role.GUEST in rule.roles else "indexing"  # all other rows allow each ticket
+        # Only the routes of the log and of indexing refuse some kinds of identity tickets.
+        what = "the log" if Role.GUEST in rule.roles else "indexing"
         return Denied(Code.FORBIDDEN, f"{what} is for owners and editors")
     return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
@@ -111,7 +112,7 @@ class _LimitStrangers:
 
 
 class _BelieveWeb:
-    """The web server passes on the address of a link's visitor, with its token as a proof."""
+    """Middleware that takes the address of a link's visitor from a header, if the web server's token proves it."""
 
     def __init__(self, app: ASGIApp, cluster: Cluster) -> None:
         self._app, self._cluster = app, cluster
@@ -125,7 +126,10 @@ class _BelieveWeb:
 
 
 class _NoteActivity:
-    """Requests that may change something end the quiet of the cluster. Heartbeats decide that by their contents."""
+    """Middleware that notes each request that may change something as activity of the cluster.
+
+    Heartbeats are left out, because ``Servers.beat`` decides by their contents.
+    """
 
     def __init__(self, app: ASGIApp, activity: Activity) -> None:
         self._app, self._activity = app, activity
@@ -138,7 +142,7 @@ class _NoteActivity:
         ):
             await self._app(scope, receive, send)
             return
-        self._activity.note()  # it may wait for a job
+        self._activity.note()  # note it before, too, because the request may wait for a job
         try:
             await self._app(scope, receive, send)
         finally:

@@ -15,7 +15,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 
 def make_search_routes(queries: Queries, backlog: Backlog) -> APIRouter:
-    """The table of rights lets only identity tickets reach these routes."""
+    """The routes of the search. ``cloudverge_wire.rights`` lets only callers with an identity ticket reach them."""
     router = APIRouter(tags=["people"], responses=problems(400, 401, 403, 500, 503, 504))
 
     @router.get("/v1/documents")

@@ -17,7 +17,7 @@ from cloudverge_protocol.receipts import HEARTBEAT_HEADER
 from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, OwnServer
 from cloudverge_wire.openapi import problems
 
-DAMAGED_MAX: Final = 1000  # of one heartbeat
+DAMAGED_MAX: Final = 1000  # the most damage reports that are taken from one heartbeat
 JOINED: Final = "join"  # the claims of a caller with the join token
 REGISTER: Final = "/v1/servers/register"
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -115,7 +115,10 @@ async def _certified(cluster: Cluster, node: str, body: RegisterBody) -> str:
 
 
 def _check_own(claims: object, body: RegisterBody) -> None:
-    """An intruder in one of the cluster's own servers must not add another machine, or pose as a bucket."""
+    """Refuse a registration whose host or kind differs from that in the token of one of the cluster's own servers.
+
+    An intruder in such a server must not be able to add another machine, or to pose as a gateway.
+    """
     wanted = OwnServer(GATEWAY if body.bucket else CHUNKSERVER, body.host)
     if isinstance(claims, OwnServer) and claims != wanted:
         raise Denied(

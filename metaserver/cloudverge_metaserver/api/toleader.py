@@ -22,7 +22,7 @@ _OF_ANSWER: Final = ("content-type", "retry-after", "www-authenticate")
 
 
 class Leader:
-    """The way to the leader."""
+    """The HTTP client that forwards requests to the leader."""
 
     def __init__(self, roster: Roster, tls: ssl.SSLContext | None) -> None:
         self._roster = roster

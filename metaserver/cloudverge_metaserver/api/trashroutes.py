@@ -27,7 +27,7 @@ class TrashTimeOut(pydantic.BaseModel):
 
 
 def make_trash_routes(cluster: Cluster) -> APIRouter:
-    """The caller has a ticket of auth's ``/v1/admin/ticket``."""
+    """The routes of /v1/trash-time. Their caller must have a ticket from auth's ``/v1/admin/ticket``."""
     router = APIRouter(tags=["people"], responses=problems(401, 500, 503, 504))
 
     @router.get("/v1/trash-time")

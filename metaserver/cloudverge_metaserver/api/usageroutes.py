@@ -36,7 +36,7 @@ class UsageOut(pydantic.BaseModel):
 
 
 def disks_of(rows: Sequence[ServerRow]) -> list[DiskOut]:
-    """Each disk once. Servers without a recent heartbeat are left out, because a reboot renames their disks."""
+    """Group the servers by disk. Those without a recent heartbeat are left out, because a reboot renames disks."""
     sharing: dict[str, list[ServerRow]] = {}
     for row in rows:
         if row.is_known and not row.state.silent and row.state.disk:
@@ -45,7 +45,11 @@ def disks_of(rows: Sequence[ServerRow]) -> list[DiskOut]:
 
 
 def _disk(rows: list[ServerRow]) -> DiskOut:
-    """Each server has a share of the free space. Its size is that of the whole disk, unless it has a limit."""
+    """Describe one disk.
+
+    Each server reports only its share of the free space, so these are added. Each reports the size of the whole disk,
+    unless it has a limit of its own.
+    """
     free, stored = sum(row.state.free_bytes for row in rows), sum(max(0, row.stored_bytes) for row in rows)
     return DiskOut(
         host=rows[0].state.host,
@@ -57,7 +61,7 @@ def _disk(rows: list[ServerRow]) -> DiskOut:
 
 
 def make_usage_routes(cluster: Cluster) -> APIRouter:
-    """The caller has a ticket of auth's ``/v1/admin/ticket``."""
+    """The route /v1/usage. Its caller must have a ticket from auth's ``/v1/admin/ticket``."""
     router = APIRouter(tags=["people"], responses=problems(401, 500, 503, 504))
 
     @router.get("/v1/usage")

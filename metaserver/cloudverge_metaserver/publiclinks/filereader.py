@@ -160,7 +160,7 @@ class Contents:
             record = await connection.fetchrow(_INODE, space, inode.ino)
             row = await connection.fetchrow(_REGION, space, inode.ino, region)
         now = inode_of(record) if record is not None else None
-        # A region without a row may have lost it by the last change.
+        # If the region has no row, the last change of the file may have deleted it. So it counts as changed then.
         if now is None or not now.nlink or _changed(inode, now, row["version"] if row else now.version):
             raise Refused(Code.STALE, "the file was changed while it was read")
         extents = unpack_extents(row["packed"]) if row else ()
@@ -201,14 +201,16 @@ class Contents:
                 _log.info("replica passed over", chunk=piece.chunk, place=place, reason=error.message)
                 if error.code in (Code.BAD_CHECKSUM, Code.DAMAGED):
                     self._suspect(place.server, piece.chunk)
-                elif isinstance(error, Unavailable):  # or each further block would wait for it
+                # Try this server last from now on, or each further block would wait for it.
+                elif isinstance(error, Unavailable):
                     others = (each for each in reading.places.get(piece.chunk, ()) if each != place)
                     reading.places[piece.chunk] = (*others, place)
         raise Unavailable(Code.UNAVAILABLE, f"no good copy of chunk {piece.chunk} can be had now: try again")
 
     def _ticket(self, reading: _Reading, chunk: ChunkId, place: Place) -> str:
-        """This server's own ticket to read the chunk there. It is kept for a while, because the chunkserver has
-        verified it.
+        """The metaserver's ticket to read a chunk on this chunkserver.
+
+        It is reused for a while, so that the chunkserver need not verify a new signature for each read.
         """
         now_s = time.time()
         known = reading.tickets.get((chunk, place.server))

@@ -59,7 +59,7 @@ Ended = Callable[[int, SpaceId], bool]
 
 
 class LinkGateway:
-    """The handlers of /l/... ``secure``: send the cookie over TLS only."""
+    """The handlers of the paths below /l/. ``secure``: browsers may send the cookie only over TLS."""
 
     def __init__(
         self,
@@ -147,7 +147,8 @@ class LinkGateway:
         """The link and the current state of its file."""
         link = await self._open(visitor, resume=resume)
         shared = SharedFile(space=link.space, ino=link.ino, item=link.item, generation=link.generation)
-        with suppress(Refused):  # a save can replace the inode between the two queries
+        # Try twice, because a save can replace the inode between the two queries of ``_inode_of``.
+        with suppress(Refused):
             return link, await self._inode_of(shared)
         return link, await self._inode_of(shared)
 

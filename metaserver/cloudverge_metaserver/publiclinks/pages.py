@@ -14,7 +14,7 @@ from urllib.parse import quote
 from cloudverge_wire import linkrules
 from cloudverge_wire.mediatypes import is_shown, type_of
 
-# The colours and the logo are those of the web server's page, which this cluster may not have.
+# The colours and the logo are copied from the web server's page, because a cluster may run without a web server.
 _STYLE: Final = """
 :root{color-scheme:light dark;font:16px/1.5 system-ui,sans-serif;--ink:#1d2733;--faint:#566575;--paper:#fff;
 --raised:#f5f7fa;--line:#e2e7ed;--accent:#0b5cd5;--on-accent:#fff;--bad:#a4262c}
@@ -42,7 +42,7 @@ _LOGO: Final = (
         b'<path d="M7 19a5 5 0 0 1-.7-9.95 6 6 0 0 1 11.6-.9A5.5 5.5 0 0 1 17.5 19z" fill="#0b5cd5"/></svg>'
     ).decode()
 )
-TEXT_BYTES_MAX: Final = 1024 * 1024  # a frame loads all of a text
+TEXT_BYTES_MAX: Final = 1024 * 1024  # larger texts get no preview, because an iframe loads all of it
 _HASH: Final = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
 _UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
@@ -82,7 +82,7 @@ def file_page(secret: str, file: linkrules.FileFacts) -> bytes:
 
 
 def _preview(url: str, file: linkrules.FileFacts) -> str:
-    """Only what browsers show by themselves: the metaserver parses no file."""
+    """The HTML of the preview. Only types that browsers can show get one, because the metaserver parses no file."""
     kind, name = type_of(file.name), escape(file.name)
     if file.is_limited:
         return f'<p class="empty">{linkrules.LIMITED}</p>'

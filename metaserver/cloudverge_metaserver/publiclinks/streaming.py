@@ -25,7 +25,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 AT_ONCE: Final = 256
 AT_ONCE_OF_LINK: Final = 16  # so that one link cannot block all others
-AT_ONCE_OF_ADDRESS: Final = 64  # the same; many people can share an address
+# The limit for one visitor's address is higher, because many people can share an address.
+AT_ONCE_OF_ADDRESS: Final = 64
 SLICE_BYTES: Final = 128 * 1024
 STALLED_S: Final = 30.0
 LOOK_EVERY_S: Final = 0.25
@@ -56,8 +57,9 @@ class Slots:
 
 
 class Download(Response):
-    """A response with ``pieces`` as its body. ``ended`` tells whether the right has ended; ``done`` is always called
-    at the end.
+    """A response with ``pieces`` as its body.
+
+    ``ended`` tells whether the right to the file has ended. ``done`` is always called at the end.
     """
 
     def __init__(
@@ -85,9 +87,8 @@ class Download(Response):
             if whole is not True:
                 _log.info("download cut", reason=_told(whole, why))
                 abort(scope)
-                await asyncio.sleep(
-                    0
-                )  # the connection must be closed before uvicorn checks the length of the body
+                # Let the connection close before uvicorn checks the length of the body.
+                await asyncio.sleep(0)
         if isinstance(whole, Exception) and not isinstance(whole, CloudVergeError | TimeoutError):
             _log.error("download failed", exc_info=whole)
 
