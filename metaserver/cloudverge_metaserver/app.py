@@ -126,13 +126,10 @@ CLEAN_EVERY_S: Final = 10.0
 _Work = Callable[[], Coroutine[object, object, None]]
 
 
-async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) -> Continuity:
-    """Keep this metaserver active, refuse a database that is an older copy, and write database marks until the end."""
-    roster, path = joined.roster, joined.settings.mark_file
-    _keep_running(stack, joined.lock.run, roster.watch)
-    file = MarkFile(path) if path else None
-    continuity = Continuity(joined.database, joined.ids.history, file, _stop, roster.admit)
-    await continuity.begin()
+def _keep_writing_marks(
+    stack: AsyncExitStack, continuity: Continuity, roster: Roster, activity: Activity
+) -> None:
+    """Write database marks while this metaserver runs, and a last one when it stops."""
 
     async def write_mark() -> bool:
         if len(roster.members) > 1:
@@ -148,8 +145,6 @@ async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) 
 
     stack.push_async_callback(write_last_mark)
     _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S, activity=activity).loop)
-    _keep_running(stack, Job("clock", joined.database.keep_time, KEEP_TIME_EVERY_S).loop)
-    return continuity
 
 
 def _activity(settings: MetaSettings, roster: Roster) -> Activity:
@@ -192,10 +187,20 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         joined = await join(stack, settings, partial(_report_standby, settings), _stop)
         settings, roster, ids, database = joined.settings, joined.roster, joined.ids, joined.database
         activity = database.activity = _activity(settings, roster)
-        continuity = await _continued(stack, joined, activity)
+        _keep_running(stack, joined.lock.run, roster.watch)
+
+        # Refuse a database that is an older copy, before anything acts on it.
+        mark_file = MarkFile(settings.mark_file) if settings.mark_file else None
+        continuity = Continuity(database, ids.history, mark_file, _stop, roster.admit)
+        await continuity.begin()
+        _keep_writing_marks(stack, continuity, roster, activity)
+        _keep_running(stack, Job("clock", database.keep_time, KEEP_TIME_EVERY_S).loop)
+
+        # Keys, rights, and the connections to auth and the chunkservers.
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
-        authority, wake = await _authority(stack, joined, join_token), Wakeups()
+        authority = await _authority(stack, joined, join_token)
+        wake = Wakeups()
         revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
         servers = await _servers(stack, joined, wake, activity)
@@ -204,28 +209,72 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         barring = Barring(revocations, database, servers, links, desk, activity.note)
         keys = await _keys_of_auth(stack, joined, barring, as_client)
         await _first_revocations(revocations)
+
+        # Sealing and repair.
         sealer = Sealer(database, links, desk)
         suspicions = Suspicions(database, links, desk, sealer, wake.repair.set)
         repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
         health = FileHealth(database, links, desk, Paths(database), servers)
-        leasing, peers = _together(stack, joined, barring, activity, as_client)
+
+        # Leases, and the division of the spaces among the metaservers.
+        def is_home(space: SpaceId) -> bool:
+            return peers.homes.is_here(space)
+
+        # Mounts may have sent their renewals to a metaserver that has gone, so their silence until now must not count.
+        roster.on_gone.append(lambda gone: database.note_break())
+        leasing = Leasing(database, settings.lease_s, barring.check, is_home)
+        peers: Peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, as_client), joined.dsn)
+        stack.push_async_callback(peers.leader.close)
+        assign_homes = Job("homes", peers.homes.run, homes.EVERY_S, activity=activity)
+        welcome = Job("welcome", Welcoming(roster, as_client).run, REACH_EVERY_S, activity=activity)
+        _keep_running(stack, assign_homes.loop, welcome.loop)
         revocations.on_raised.append(leasing.revoked)
+
         cluster = Cluster(
-            ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            _consistency(database, servers, Calls(links, desk), audit, health), revocations.lately,
-            lease_metrics=leasing.meter.text, registered=wake.inventory.set, repaired_bytes_per_s=repairer.bytes_per_s,
-            meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
-            bar=barring.bar_servers, metaservers=partial(_several, roster), disk=_database_disk(settings),
+            ids=ids,
+            database=database,
+            keys=keys,
+            ring=signing.ring,
+            desk=desk,
+            servers=servers,
+            join_token=join_token,
+            replicas=settings.replicas,
+            suspect=suspicions.suspect,
+            consistency=_consistency(database, servers, Calls(links, desk), audit, health),
+            epochs=revocations.lately,
+            lease_metrics=leasing.meter.text,
+            registered=wake.inventory.set,
+            repaired_bytes_per_s=repairer.bytes_per_s,
+            meter=RequestMeter(settings.tls_certificate),
+            certify=authority.certify,
+            continuity=continuity,
+            bar=barring.bar_servers,
+            metaservers=partial(_several, roster),
+            disk=DatabaseDisk(settings.database_dir, settings.database_wal_mb),
             activity=activity,
-        )  # fmt: skip
+        )
+
+        # The handlers of frames and of HTTP requests.
         marks = DeviceMarks(database, continuity, join_token)
         routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake, links)
         _add_handlers(routes, database, settings, sealer, suspicions)
-        contents, holders = Contents(database, links, desk, suspicions.suspect), ItemHolders(database)
+        contents = Contents(database, links, desk, suspicions.suspect)
+        holders = ItemHolders(database)
         finding = Finding(database, NameIndex(database))
         own_keys = _rotating(stack, cluster, signing, revocations)
-        gateway = _gateway(settings, authority, contents, own_keys, revocations, holders)
-        people = ForPeople(gateway, Paths(database), audit, health, finding, holders, *_searching(cluster))
+        facts = factindex.FactIndex(database, cluster.disk)
+        people = ForPeople(
+            gateway=_gateway(settings, authority, contents, own_keys, revocations, holders),
+            paths=Paths(database),
+            log=audit,
+            health=health,
+            finding=finding,
+            holders=holders,
+            queries=Queries(database, facts),
+            backlog=Backlog(database, facts, cluster.disk),
+        )
+
+        # Start the background jobs, and then listen.
         purger = Purger(database, authority, lambda: revocations.deleted)
         jobs = _jobs(settings, cluster, links, sealer, audit, wake, repairer=repairer, purger=purger)
         _keep_running(stack, keys.run, revocations.run, suspicions.run, *_when_leading(roster, *jobs))
@@ -237,11 +286,6 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         stack.callback(leasing.close)
         await _announce(settings, roster, endpoints, authority)
         yield endpoints
-
-
-def _searching(cluster: Cluster) -> tuple[Queries, Backlog]:
-    index = factindex.FactIndex(cluster.database, cluster.disk)
-    return Queries(cluster.database, index), Backlog(cluster.database, index, cluster.disk)
 
 
 async def _servers(stack: AsyncExitStack, joined: Joined, wake: Wakeups, activity: Activity) -> Servers:
@@ -318,25 +362,6 @@ def _when_leading(roster: Roster, *jobs: Job) -> list[_Work]:
     return [partial(run, job) for job in jobs]
 
 
-def _together(
-    stack: AsyncExitStack, joined: Joined, barring: Barring, activity: Activity, tls: ssl.SSLContext | None
-) -> tuple[Leasing, Peers]:
-    """Share the spaces with the other metaservers."""
-    roster, database = joined.roster, joined.database
-
-    def is_home(space: SpaceId) -> bool:
-        return peers.homes.is_here(space)
-
-    # Mounts may have sent their renewals to the metaserver that has gone, so their silence must not count against them.
-    roster.on_gone.append(lambda gone: database.note_break())
-    leasing = Leasing(database, joined.settings.lease_s, barring.check, is_home)
-    peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
-    stack.push_async_callback(peers.leader.close)
-    welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S, activity=activity)
-    _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S, activity=activity).loop, welcome.loop)
-    return leasing, peers
-
-
 def _several(roster: Roster) -> tuple[Member, ...]:
     return roster.serving if len(roster.serving) > 1 else ()
 
@@ -373,13 +398,14 @@ def _consistency(
 ) -> Consistency:
     digests = Digests(database, calls.links, calls.desk)
     return Consistency(
-        database, Inventory(database, calls.links, calls.desk, servers), audit.check, servers, health,
-        comparing.Comparing(database, digests, servers.copies_changed), FullRead(database, calls, digests),
-    )  # fmt: skip
-
-
-def _database_disk(settings: MetaSettings) -> DatabaseDisk:
-    return DatabaseDisk(settings.database_dir, settings.database_wal_mb)
+        database,
+        Inventory(database, calls.links, calls.desk, servers),
+        is_log_whole=audit.check,
+        servers=servers,
+        health=health,
+        comparing=comparing.Comparing(database, digests, servers.copies_changed),
+        full_read=FullRead(database, calls, digests),
+    )
 
 
 def _frame_routes(
