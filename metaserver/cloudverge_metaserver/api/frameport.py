@@ -2,8 +2,7 @@
 
 Each request comes from a signed-in device on one space. Requests about other spaces get the same answer as requests
 about spaces that do not exist. The work of one user at a time is limited, whatever the number of connections. Handlers
-keep no state between requests except leases and caches (``recentrows``). Each request has passed through ``forwarding``
-before.
+keep no state between requests except leases and caches (``recentrows``). A request arrives here through ``forwarding``.
 """
 
 from collections.abc import Awaitable, Callable
@@ -165,7 +164,7 @@ class FrameRoutes:
     async def _with_proposal(self, identity: Identity, batch: Batch) -> Answer:
         """Commit a batch with a proposal: a write whose receipts the metaserver fetches itself (``commit.proposals``).
 
-        All checks are repeated after the wait for the receipts. So the wait is as harmless as a delay in the network.
+        All checks run after the wait for the receipts. So the wait is as harmless as a delay in the network.
         """
         async with self._proposing.of(caller_of(identity)):
             batch = await self._resolve_proposal(identity, batch)
@@ -193,9 +192,9 @@ class FrameRoutes:
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
         try:
             reply = await self._sessions.open(identity, message)
-        # The leases of idle sessions are renewed only in memory. Store their real ends and try again, because the mount
-        # tells a dead device from a running one by the end of its lease.
         except Denied as error:
+            # The leases of idle sessions are renewed only in memory. Store their real ends and try again, because the
+            # mount tells a dead device from a running one by the end of its lease.
             if error.code != Code.SPACE_IN_USE or not await self._idle.store_expiries(identity.space):
                 raise
             reply = await self._sessions.open(identity, message)

@@ -1,6 +1,6 @@
 """CHUNK_PIN: pins chunks of a session again, so that its writes may refer to their bytes instead of uploading them.
 
-For example, Ann saves a large file again with one page changed. Her mount wants to reuse the bytes that it has uploaded
+For example, Ann saves a large file again after a small change. Her mount wants to reuse the bytes that it has uploaded
 before. They must not be freed between its decision and its commit, so it pins their chunks first.
 
 A pinned chunk is neither cleaned nor deleted. Cleaning, deleting and pinning all begin under the lock of the space, and

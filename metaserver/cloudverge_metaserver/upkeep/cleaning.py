@@ -11,7 +11,7 @@ A page that no extent uses stays unused, if its chunk is sealed and not pinned:
 
 * No late ``write`` can refer to it. A pass first sets ``kept_bytes``, and from then on commits refuse the chunk unless
   it is pinned. It can be pinned again only if the pass finds no unused page (``has_all_pages``).
-* A copy takes its ranges from extents that exist at its commit.
+* No copy of a file can refer to it, because a copy takes its ranges from extents that exist at its commit.
 
 The extents and the chunks are read in one database snapshot. The unused pages are stored in the database, and freed
 some time later, because reads that are under way may still use older extents. A reader that comes even later gets an

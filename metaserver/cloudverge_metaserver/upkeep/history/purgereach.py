@@ -5,7 +5,7 @@ stored by inode, and inodes do not match what users call a file. Most programs s
 restore: one item has several inodes. Hard links and the backups of editors do the opposite: one inode has had several
 items. Taking too little leaves a secret readable. Taking too much destroys another file's versions.
 
-The request names some inodes, the *roots*. It is one of two kinds (``Reach.snapshots``):
+The request names some inodes, the *roots*. There are two kinds of purge (``Reach.snapshots``):
 - A *full purge* (``cv purge``) removes earlier states from all snapshots, also named ones. Present files stay.
 - *Emptying the trash*, wholly or in part, accepts only deleted roots, and leaves named snapshots as they are.
 
@@ -34,7 +34,7 @@ purge can be repeated with the same path.
 
 In the SQL, a row is valid from the seq ``version`` until before the seq ``until``, and ``deleted`` says that it is in
 the trash. ``meta.names`` has the present and past names. Its column ``stated`` is the item, or null if the item is just
-the number of the inode. ``generation`` rises when the item is restored.
+the number of the inode. ``generation`` rises when the item comes back, as in a restore.
 """
 
 from collections.abc import Collection, Iterable

@@ -82,10 +82,7 @@ class QuotaShare:
 
 
 async def _select(connection: Connection, space: SpaceId, use: _Use) -> Selection | None:
-    """Choose the history that exceeds the limits.
-
-    That of the last day is chosen only if no older one frees anything.
-    """
+    """Choose the history that exceeds the limits. The last day is touched only if no older history frees anything."""
     counted, now_s = await find_counted(connection, space), await cluster_time_s(connection)
     size = min(use.size_bytes, counted.size_bytes) if counted.has_all_chunks else use.size_bytes
     for limit, before_s in ((use.limit_bytes, now_s - DAY_S), (use.last_day_limit_bytes, math.inf)):
