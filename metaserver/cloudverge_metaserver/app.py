@@ -126,17 +126,16 @@ CLEAN_EVERY_S: Final = 10.0
 _Work = Callable[[], Coroutine[object, object, None]]
 
 
-async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) -> Continuity:
-    """Stay active, check that the database is no older copy, and write marks until the end."""
-    roster, path = joined.roster, joined.settings.mark_file
-    _keep_running(stack, joined.lock.run, roster.watch)
-    file = MarkFile(path) if path else None
-    continuity = Continuity(joined.database, joined.ids.history, file, _stop, roster.admit)
-    await continuity.begin()
+def _keep_writing_marks(
+    stack: AsyncExitStack, continuity: Continuity, roster: Roster, activity: Activity
+) -> None:
+    """Write database marks while this metaserver runs, and a last one when it stops."""
 
     async def write_mark() -> bool:
         if len(roster.members) > 1:
-            activity.note()  # the others do not report theirs
+            # With several metaservers, the cluster never counts as quiet, because the others do not report their
+            # activity.
+            activity.note()
             await (continuity.cover_others() if roster.leads else continuity.trust_leader())
         return await continuity.run()
 
@@ -146,12 +145,10 @@ async def _continued(stack: AsyncExitStack, joined: Joined, activity: Activity) 
 
     stack.push_async_callback(write_last_mark)
     _keep_running(stack, Job("mark", write_mark, MARK_EVERY_S, activity=activity).loop)
-    _keep_running(stack, Job("clock", joined.database.keep_time, KEEP_TIME_EVERY_S).loop)
-    return continuity
 
 
 def _activity(settings: MetaSettings, roster: Roster) -> Activity:
-    """Jobs must notice a silent chunkserver well before it counts as lost."""
+    """Create the ``Activity``. Its pauses are so short that jobs notice a silent chunkserver well before it is lost."""
     activity = Activity(min(LONGEST_PAUSE_S, settings.lost_after_s / 4))
     roster.on_changed.append(activity.note)
     return activity
@@ -163,7 +160,7 @@ def _stop() -> None:
 
 
 def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
-    """Start background work. The metaserver does not go on without one of them."""
+    """Start background tasks. If one of them fails, the metaserver stops."""
 
     def ended(task: "asyncio.Task[None]") -> None:
         if not task.cancelled() and task.exception() is not None:
@@ -177,7 +174,7 @@ def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
 
 
 def _report_standby(settings: MetaSettings) -> None:
-    """A metaserver that stands by has started, for its supervisor. It has no address yet."""
+    """Tell the supervisor that this metaserver has started as a standby. It has no address yet."""
     if settings.ready_file is not None:
         write_ready_file(settings.ready_file, Endpoints(""))
 
@@ -190,10 +187,20 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         joined = await join(stack, settings, partial(_report_standby, settings), _stop)
         settings, roster, ids, database = joined.settings, joined.roster, joined.ids, joined.database
         activity = database.activity = _activity(settings, roster)
-        continuity = await _continued(stack, joined, activity)
+        _keep_running(stack, joined.lock.run, roster.watch)
+
+        # Refuse a database that is an older copy, before anything acts on it.
+        mark_file = MarkFile(settings.mark_file) if settings.mark_file else None
+        continuity = Continuity(database, ids.history, mark_file, _stop, roster.admit)
+        await continuity.begin()
+        _keep_writing_marks(stack, continuity, roster, activity)
+        _keep_running(stack, Job("clock", database.keep_time, KEEP_TIME_EVERY_S).loop)
+
+        # Keys, rights, and the connections to auth and the chunkservers.
         signing = await load_keys(database)
         as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
-        authority, wake = await _authority(stack, joined, join_token), Wakeups()
+        authority = await _authority(stack, joined, join_token)
+        wake = Wakeups()
         revocations = Revocations(authority, wake.purge.set)
         desk = TicketDesk(signing.signer, ids.cluster)
         servers = await _servers(stack, joined, wake, activity)
@@ -202,42 +209,83 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         barring = Barring(revocations, database, servers, links, desk, activity.note)
         keys = await _keys_of_auth(stack, joined, barring, as_client)
         await _first_revocations(revocations)
+
+        # Sealing and repair.
         sealer = Sealer(database, links, desk)
         suspicions = Suspicions(database, links, desk, sealer, wake.repair.set)
         repairer = Repairer(database, servers, links, desk, sealer, settings.settle_s)
         health = FileHealth(database, links, desk, Paths(database), servers)
-        leasing, peers = _together(stack, joined, barring, activity, as_client)
+
+        # Leases, and the division of the spaces among the metaservers.
+        def is_home(space: SpaceId) -> bool:
+            return peers.homes.is_here(space)
+
+        # Mounts may have sent their renewals to a metaserver that has gone, so their silence until now must not count.
+        roster.on_gone.append(lambda gone: database.note_break())
+        leasing = Leasing(database, settings.lease_s, barring.check, is_home)
+        peers: Peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, as_client), joined.dsn)
+        stack.push_async_callback(peers.leader.close)
+        assign_homes = Job("homes", peers.homes.run, homes.EVERY_S, activity=activity)
+        welcome = Job("welcome", Welcoming(roster, as_client).run, REACH_EVERY_S, activity=activity)
+        _keep_running(stack, assign_homes.loop, welcome.loop)
         revocations.on_raised.append(leasing.revoked)
+
         cluster = Cluster(
-            ids, database, keys, signing.ring, desk, servers, join_token, settings.replicas, suspicions.suspect,
-            _consistency(database, servers, Calls(links, desk), audit, health), revocations.lately,
-            lease_metrics=leasing.meter.text, registered=wake.inventory.set, repaired_bytes_per_s=repairer.bytes_per_s,
-            meter=RequestMeter(settings.tls_certificate), certify=authority.certify, continuity=continuity,
-            bar=barring.bar_servers, metaservers=partial(_several, roster), disk=_database_disk(settings),
+            ids=ids,
+            database=database,
+            keys=keys,
+            ring=signing.ring,
+            desk=desk,
+            servers=servers,
+            join_token=join_token,
+            replicas=settings.replicas,
+            suspect=suspicions.suspect,
+            consistency=_consistency(database, servers, Calls(links, desk), audit, health),
+            epochs=revocations.lately,
+            lease_metrics=leasing.meter.text,
+            registered=wake.inventory.set,
+            repaired_bytes_per_s=repairer.bytes_per_s,
+            meter=RequestMeter(settings.tls_certificate),
+            certify=authority.certify,
+            continuity=continuity,
+            bar=barring.bar_servers,
+            metaservers=partial(_several, roster),
+            disk=DatabaseDisk(settings.database_dir, settings.database_wal_mb),
             activity=activity,
-        )  # fmt: skip
+        )
+
+        # The handlers of frames and of HTTP requests.
         marks = DeviceMarks(database, continuity, join_token)
         routes = _frame_routes(stack, joined, cluster, leasing, barring, marks, wake, links)
         _add_handlers(routes, database, settings, sealer, suspicions)
-        contents, holders = Contents(database, links, desk, suspicions.suspect), ItemHolders(database)
+        contents = Contents(database, links, desk, suspicions.suspect)
+        holders = ItemHolders(database)
         finding = Finding(database, NameIndex(database))
         own_keys = _rotating(stack, cluster, signing, revocations)
-        gateway = _gateway(settings, authority, contents, own_keys, revocations, holders)
-        people = ForPeople(gateway, Paths(database), audit, health, finding, holders, *_searching(cluster))
+        facts = factindex.FactIndex(database, cluster.disk)
+        people = ForPeople(
+            gateway=_gateway(settings, authority, contents, own_keys, revocations, holders),
+            paths=Paths(database),
+            log=audit,
+            health=health,
+            finding=finding,
+            holders=holders,
+            queries=Queries(database, facts),
+            backlog=Backlog(database, facts, cluster.disk),
+        )
+
+        # Start the background jobs, and then listen.
         purger = Purger(database, authority, lambda: revocations.deleted)
         jobs = _jobs(settings, cluster, links, sealer, audit, wake, repairer=repairer, purger=purger)
         _keep_running(stack, keys.run, revocations.run, suspicions.run, *_when_leading(roster, *jobs))
         forwarding = Forwarding(peers.homes, roster, routes.answer, barring.check, as_client)
         app = make_app(cluster, people, peers)
         endpoints = await _listen(stack, settings, cluster, app, forwarding, marks)
-        stack.callback(leasing.close)  # first of all: the frame port waits for its requests
+        # This runs first at the shutdown, because the frame port waits for open requests, such as those that wait for
+        # leases.
+        stack.callback(leasing.close)
         await _announce(settings, roster, endpoints, authority)
         yield endpoints
-
-
-def _searching(cluster: Cluster) -> tuple[Queries, Backlog]:
-    index = factindex.FactIndex(cluster.database, cluster.disk)
-    return Queries(cluster.database, index), Backlog(cluster.database, index, cluster.disk)
 
 
 async def _servers(stack: AsyncExitStack, joined: Joined, wake: Wakeups, activity: Activity) -> Servers:
@@ -267,7 +315,7 @@ async def _keys_of_auth(
 
 
 async def _authority(stack: AsyncExitStack, joined: Joined, join_token: str) -> Authority:
-    """The client for auth. A further metaserver works only while both are in the same history."""
+    """Create the client for auth. A further metaserver stops if auth is in another database history than it is."""
     authority = Authority(
         joined.settings.auth_url, join_token, joined.settings.tls_ca, partial(_for_auth, joined.roster)
     )
@@ -298,7 +346,7 @@ def _links(
     stack: AsyncExitStack, joined: Joined, desk: TicketDesk, servers: Servers, tls: ssl.SSLContext | None
 ) -> Links:
     def may_delete(server: ServerId) -> bool:
-        """A leader that was stopped must not act on what it had decided before."""
+        """A leader that was frozen may have been replaced, and must not carry out deletions that it decided before."""
         return joined.roster.is_current and servers.is_admitted(server)
 
     links = Links(lambda: _hello(desk, joined.ids), tls, may_delete)
@@ -312,24 +360,6 @@ def _when_leading(roster: Roster, *jobs: Job) -> list[_Work]:
         await job.loop()
 
     return [partial(run, job) for job in jobs]
-
-
-def _together(
-    stack: AsyncExitStack, joined: Joined, barring: Barring, activity: Activity, tls: ssl.SSLContext | None
-) -> tuple[Leasing, Peers]:
-    """Share the spaces with the other metaservers."""
-    roster, database = joined.roster, joined.database
-
-    def is_home(space: SpaceId) -> bool:
-        return peers.homes.is_here(space)
-
-    roster.on_gone.append(lambda gone: database.note_break())  # renewals may have gone to that one
-    leasing = Leasing(database, joined.settings.lease_s, barring.check, is_home)
-    peers = Peers(roster, Homes(database, roster, leasing), Leader(roster, tls), joined.dsn)
-    stack.push_async_callback(peers.leader.close)
-    welcome = Job("welcome", Welcoming(roster, tls).run, REACH_EVERY_S, activity=activity)
-    _keep_running(stack, Job("homes", peers.homes.run, homes.EVERY_S, activity=activity).loop, welcome.loop)
-    return leasing, peers
 
 
 def _several(roster: Roster) -> tuple[Member, ...]:
@@ -368,13 +398,14 @@ def _consistency(
 ) -> Consistency:
     digests = Digests(database, calls.links, calls.desk)
     return Consistency(
-        database, Inventory(database, calls.links, calls.desk, servers), audit.check, servers, health,
-        comparing.Comparing(database, digests, servers.copies_changed), FullRead(database, calls, digests),
-    )  # fmt: skip
-
-
-def _database_disk(settings: MetaSettings) -> DatabaseDisk:
-    return DatabaseDisk(settings.database_dir, settings.database_wal_mb)
+        database,
+        Inventory(database, calls.links, calls.desk, servers),
+        is_log_whole=audit.check,
+        servers=servers,
+        health=health,
+        comparing=comparing.Comparing(database, digests, servers.copies_changed),
+        full_read=FullRead(database, calls, digests),
+    )
 
 
 def _frame_routes(
@@ -498,14 +529,19 @@ def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:
 
 
 async def _cancelled(task: "asyncio.Task[None]") -> None:
-    """A cancellation is lost if ending a transaction fails, too, because a job goes on after that error."""
+    """Cancel a task, and wait for its end.
+
+    This may take several tries. If the rollback of a transaction fails during the cancellation, its error replaces the
+    cancellation, and a job goes on after errors.
+    """
     while task.cancel():
         await asyncio.wait((task,), timeout=CANCEL_AGAIN_S)
 
 
 async def _first_keys(keys: PublishedKeys) -> None:
-    """Load the stored keys, or wait a few seconds for those of auth. Later, keys are fetched when a ticket needs
-    them.
+    """Load auth's public keys from the database, or wait a few seconds for auth to send them.
+
+    Later, keys are fetched when a ticket needs them.
     """
     await keys.load()
     for _ in range(KEYS_TRIES):
@@ -569,7 +605,7 @@ async def _listen(
 
 
 async def _listen_for_browsers(stack: AsyncExitStack, settings: MetaSettings, app: ASGIApp) -> None:
-    """Errors with the certificate or the port for browsers must not stop the server for mounts."""
+    """Open the port for browsers. A failure is only logged, because it must not stop the server for mounts."""
     tls = settings.links_tls
     host = settings.host if tls else "127.0.0.1"
     try:

@@ -10,12 +10,13 @@ A seal has three steps:
 If the process dies in between, a background job seals the chunk again. Replicas that were not told the final length
 are told later.
 
-The writer gets the durable length. This is the final length if all R replicas have it. Otherwise it is the length
-before the seal, because bytes above it are on fewer than R servers until repair has copied them, and the writer still
-has them.
+The answer to the writer has the durable length. This is the final length if all R replicas have it. Otherwise it is the
+length before the seal, because bytes above it are on fewer than R servers until repair has copied them, and the writer
+still has them.
 
-A writer that has not asked for the seal may still append. So step 3 waits while no replica has the fence on its disk.
-That ends when the writer's tickets have expired.
+A writer that has not asked for the seal may still append. So step 3 waits until at least one server has stored the new
+epoch on its disk, and will refuse appends even after a restart. The wait also ends when the writer's tickets have
+expired.
 
 Two metaservers may seal one chunk at the same time. The one with the lower epoch gives up.
 """
@@ -32,13 +33,13 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import admit, check_writer, sharer_of
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, count_receipts
-from cloudverge_metaserver.chunks.durability import ReplicaState as Membership
+from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState, ReplicaState, count_receipts
 from cloudverge_metaserver.chunks.rows import load_chunks, write_receipts
 from cloudverge_metaserver.chunks.sealplan import SealPlan, plan_seal
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.database.statement import Statement
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import ChunkId, Epoch, ServerId, SessionId, SpaceId
 from cloudverge_protocol.messages import (
@@ -48,7 +49,6 @@ from cloudverge_protocol.messages import (
     Place,
     Receipt,
     ReplicaSeal,
-    ReplicaState,
 )
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -58,25 +58,28 @@ _RAISE: Final = """
         durable_length = greatest(durable_length, $2)
     where chunk = $1 returning epoch
 """
-_PLACES: Final = """
+_PLACES: Final = f"""
     select r.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
-    where s.removed_at is null and r.chunk = $1 and r.state in (1, 2, 3, 4) order by r.position
-"""
-_SEALED: Final = """
-    update meta.chunks set state = 2, sealed_length = $2, sealing = false,
+    where s.removed_at is null and r.chunk = $1 \
+and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD}) order by r.position
+"""  # noqa: S608
+_SEALED: Final = f"""
+    update meta.chunks set state = {ChunkState.SEALED}, sealed_length = $2, sealing = false,
         durable_length = case when $3 >= wanted_replicas then $2 else greatest(durable_length, committed_end) end,
         sealed_at = clock_timestamp(), idle_since = clock_timestamp(), tried_at = null
     where chunk = $1 returning durable_length
-"""
-_DAMAGED: Final = "update meta.chunks set state = 3 where chunk = $1"
-_MEMBERS: Final = """
-    update meta.replicas set state = case when server = any($2::bigint[]) then 3 else $3::smallint end,
-        changed_at = clock_timestamp() where chunk = $1 and state in (1, 2, 3, 4)
-"""
-_TOLD: Final = """
-    update meta.replicas set state = 2, changed_at = clock_timestamp()
-    where chunk = $1 and server = any($2::bigint[]) and state = 3
-"""
+"""  # noqa: S608
+_DAMAGED: Final = f"update meta.chunks set state = {ChunkState.DAMAGED} where chunk = $1"  # noqa: S608
+_MEMBERS: Final = f"""
+    update meta.replicas set state = \
+case when server = any($2::bigint[]) then {ReplicaState.UNTOLD} else $3::smallint end,
+        changed_at = clock_timestamp() \
+where chunk = $1 and state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
+"""  # noqa: S608
+_TOLD: Final = f"""
+    update meta.replicas set state = {ReplicaState.GOOD}, changed_at = clock_timestamp()
+    where chunk = $1 and server = any($2::bigint[]) and state = {ReplicaState.UNTOLD}
+"""  # noqa: S608
 
 
 @dataclass(frozen=True, slots=True)
@@ -155,11 +158,11 @@ class Sealer:
         rows = await connection.fetch(_PLACES, facts.chunk)
         return _Begun(epoch, tuple(Place(ServerId(r["server"]), r["host"], r["frame_port"]) for r in rows))
 
-    async def _stop_all(self, chunk: ChunkId, begun: _Begun) -> list[ReplicaState | None]:
+    async def _stop_all(self, chunk: ChunkId, begun: _Begun) -> list[messages.ReplicaState | None]:
         return await asyncio.gather(*(self.stop(place, chunk, begun.epoch) for place in begun.places))
 
     async def _finish(
-        self, space: SpaceId, chunk: ChunkId, begun: _Begun, answers: list[ReplicaState | None]
+        self, space: SpaceId, chunk: ChunkId, begun: _Begun, answers: list[messages.ReplicaState | None]
     ) -> ChunkSealed:
         verified = {
             place.server: None if state is None else state.length
@@ -200,11 +203,12 @@ class Sealer:
             await connection.execute(_DAMAGED, chunk)
             return plan.length
         durable = await connection.fetchval(_SEALED, chunk, plan.length, len(plan.members))
-        others = Membership.STALE if plan.members else Membership.BAD  # readers need their good blocks
+        # If no replica is good, they become BAD and not STALE, because readers still need their good blocks.
+        others = ReplicaState.STALE if plan.members else ReplicaState.BAD
         await connection.execute(_MEMBERS, chunk, list(plan.members), int(others))
         return int(durable)
 
-    async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> ReplicaState | None:
+    async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> messages.ReplicaState | None:
         """Stop appends on one server; returns the length that it can prove, or None if it cannot be reached."""
         return await self._say(place, chunk, epoch, -1)
 
@@ -221,18 +225,23 @@ class Sealer:
                 await connection.execute(_TOLD, chunk, told)
         return told
 
-    async def _say(self, place: Place, chunk: ChunkId, epoch: Epoch, length: int) -> ReplicaState | None:
+    async def _say(
+        self, place: Place, chunk: ChunkId, epoch: Epoch, length: int
+    ) -> messages.ReplicaState | None:
         ticket = self._desk.control(place.server, time.time())
         try:
             return await self._links.call(
-                place, FrameType.REPLICA_SEAL, ReplicaSeal(ticket, chunk, epoch, length), ReplicaState
+                place,
+                FrameType.REPLICA_SEAL,
+                ReplicaSeal(ticket, chunk, epoch, length),
+                messages.ReplicaState,
             )
         except CloudVergeError as error:
             _log.info("replica not reached", chunk=chunk, place=place, reason=error.message)
             return None
 
 
-def confirms(state: ReplicaState, length: int) -> bool:
+def confirms(state: messages.ReplicaState, length: int) -> bool:
     """Whether a replica in this state has all bytes of a chunk sealed at ``length``."""
     if length == 0:
         return True

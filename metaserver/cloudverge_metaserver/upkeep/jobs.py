@@ -17,6 +17,7 @@ import structlog
 
 from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.activity import Activity
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.wakeups import Wakeup
@@ -32,8 +33,8 @@ PAUSE_S: Final = 0.2  # between passes that follow each other
 
 _ABANDONED: Final = f"""
     select c.space, c.chunk from meta.chunks c join meta.incarnations i on i.incarnation = c.incarnation
-    where c.state in (1, 3)
-        and (c.state = 3 or c.sealing or c.pinned_by is null or i.fenced_at is not null or exists (
+    where c.state in ({ChunkState.OPEN}, {ChunkState.DAMAGED})
+        and (c.state = {ChunkState.DAMAGED} or c.sealing or c.pinned_by is null or i.fenced_at is not null or exists (
             select from meta.leases l where l.space = c.space and l.session = c.session
                 and extract(epoch from clock_timestamp() - {EXPIRY}) > $3::float8
         ) or exists (
@@ -54,8 +55,10 @@ class Job:
     every_s: float
     exclusive_on: Database | None = None  # only one metaserver at a time does this work for this database
     kicked: Wakeup = field(default_factory=Wakeup)
-    activity: Activity | None = None  # with it, the job runs less often while the cluster is quiet
-    keeps_pace: Callable[[], bool] = lambda: False  # nevertheless, because a pass does only a fixed amount
+    activity: Activity | None = None  # If this is set, the job runs less often while the cluster is quiet.
+    # While this returns True, the job keeps its usual interval even in a quiet cluster. That is for jobs whose passes
+    # each do only a fixed amount of work.
+    keeps_pace: Callable[[], bool] = lambda: False
 
     async def loop(self) -> None:
         """Run passes until cancelled."""
@@ -97,10 +100,11 @@ class Job:
 
 
 class Abandoned:
-    """Seals OPEN chunks whose writer is gone, away or has finished, or whose server is being emptied; interrupted
-    seals, and DAMAGED chunks, again.
+    """The job that seals the chunks that no writer will seal.
 
-    Only sealed chunks are repaired. So those of a sleeping laptop must not stay OPEN until it returns.
+    These are OPEN chunks whose writer is gone, away or has finished, or whose server is being drained. It also retries
+    interrupted seals and DAMAGED chunks. Only sealed chunks are repaired, so the chunks of a sleeping laptop must not
+    stay OPEN until it returns.
     """
 
     def __init__(self, database: Database, sealer: Sealer) -> None:

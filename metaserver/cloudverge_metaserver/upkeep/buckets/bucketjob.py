@@ -1,4 +1,5 @@
-"""The job for buckets. It alone changes objects, one step after another, so that no two steps meet at one chunk.
+"""The job for buckets. Only it writes and deletes objects, one at a time for each chunk, so that these steps cannot
+race.
 
 A bucket that this database does not own is only read. Its objects are verified, and can be copied to the disks.
 """
@@ -11,6 +12,8 @@ from typing import Final
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls
@@ -25,33 +28,36 @@ from cloudverge_protocol.messages import Place
 _log = structlog.get_logger("cloudverge.metaserver")
 
 EVERY_S: Final = 2.0
-REWRITE_EVERY_S: Final = 10.0  # finding the objects reads all unused pages
+# The search for objects to rewrite is rare, because it reads all of meta.unused_pages.
+REWRITE_EVERY_S: Final = 10.0
 
 # ``deadchunks`` has decided that no file and no backup needs a DELETED chunk.
-_DEAD: Final = """
+_DEAD: Final = f"""
     select o.chunk from meta.chunks c cross join lateral (
         select chunk from meta.objects where chunk = c.chunk and bucket = $1 offset 0
-    ) o where c.state = 4
+    ) o where c.state = {ChunkState.DELETED}
     union all select chunk from meta.objects
-    where bucket || '' = $1 and state = 6 and (due_at < clock_timestamp() or $3)
+    where bucket || '' = $1 and state = {ObjectState.DOOMED} and (due_at < clock_timestamp() or $3)
     limit $2
-"""
-_KEPT: Final = """
-    select chunk from meta.objects where chunk = any($1::bigint[]) and state = 6 and due_at >= clock_timestamp()
-"""
+"""  # noqa: S608
+_KEPT: Final = f"""
+    select chunk from meta.objects \
+where chunk = any($1::bigint[]) and state = {ObjectState.DOOMED} and due_at >= clock_timestamp()
+"""  # noqa: S608
 _FORGET: Final = "delete from meta.objects where chunk = any($1::bigint[]) and bucket = $2"
-_SCRUB: Final = """
+_SCRUB: Final = f"""
     with due as (
         update meta.buckets set scrubbed_at = clock_timestamp()
         where bucket = $1 and scrubbed_at < clock_timestamp() - $2::float8 * interval '1 s' returning bucket
     ) update meta.objects set due_at = coalesce(due_at, clock_timestamp()) where exists (select from due) and chunk = (
-        select chunk from meta.objects where bucket || '' = $1 and state = 3 order by verified_at nulls first limit 1
+        select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED} \
+order by verified_at nulls first limit 1
     )
-"""
+"""  # noqa: S608
 
 
 class BucketJob:
-    """``kick``: called when replicas are to be made or removed."""
+    """The job that moves chunks to and from buckets. It calls ``kick`` when replicas must be made or removed."""
 
     def __init__(self, database: Database, servers: Servers, calls: Calls, kick: Callable[[], None]) -> None:
         self._database, self._servers, self._calls, self._kick = database, servers, calls, kick
@@ -73,7 +79,8 @@ class BucketJob:
         pressure = pressure._replace(size_bytes=await self._moving.lacking_bytes(pressure, buckets))
         may_rewrite = not pressure.servers and time.monotonic() > self._rewritten_at_s + REWRITE_EVERY_S
         self._rewritten_at_s = time.monotonic() if may_rewrite else self._rewritten_at_s
-        # Chunks on their way to another bucket need not crowd out new contents.
+        # A drain passes its chunks through the disks. While these are tight, and another bucket is the destination, it
+        # waits, so that it leaves the space to new contents.
         may_drain = not pressure.servers or not any(bucket.state == "up" for bucket in buckets)
         more = False
         for bucket in buckets:
@@ -102,7 +109,10 @@ class BucketJob:
         return await self._delete_dead(bucket, gateways) or more
 
     async def _delete_dead(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
-        """Objects that must stay are only forgotten. A later listing finds them again."""
+        """Delete the objects of deleted and unknown chunks; returns whether there were any.
+
+        An object that may not be deleted, yet or by this database, only loses its row. A later listing finds it again.
+        """
         async with self._database.connection() as connection:
             chunks = [
                 row[0] for row in await connection.fetch(_DEAD, bucket.name, OBJECTS_AT_ONCE, bucket.draining)

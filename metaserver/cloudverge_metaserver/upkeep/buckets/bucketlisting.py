@@ -1,8 +1,9 @@
 """Compares the list of objects with the listings of the buckets, a page at a time. It changes only the database.
 
-A listing can be late, so an object that it lacks is asked for by itself. An object without a row gets one, and then
-shares the fate of its chunk. One of a chunk that the database does not know was made after a backup that was restored.
-Like such replicas, it stays for a week, so that a newer backup can still be restored.
+A listing can be outdated, so an object that it lacks is looked up directly before it counts as missing. An object
+without a row gets one, and is then deleted together with its chunk. If the database does not know the chunk, the object
+was made after a backup that has been restored. Like such replicas (``lostchunks``), it stays for a week, so that a
+newer backup can still be restored.
 """
 
 from typing import Final
@@ -11,6 +12,8 @@ import asyncpg
 import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket, all_buckets
+from cloudverge_metaserver.chunks.durability import ChunkState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.seal import confirms
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
@@ -25,33 +28,36 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 AT_ONCE: Final = 2000  # rows; more than a page of a listing
 
-_LISTED: Final = """
+_LISTED: Final = f"""
     select o.chunk, o.state, o.size_bytes, o.changed_at, c.sealed_length
-    from meta.objects o left join meta.chunks c on c.chunk = o.chunk and c.state = 2
+    from meta.objects o left join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
     where o.chunk > $2 and o.chunk <= $3 and o.bucket = $1 order by o.chunk limit $4
-"""
-_BAD: Final = """
-    update meta.objects set state = 4, changed_at = clock_timestamp(),
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.objects set state = {ObjectState.BAD}, changed_at = clock_timestamp(),
         due_at = clock_timestamp() + $3::float8 * interval '1 s'
     where chunk = $1 and changed_at = $2
-"""
+"""  # noqa: S608
 _BACK: Final = (
-    "update meta.objects set due_at = clock_timestamp() where chunk = any($1::bigint[]) and state = 4"
+    "update meta.objects set due_at = clock_timestamp() "  # noqa: S608
+    f"where chunk = any($1::bigint[]) and state = {ObjectState.BAD}"
 )
 _RESIZE: Final = "update meta.objects set size_bytes = $3 where chunk = $1 and changed_at = $2"
-# An id that this database has not given out yet is not its to judge (I15).
-_UNKNOWN: Final = """
+# Adds rows for objects that have none. Objects with ids that this database has not given out yet get no row, and so are
+# never deleted: they belong to a later state or a copy of the cluster (I15).
+_UNKNOWN: Final = f"""
     insert into meta.objects (chunk, bucket, state, size_bytes, due_at)
-    select k.chunk, $1, case when c.chunk is null then 6 else 1 end, k.size_bytes, case when c.chunk is null then
+    select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end, \
+k.size_bytes, case when c.chunk is null then
         greatest(clock_timestamp(), (select max(since) from meta.lost_chunks) + $4::float8 * interval '1 s') end
     from unnest($2::bigint[], $3::bigint[]) k(chunk, size_bytes) left join meta.chunks c on c.chunk = k.chunk
     where k.chunk <= (select last_value from meta.chunk_ids) and exists (select from meta.buckets where bucket = $1)
     on conflict do nothing
-"""
+"""  # noqa: S608
 
 
 class Listing:
-    """Each pass compares one page, and the next one continues there."""
+    """Compares the buckets' listings with the database. Each pass takes one page, and the next one continues there."""
 
     def __init__(self, database: Database, servers: Servers, calls: Calls) -> None:
         self._database, self._servers, self._calls = database, servers, calls
@@ -80,13 +86,14 @@ class Listing:
         return True
 
     async def _compare(self, bucket: Bucket, gateway: Place, after: int) -> int:
-        """Returns the chunk up to which all is compared."""
+        """Compare one page of a bucket's listing. Returns the chunk id after which the next page begins."""
         sizes = await self._calls.listing(gateway, ChunkId(after))
         last = max(sizes, default=ID_MAX)
         async with self._database.connection() as connection:
             rows = await connection.fetch(_LISTED, bucket.name, after, last, AT_ONCE)
             await connection.execute(
-                _BACK, [row["chunk"] for row in rows if row["state"] == 4 and row["chunk"] in sizes]
+                _BACK,
+                [row["chunk"] for row in rows if row["state"] == ObjectState.BAD and row["chunk"] in sizes],
             )
             last = rows[-1]["chunk"] if len(rows) == AT_ONCE else last
             known = {row["chunk"] for row in rows}
@@ -94,8 +101,12 @@ class Listing:
             if unknown and bucket.is_ours:
                 await connection.execute(_UNKNOWN, bucket.name, [*unknown], [*unknown.values()], LOST_AFTER_S)
         if unknown:
-            self._servers.copies_changed()  # they may be of chunks that have no other copy
-        relied_on = [row for row in rows if row["state"] in (3, 5) and row["sealed_length"]]
+            self._servers.copies_changed()  # the new objects may be the only copies of their chunks
+        relied_on = [
+            row
+            for row in rows
+            if row["state"] in (ObjectState.STORED, ObjectState.RETURNING) and row["sealed_length"]
+        ]
         await self._ask(
             bucket, gateway, [row for row in relied_on if sizes.get(row["chunk"]) != row["size_bytes"]]
         )

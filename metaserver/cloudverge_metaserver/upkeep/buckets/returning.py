@@ -13,6 +13,8 @@ import structlog
 
 from cloudverge_metaserver.chunks.buckets import Bucket
 from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls, is_whole
@@ -24,42 +26,48 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 DRAINED_AT_ONCE: Final = 32
 REWRITTEN_AT_ONCE: Final = 4
-STUCK_AFTER_S: Final = 600.0  # then a chunk that does not come back keeps no others waiting
+# After this time, a chunk that has not returned stops counting for the limits above, so that it blocks no others.
+STUCK_AFTER_S: Final = 600.0
 
-_BEGIN: Final = """
-    update meta.objects set state = 5, changed_at = clock_timestamp(), due_at = null
-    where state + 0 = 3 and chunk = any(array({} limit greatest(0, $2 - (
+_BEGIN: Final = f"""
+    update meta.objects set state = {ObjectState.RETURNING}, changed_at = clock_timestamp(), due_at = null
+    where state + 0 = {ObjectState.STORED} and chunk = any(array({{}} limit greatest(0, $2 - (
         select count(*) from meta.objects
-        where state = 5 and changed_at > clock_timestamp() - $3::float8 * interval '1 s'
+        where state = {ObjectState.RETURNING} and changed_at > clock_timestamp() - $3::float8 * interval '1 s'
     ))))
-"""
-_BEGIN_DRAIN: Final = _BEGIN.format("select chunk from meta.objects where bucket || '' = $1 and state = 3")
-# Its pages wait in the database until no backup needs any of them, so that one rewrite frees them all.
+"""  # noqa: S608
+_BEGIN_DRAIN: Final = _BEGIN.format(
+    f"select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED}"  # noqa: S608
+)
+# Chooses objects of which at least half is unused. An object waits until no backup needs any of its unused pages, so
+# that one rewrite frees them all.
 _BEGIN_REWRITE: Final = _BEGIN.format(f"""
     select distinct p.chunk from meta.unused_pages p
-    join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = 3
-    join meta.chunks c on c.chunk = p.chunk and c.state = 2 and c.live_bytes > 0 and c.kept_bytes * 2 <= o.size_bytes
+    join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = {ObjectState.STORED}
+    join meta.chunks c on c.chunk = p.chunk and c.state = {ChunkState.SEALED} and c.live_bytes > 0 \
+and c.kept_bytes * 2 <= o.size_bytes
     where p.waits_for is null
         and not exists (select from meta.unused_pages u where u.chunk = c.chunk and {needed_since("u.found_at")})
 """)  # noqa: S608
-_ON_DISKS: Final = """
+_ON_DISKS: Final = f"""
     select o.chunk, o.changed_at, c.space, c.sealed_length, c.wanted_replicas, r.places
     from unnest($2::smallint[]) k(state) join meta.objects o on o.bucket || '' = $1 and o.state = k.state
-    join meta.chunks c on c.chunk = o.chunk and c.state = 2
+    join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
     cross join lateral (
         select array_agg((s.server, s.host, s.frame_port)) as places
         from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
             and s.last_seen > clock_timestamp() - interval '10 s'
-        where r.chunk = c.chunk and r.state = 2
+        where r.chunk = c.chunk and r.state = {ReplicaState.GOOD}
     ) r where cardinality(r.places) >= c.wanted_replicas limit $3
-"""
-_RELEASE: Final = """
-    update meta.objects set state = 1, changed_at = clock_timestamp(), due_at = null
+"""  # noqa: S608
+_RELEASE: Final = f"""
+    update meta.objects set state = {ObjectState.SENDING}, changed_at = clock_timestamp(), due_at = null
     where chunk = $1 and changed_at = $2 returning true
-"""
-_BAD: Final = """
-    update meta.replicas set state = 4, changed_at = clock_timestamp() where chunk = $1 and server = $2 and state = 2
-"""
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp() \
+where chunk = $1 and server = $2 and state = {ReplicaState.GOOD}
+"""  # noqa: S608
 _LEAVE_BEHIND: Final = """
     with noted as (delete from meta.differing_copies where chunk = $1 and server = 0 and $2)
     delete from meta.objects where chunk = $1 and $2
@@ -68,7 +76,7 @@ _FORGET: Final = "delete from meta.objects where chunk = $1 and bucket = $2"
 
 
 class Returning:
-    """Runs one pass at a time."""
+    """The part of ``bucketjob`` that brings chunks back to the disks."""
 
     def __init__(self, database: Database, calls: Calls, marks: BucketMarks) -> None:
         self._database, self._calls, self._marks = database, calls, marks
@@ -83,9 +91,10 @@ class Returning:
             return await connection.execute(query, bucket.name, most, STUCK_AFTER_S) != "UPDATE 0"
 
     async def finish(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
-        """Let go of the objects whose chunks are on the disks; returns whether there were any."""
+        """Stop relying on the objects whose chunks are back on the disks; returns whether there were any."""
         async with self._database.connection() as connection:
-            states = [1, 2, 4, 5] if bucket.draining else [5]
+            states = [ObjectState.SENDING, ObjectState.SENT, ObjectState.BAD] if bucket.draining else []
+            states.append(ObjectState.RETURNING)
             rows = await connection.fetch(_ON_DISKS, bucket.name, states, DRAINED_AT_ONCE)
         if rows and bucket.draining and bucket.is_ours:
             await self._marks.before_change(bucket.name, gateways)
@@ -108,7 +117,8 @@ class Returning:
                 return False
         is_same = await self._digests.is_same(gateway, chunk, is_object=True)
         async with self._database.connection() as connection:
-            if not is_same:  # it stays in the bucket, which is not in the way of a drain
+            # An object with different contents is never deleted. A drain forgets it, and leaves it in the bucket.
+            if not is_same:
                 await connection.execute(_LEAVE_BEHIND, chunk, bucket.draining)
                 return bucket.draining
             if not await connection.fetchval(_RELEASE, chunk, row["changed_at"]):

@@ -6,6 +6,7 @@ from collections.abc import Callable
 from typing import Final
 
 from cloudverge_metaserver.chunks.digests import Digests
+from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.ids import ID_MAX, ChunkId
 
@@ -14,27 +15,33 @@ AT_ONCE: Final = 100
 NEWEST: Final = 20
 DIFFERING_EVERY_S: Final = 10.0
 
-_WAITING: Final = """
-    select chunk from meta.chunks where needs_digest and state = 2 and chunk <= $1 order by chunk desc limit $2
-"""
+_WAITING: Final = f"""
+    select chunk from meta.chunks where needs_digest and state = {ChunkState.SEALED} and chunk <= $1 \
+order by chunk desc limit $2
+"""  # noqa: S608
 _DIFFERING: Final = (
     "select distinct chunk from meta.differing_copies where chunk > $1 order by chunk limit $2"
 )
-_COUNT: Final = """
-    select count(distinct d.chunk) from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> 4
-"""
+_COUNT: Final = f"""
+    select count(distinct d.chunk) \
+from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> {ChunkState.DELETED}
+"""  # noqa: S608
 
 
 class Comparing:
-    """``changed``: called when copies may have been taken off the list."""
+    """The job that compares copies. It calls ``changed`` when the set of differing copies has changed."""
 
     def __init__(self, database: Database, digests: Digests, changed: Callable[[], None]) -> None:
         self._database, self._digests, self._changed = database, digests, changed
-        self._up_to, self._differing_after = ID_MAX, 0  # where the two rounds go on
+        # The chunk ids at which the rounds through the new chunks and through the differing ones continue.
+        self._up_to, self._differing_after = ID_MAX, 0
         self._differing_at_s = -math.inf
 
     async def run(self) -> bool:
-        """One pass. Chunks that wait for a server keep no others waiting, least of all the new ones."""
+        """Compare the next chunks.
+
+        The newest come first in every pass, so chunks on absent servers cannot delay them.
+        """
         newest = await self._chunks(_WAITING, ID_MAX, NEWEST) if self._up_to < ID_MAX else []
         chunks = await self._chunks(_WAITING, self._up_to, AT_ONCE)
         self._up_to = chunks[-1] - 1 if len(chunks) == AT_ONCE else ID_MAX
@@ -75,7 +82,7 @@ class Comparing:
 
 
 async def differing_problem(database: Database) -> str:
-    """For ``cv status``; "" if all copies agree."""
+    """The message for ``cv status`` about differing copies; "" if all copies agree."""
     async with database.connection() as connection:
         count = await connection.fetchval(_COUNT)
     chunks = "a chunk" if count == 1 else f"{count} chunks"

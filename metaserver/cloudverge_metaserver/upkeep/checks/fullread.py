@@ -1,7 +1,7 @@
 """``cv fsck --read-data``: has every copy on a disk or in a bucket read completely, and compared with its digest.
 
-It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks
-that are known to be lost are no fault of each copy: ``cv fsck`` names the files that need them.
+It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks that
+are known to be lost are not reported for each copy. Instead, ``cv fsck`` names the files that need them.
 """
 
 import asyncio
@@ -13,7 +13,8 @@ import asyncpg
 
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.chunks.digests import Digests
-from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import VERIFY_AGAIN, ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls, is_whole
 from cloudverge_protocol.errors import CloudVergeError
@@ -22,7 +23,7 @@ from cloudverge_protocol.messages import Place
 
 AT_ONCE: Final = cap(200, tiny=3)  # chunks
 EXAMPLES: Final = 5
-FAILURES_MAX: Final = 3  # in a row: then the other copies on that server count as not read
+FAILURES_MAX: Final = 3  # After so many failures in a row, the other copies on that server count as not read.
 COUNTED_WITHIN_S: Final = 3600.0
 DAMAGED: Final = "copies that are damaged or missing"
 NOT_READ: Final = "copies that were not read, because their storage server or bucket does not answer"
@@ -32,12 +33,14 @@ _COPIES_OF: Final = f"""
     select c.chunk, {_LENGTH} as length, h.* from ({{}}) c cross join lateral (
         select '' as bucket, s.server, s.host, s.frame_port
         from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
-        where r.chunk = c.chunk and r.state + 0 in (1, 2, 3, 4)
+        where r.chunk = c.chunk \
+and r.state + 0 in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
         union all select o.bucket, g.server, g.host, g.frame_port from meta.objects o left join lateral (
             select * from meta.servers where bucket = o.bucket and removed_at is null
             order by last_seen < now() - interval '10 s', bucket_trouble <> '' limit 1
-        ) g on true where o.chunk = c.chunk and o.state + 0 in (2, 3, 4, 5)
-    ) h where c.state <> 4 and {_LENGTH} > 0
+        ) g on true where o.chunk = c.chunk \
+and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})
+    ) h where c.state <> {ChunkState.DELETED} and {_LENGTH} > 0
 """  # noqa: S608  # our own text
 _COPIES: Final = _COPIES_OF.format("select * from meta.chunks where chunk > $1 and chunk <= $2")
 _SIZE: Final = f"select coalesce(sum(length), 0)::bigint from ({_COPIES}) k"  # noqa: S608
@@ -47,7 +50,8 @@ _PAGE_END: Final = """
 _LOST: Final = "select lost from meta.partial_chunks where chunk = $1 and $2 = any(examined)"
 _NEWEST: Final = "select coalesce(max(chunk), 0) from meta.chunks"
 _VERIFIED: Final = (
-    "update meta.objects set verified_at = clock_timestamp() where chunk = $1 and state + 0 = 3"
+    "update meta.objects set verified_at = clock_timestamp() "  # noqa: S608
+    f"where chunk = $1 and state + 0 = {ObjectState.STORED}"
 )
 
 
@@ -61,7 +65,7 @@ class Faults:
 
 @dataclass
 class ReadProgress:
-    """Sizes count each copy, and include the ranges that cleaning has freed."""
+    """The progress of reading all copies. The sizes count each copy, and include the ranges that cleaning has freed."""
 
     wanted_bytes: int = 0
     read_bytes: int = 0
@@ -77,13 +81,17 @@ class ReadProgress:
 
 
 def copy_in_words(chunk: int, server: int, bucket: str, place: str | None = None) -> str:
-    """The id has the form of the names of its files and its object. A node's number is not that of its folder."""
+    """Name a copy so that an operator can find it.
+
+    The chunk's id is in hex, as in the names of its files and its object. ``place`` is shown because the number of a
+    storage node can differ from the number in the name of its folder.
+    """
     node = f"storage node {server} ({place})" if place else f"storage node {server}"
     return f"chunk {chunk:016x} " + (f"in the bucket {bucket}" if bucket else f"on {node}")
 
 
 class FullRead:
-    """Each server reads one copy at a time. Chunks that are made after the start are left out."""
+    """Has all copies read, one at a time on each server. Chunks that are made after the start are left out."""
 
     def __init__(self, database: Database, calls: Calls, digests: Digests) -> None:
         self._database, self._calls, self._digests = database, calls, digests
@@ -120,7 +128,9 @@ class FullRead:
                 progress.note(fault, copy)
 
     async def _read(self, copy: asyncpg.Record, progress: ReadProgress) -> str:
-        """Returns the fault, if any. Copies with other contents are in a table of their own."""
+        """Verify one copy, and return its fault or "". A copy with different contents is recorded by ``Digests``
+        instead.
+        """
         place, chunk = Place(copy["server"], copy["host"], copy["frame_port"]), ChunkId(copy["chunk"])
         verified = await self._calls.verify(place, chunk)
         is_good, size = is_whole(verified, copy["length"]), min(verified.length, copy["length"])

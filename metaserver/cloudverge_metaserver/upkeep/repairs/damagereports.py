@@ -1,8 +1,8 @@
 """Checks replicas that a mount (DAMAGE) or a chunkserver has reported as damaged.
 
 A report alone changes nothing. The chunkserver must verify the replica, and only its answer counts. The queue is
-bounded, replicas are checked one after another, and each one at most once a minute. The sender gets the same answer
-at once, whether the chunk exists, and whether it may see it.
+bounded, replicas are checked one after another, and each one at most once a minute. The sender always gets the same
+answer at once, so it cannot learn whether a chunk of another space exists.
 """
 
 import asyncio
@@ -17,6 +17,8 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_space
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol.errors import CloudVergeError
@@ -31,22 +33,24 @@ VERIFY_WITHIN_S: Final = 60.0
 
 Suspect = tuple[SpaceId | None, ServerId, ChunkId]
 
-_REPLICA: Final = """
+_REPLICA: Final = f"""
     select c.space, c.state, c.sealed_length, c.durable_length, r.state as replica, s.host, s.frame_port
     from meta.chunks c join meta.replicas r on r.chunk = c.chunk and r.server = $2
     join meta.servers s on s.server = r.server
-    where c.chunk = $1 and c.state in (1, 2) and r.state in (1, 2, 3)
-"""
-# The job for buckets verifies it.
-_OBJECT: Final = """
+    where c.chunk = $1 and c.state in ({ChunkState.OPEN}, {ChunkState.SEALED}) \
+and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+"""  # noqa: S608
+# If the report is about an object in a bucket, this makes it due for verification by ``bucketjob``.
+_OBJECT: Final = f"""
     update meta.objects o set due_at = clock_timestamp() from meta.chunks c, meta.servers s
-    where o.chunk = $1 and o.state = 3 and o.due_at is null and c.chunk = o.chunk and c.space = coalesce($3, c.space)
+    where o.chunk = $1 and o.state = {ObjectState.STORED} and o.due_at is null and c.chunk = o.chunk \
+and c.space = coalesce($3, c.space)
         and s.server = $2 and s.bucket = o.bucket
-"""
-_BAD: Final = """
-    update meta.replicas set state = 4, changed_at = clock_timestamp()
-    where chunk = $1 and server = $2 and state in (2, 3)
-"""
+"""  # noqa: S608
+_BAD: Final = f"""
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+    where chunk = $1 and server = $2 and state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+"""  # noqa: S608
 
 
 class Suspicions:
@@ -65,7 +69,8 @@ class Suspicions:
         """A mount has received damaged bytes."""
         check_space(identity, message.space)
         if identity.is_confined:
-            return Empty()  # it must not name arbitrary chunks; scrubbing finds real damage
+            # A guest must not make the servers read arbitrary chunks. Scrubbing will find real damage.
+            return Empty()
         if 0 < message.chunk <= ID_MAX and 0 < message.server <= ID_MAX:
             self._add(message.space, message.server, message.chunk)
         return Empty()

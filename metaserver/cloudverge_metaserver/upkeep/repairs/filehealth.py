@@ -25,13 +25,15 @@ from msgspec.structs import replace
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
-from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
+from cloudverge_metaserver.chunks.objects import GATEWAYS, HAS_ALL_COPIES, ObjectState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.namespace.paths import LEFT_OUT, PathOut, Paths, real_ino, shown_ino
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.repairs.movedcopies import MovedCopies
+from cloudverge_protocol import messages
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import (
     BLOCK_BYTES,
@@ -48,7 +50,6 @@ from cloudverge_protocol.messages import (
     FrameType,
     Place,
     ReplicaStat,
-    ReplicaState,
     ReplicaStates,
     ReplicaVerified,
     ReplicaVerify,
@@ -57,8 +58,8 @@ from cloudverge_protocol.ranges import Ranges, common
 
 VERIFY_WITHIN_S: Final = 60.0
 FILES_MAX: Final = 500
-CHUNKS_MAX: Final = 500  # with too few copies
-ASKED_MAX: Final = 20_000  # chunks for which the extents are read once
+CHUNKS_MAX: Final = 500  # the most chunks with too few copies that are examined for a folder
+ASKED_MAX: Final = 20_000  # the most chunks that are checked in one pass over the extents
 NAMED_AT_ONCE: Final = 500
 EXAMINED_WITHIN_S: Final = 240.0
 _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
@@ -66,24 +67,27 @@ _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
 _DOUBTFUL: Final = f"""
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
-        where r.chunk = c.chunk and r.state in (1, 2, 3) and s.removed_at is null
+        where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
+and s.removed_at is null
             and s.last_seen > (select clock_timestamp()) - interval '1 min'
-    ) good where c.space + 0 = $1 and c.state <> 4 and c.live_bytes > c.past_bytes
+    ) good where c.space + 0 = $1 and c.state <> {ChunkState.DELETED} and c.live_bytes > c.past_bytes
     order by good.copies + c.wanted_replicas * {HAS_ALL_COPIES}::integer, c.chunk limit $2
 """  # noqa: S608  # our own text
-_IN_USE: Final = """
-    select chunk from meta.chunks where space + 0 = $1 and state <> 4 and live_bytes > past_bytes and chunk > $2
+_IN_USE: Final = f"""
+    select chunk from meta.chunks \
+where space + 0 = $1 and state <> {ChunkState.DELETED} and live_bytes > past_bytes and chunk > $2
     order by chunk limit $3
-"""
-_COPIES: Final = """
+"""  # noqa: S608
+_COPIES: Final = f"""
     select c.chunk, c.wanted_replicas, coalesce(c.sealed_length, c.committed_end) as length,
         s.server, s.host, s.frame_port
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
-    left join meta.replicas r on r.chunk = c.chunk and r.state <> 6
+    left join meta.replicas r on r.chunk = c.chunk and r.state <> {ReplicaState.DOOMED}
     left join meta.servers s on s.server = r.server and s.removed_at is null
-"""
+"""  # noqa: S608
 _OBJECTS: Final = f"""
-    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, o.state = 4 as is_bad,
+    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, \
+o.state = {ObjectState.BAD} as is_bad,
         coalesce(extract(epoch from meta.date_of(o.verified_at)), 0)::float8 as verified_at_s
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
     cross join {GATEWAYS} where o.chunk = c.chunk
@@ -128,10 +132,10 @@ class Copy(NamedTuple):
     """One copy of a chunk, as its server describes it; None: the server does not answer."""
 
     place: Place
-    state: ReplicaState | None
-    length: int  # that it should have
-    bucket: str = ""  # if the server is a gateway to one
-    has_file: bool = False  # it is damaged, but not in the blocks of the file in question
+    state: messages.ReplicaState | None
+    length: int  # the length that the copy should have
+    bucket: str = ""  # the name of the bucket, if the server is a gateway
+    has_file: bool = False  # The copy is damaged, but has all blocks of the file that is being examined.
 
     @property
     def is_good(self) -> bool:
@@ -159,14 +163,14 @@ class Chunk(NamedTuple):
 
 
 class Blocks(NamedTuple):
-    """Of a chunk that lacks copies: the blocks without any good copy, and those with too few."""
+    """The blocks of a chunk that have no good copy (``lost``), and those that have too few (``weak``)."""
 
     lost: frozenset[int]
     weak: frozenset[int]
 
 
 class FileHealth:
-    """Answers one question at a time, because each can read a lot."""
+    """Examines the copies of files. It answers one request at a time, because each can read a lot."""
 
     def __init__(
         self, database: Database, links: Links, desk: TicketDesk, paths: Paths, servers: Servers
@@ -218,7 +222,9 @@ class FileHealth:
             number: ranges for number, each in chunks.items() if (ranges := await self._cleaned(number, each))
         }
         affected: dict[InodeId, int] = defaultdict(int)
-        if lost or cleaned:  # the extents are read last, so that those which cleaning has seen end are gone
+        # Read the extents after asking the servers. Otherwise a file that was deleted and cleaned in between would seem
+        # to have lost bytes.
+        if lost or cleaned:
             async for ino, extent in self._extents(space, file):
                 if (blocks := lost.get(extent.chunk)) and lost_bytes(extent, blocks.weak):
                     affected[ino] += lost_bytes(extent, blocks.lost)
@@ -323,7 +329,7 @@ class FileHealth:
 
     async def _states(
         self, place: Place, chunks: Sequence[ChunkId], away: set[ServerId]
-    ) -> Sequence[ReplicaState | None]:
+    ) -> Sequence[messages.ReplicaState | None]:
         if place.server in away:
             return [None] * len(chunks)
         request = ReplicaStat(self._desk.control(place.server, time.time()), tuple(chunks))
@@ -334,11 +340,15 @@ class FileHealth:
             return [None] * len(chunks)
 
     async def _blocks(self, number: ChunkId, chunk: Chunk, used: set[int] | None) -> Blocks:
-        """Also sets ``has_file`` for the copies that have all ``used`` blocks."""
+        """Find the lost and weak blocks of a chunk.
+
+        Also sets ``has_file`` for the copies that have all ``used`` blocks.
+        """
         if any(copy.is_good for copy in chunk.copies):
             return Blocks(frozenset(), _ALL_BLOCKS)
         if not chunk.has_only_damaged_copies:
-            return Blocks(_ALL_BLOCKS, _ALL_BLOCKS)  # shared, because a lost disk has very many such chunks
+            # Share one set, to save memory: a lost disk has very many such chunks.
+            return Blocks(_ALL_BLOCKS, _ALL_BLOCKS)
         copies = Counter[int]()
         for at, copy in enumerate(chunk.copies):
             if copy.state is not None and copy.state.state != "ABSENT":
@@ -373,8 +383,8 @@ class FileHealth:
         return sorted(found, key=lambda file: -file.lost_bytes), True
 
 
-def _copy(place: Place, row: asyncpg.Record, state: ReplicaState | None) -> Copy:
-    """A gateway keeps no notes, so the database adds what the last check of an object has found."""
+def _copy(place: Place, row: asyncpg.Record, state: messages.ReplicaState | None) -> Copy:
+    """Describe one copy. A gateway remembers no damage, so the database adds the result of an object's last check."""
     if state is not None and row.get("bucket"):
         word = "DAMAGED" if row["is_bad"] and state.state == "SEALED" else state.state
         state = replace(state, state=word, verified_at_s=row["verified_at_s"])

@@ -1,7 +1,7 @@
 """Finds the present files that need a lost block, so that the alarm names them, and ends when they are replaced.
 
-No index leads from a chunk to its files. So all extents of a space are read, but only when the lost blocks of one of
-its chunks have changed, or the use of such a chunk.
+No index leads from a chunk to its files. So all extents of a space are read, but only if a chunk's list of lost blocks
+has changed, or files have begun or stopped using such a chunk.
 """
 
 import asyncio
@@ -12,6 +12,7 @@ from typing import Final
 import asyncpg
 
 from cloudverge_auth.tokens import Identity
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import NEEDS_NO_REPLICAS
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import unpack_extents
@@ -21,7 +22,7 @@ from cloudverge_metaserver.upkeep.repairs.filehealth import lost_bytes
 from cloudverge_protocol.ids import SpaceId
 
 EVERY_S: Final = 3.0
-FILES_MAX: Final = 20  # of one chunk; cv doctor lists all
+FILES_MAX: Final = 20  # the most files that are stored for one chunk; cv doctor lists all
 CHUNKS_AT_ONCE: Final = 2000
 NAMES_MAX: Final = 5
 
@@ -31,9 +32,11 @@ _CHUNKS: Final = """
 """
 _ENDED: Final = f"""
     delete from meta.partial_chunks p where p.chunk > 0 and not exists (
-        select from meta.chunks c where c.chunk = p.chunk and c.state = 2 and not {NEEDS_NO_REPLICAS} and not exists (
+        select from meta.chunks c \
+where c.chunk = p.chunk and c.state = {ChunkState.SEALED} and not {NEEDS_NO_REPLICAS} and not exists (
             select from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
-            where r.chunk = c.chunk and r.state + 0 = 2 and s.last_seen > clock_timestamp() - interval '10 s'
+            where r.chunk = c.chunk and r.state + 0 = {ReplicaState.GOOD} \
+and s.last_seen > clock_timestamp() - interval '10 s'
         ) offset 0
     )
 """  # noqa: S608  # our own text
@@ -47,12 +50,13 @@ _STORE: Final = "update meta.partial_chunks set files = $3, files_for = $4 where
 _FILES: Final = f"select unnest(p.files) from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
 _OF_SPACE: Final = f"select p.chunk from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
 _IN_HISTORY: Final = f"""
-    select count(*) from {_CHUNKS} where p.chunk > 0 and p.files = '{{}}' and c.state = 2 and c.past_bytes > 0
+    select count(*) from {_CHUNKS} \
+where p.chunk > 0 and p.files = '{{}}' and c.state = {ChunkState.SEALED} and c.past_bytes > 0
 """  # noqa: S608
 
 
 class LostFiles:
-    """Runs one pass at a time."""
+    """The job that stores which present files need a lost block."""
 
     def __init__(self, database: Database) -> None:
         self._database = database
@@ -97,7 +101,7 @@ async def files_with_lost_blocks(database: Database, space: SpaceId) -> list[int
 
 
 async def lost_files_problems(database: Database, paths: Paths, identity: Identity) -> list[str]:
-    """For ``cv status``. A guest learns only the names in its own folder."""
+    """The message for ``cv status`` that names files with lost bytes. A guest learns only names in its own folder."""
     inos = await files_with_lost_blocks(database, SpaceId(identity.space))
     names = sorted((await paths.places(identity, [shown_ino(identity, ino) for ino in inos])).values())
     shown = ", ".join(names[:NAMES_MAX]) + (", and others" if len(names) > NAMES_MAX else "")

@@ -1,12 +1,13 @@
 """Copies the good blocks of a chunk that no running server has whole (I35).
 
-Every replica is read completely, and ``salvageplan`` finds the blocks that none of them has. The new copies lack
-exactly these. They are BAD replicas, like the damaged ones: readers use their good blocks, but they never count as one
-of the whole replicas that allow a deletion. So nothing is given up. When a server returns with the lost blocks,
-``repair`` mends all these replicas in the usual way.
+For example, a chunk has lost the blocks 3 and 7 on server A, and 7 and 9 on server B. Then only block 7 is lost. Every
+replica is read completely, and ``salvageplan`` finds the blocks that none of them has. The new copies lack exactly
+these. They are BAD replicas, like the damaged ones: readers use their good blocks, but they never count as one of the
+whole replicas that allow a deletion. So nothing is given up. When a server returns with the lost blocks, ``repair``
+mends all these replicas in the usual way.
 
-A chunk can stay in this state for as long as an earlier state needs it. So a replica is read again only when its server
-reports a change, or after a day.
+A chunk can stay partial for as long as the history needs it. So a replica is read again only when its server reports a
+change, or after a day.
 """
 
 import random
@@ -19,19 +20,19 @@ from cachetools import TTLCache
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.connections import Links
+from cloudverge_metaserver.chunks.durability import ReplicaState
 from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.repairs.repairplan import RepairPlan, SealedChunk
 from cloudverge_metaserver.upkeep.repairs.salvageplan import Partial, good_blocks, plan_salvage
-from cloudverge_protocol import digests
+from cloudverge_protocol import digests, messages
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, ServerId
 from cloudverge_protocol.messages import (
     FrameType,
     ReplicaFetch,
     ReplicaStat,
-    ReplicaState,
     ReplicaStates,
     ReplicaVerified,
 )
@@ -43,17 +44,18 @@ REMEMBERED_MAX: Final = 100_000
 RESTORED_WITHIN_S: Final = 120.0
 
 _BEFORE: Final = "select lost, holders from meta.partial_chunks where chunk = $1"
-_STORE: Final = """
+_STORE: Final = f"""
     with readable as (
-        update meta.replicas set state = 4, changed_at = clock_timestamp()
-        where chunk = $1 and server = any($3::bigint[]) and state = 5
+        update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+        where chunk = $1 and server = any($3::bigint[]) and state = {ReplicaState.STALE}
             and server not in (select server from meta.differing_copies where chunk = $1)
     ) insert into meta.partial_chunks as p (chunk, lost, holders, examined) values ($1, $2, $3, $4)
     on conflict (chunk) do update set lost = $2, holders = $3, examined = $4,
         files = case when p.lost @> $2 then p.files end, files_for = case when p.lost = $2 then p.files_for end
         where (p.lost, p.holders, p.examined) is distinct from ($2, $3, $4)
-"""
-# The writer's last bytes may wait for their copies, and can be committed if no lost block is among them.
+"""  # noqa: S608
+# Makes the whole chunk durable if no lost block lies above its durable length. The writer may be waiting for that, to
+# commit its last bytes.
 _DURABLE: Final = """
     update meta.chunks set durable_length = sealed_length
     where chunk = $1 and durable_length < sealed_length and durable_length >= $2
@@ -66,7 +68,7 @@ Fetch = Callable[[SealedChunk, ServerState, Sequence[ServerState], tuple[int, ..
 
 
 class _Reading(NamedTuple):
-    """The result of reading a copy. ``told``: a hash of what its server said about it then."""
+    """The result of reading a copy. ``told``: a hash of the state that its server reported then, to notice changes."""
 
     told: int
     has_checksums: bool
@@ -74,7 +76,7 @@ class _Reading(NamedTuple):
 
 
 class Salvage:
-    """The part of ``repair`` for such chunks. ``verify`` and ``fetch`` wait for the turn of their chunkserver."""
+    """The part of ``repair`` for chunks without a whole replica. ``verify`` and ``fetch`` wait for a busy server."""
 
     def __init__(
         self,
@@ -92,7 +94,7 @@ class Salvage:
         )
 
     async def run(self, repair: RepairPlan) -> bool | None:
-        """Returns whether a copy was made; None if no block is lost, or if there is nothing to copy."""
+        """Copy the good blocks. Returns whether a copy was made; None if no block is lost, or nothing can be copied."""
         chunk, readings = repair.chunk, await self._read_all(repair)
         rows = await self._servers.all()
         async with self._database.connection() as connection:
@@ -118,9 +120,9 @@ class Salvage:
         for target in plan.targets:  # chunkservers of earlier releases fail, and the next one is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
-        if (
-            plan.targets and len(made) < plan.missing
-        ):  # a source of an earlier release reports no further damage
+        # A source may have more damage by now, which servers of earlier releases do not report. So read all again next
+        # time.
+        if plan.targets and len(made) < plan.missing:
             for server in chunk.replicas:
                 self._readings.pop((chunk.chunk, server), None)
         holders = sorted({*plan.now.holders, *made})
@@ -131,7 +133,7 @@ class Salvage:
         return bool(made)
 
     async def _read_all(self, repair: RepairPlan) -> dict[ServerId, _Reading]:
-        """A server that fails to answer is left out, like one that is away."""
+        """Read all copies of the chunk. A server that fails to answer is left out, like one that is away."""
         readings, chunk = {}, repair.chunk
         for server in (*repair.holders, *chunk.gateways[:1]):
             try:
@@ -157,16 +159,24 @@ class Salvage:
             self._readings[chunk.chunk, server.server] = known
         return known
 
-    async def _state(self, chunk: SealedChunk, server: ServerState) -> ReplicaState | None:
-        """None for a gateway: it keeps no list of damaged blocks, and each request to a bucket costs money."""
+    async def _state(self, chunk: SealedChunk, server: ServerState) -> messages.ReplicaState | None:
+        """Ask a server for the state of its replica.
+
+        Returns None for a gateway: it keeps no list of damaged blocks, and each request to a bucket costs money.
+        """
         if server.server not in chunk.replicas:
             return None
         request = ReplicaStat(self._desk.control(server.server, time.time()), (chunk.chunk,))
         found = await self._links.call(server.place, FrameType.REPLICA_STAT, request, ReplicaStates)
         return found.states[0]
 
-    async def _restore_checksums(self, chunk: SealedChunk, server: ServerState) -> ReplicaState | None:
-        """The file with the checksums of this replica is damaged. The digest of the chunk has them, too."""
+    async def _restore_checksums(
+        self, chunk: SealedChunk, server: ServerState
+    ) -> messages.ReplicaState | None:
+        """Rebuild the damaged checksum file of a replica from the chunk's digest.
+
+        Returns None if that is not possible.
+        """
         async with self._database.connection() as connection:
             packed = await connection.fetchval(_DIGEST, chunk.chunk)
         if packed is None:
@@ -177,12 +187,12 @@ class Salvage:
         )
         try:
             return await self._links.call(
-                server.place, FrameType.REPLICA_FETCH, request, ReplicaState, RESTORED_WITHIN_S
+                server.place, FrameType.REPLICA_FETCH, request, messages.ReplicaState, RESTORED_WITHIN_S
             )
         except CloudVergeError as error:
             _log.info("checksums not restored", chunk=chunk.chunk, server=server.server, reason=error.message)
             return None
 
 
-def _hash_of(state: ReplicaState | None) -> int:
+def _hash_of(state: messages.ReplicaState | None) -> int:
     return hash(state and (state.state, state.length, state.held_length, state.bad, state.unused))

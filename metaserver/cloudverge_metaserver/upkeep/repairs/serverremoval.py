@@ -4,7 +4,7 @@ The chunks of a dead server cannot be copied from it. The operator can remove it
 replicas at once. Chunks that had their only copy there stay in the database: they can be read again if the disk comes
 back.
 
-A replica with blocks that no server has is not in the way once its good blocks are copied. It stays on the disk.
+A replica of a chunk with lost blocks does not delay the removal once its good blocks are copied. It stays on the disk.
 """
 
 import asyncio
@@ -13,6 +13,7 @@ from typing import Final
 
 import structlog
 
+from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import HAS_ALL_COPIES
 from cloudverge_metaserver.chunks.partial import IS_SALVAGED
 from cloudverge_metaserver.chunks.servers import ONE_AT_A_TIME, ServerRow, Servers
@@ -26,18 +27,23 @@ _log = structlog.get_logger("cloudverge.metaserver")
 PLACED_WITHIN_S: Final = 1.0  # a chunk that is being placed may still land on the server
 
 _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
-# Storage nodes come back with new credentials instead.
+# Undoes the removal of a server on the cluster's own machine. A removed storage node must join again instead.
 _TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
 _LEFT: Final = f"""
-    select count(*) filter (where not is_salvaged) as chunks, count(*) filter (where c.state = 1) as open_chunks,
+    select count(*) filter (where not is_salvaged) as chunks, count(*) \
+filter (where c.state = {ChunkState.OPEN}) as open_chunks,
         coalesce(sum(coalesce(c.sealed_length, c.durable_length)) filter (where not is_salvaged), 0)::bigint
             as size_bytes,
         count(*) filter (where is_salvaged) as damaged_chunks,
-        count(*) filter (where c.state <> 4 and r.state <> 6 and not (is_salvaged or {HAS_ALL_COPIES}) and not exists (
+        count(*) filter (where c.state <> {ChunkState.DELETED} and r.state <> {ReplicaState.DOOMED} \
+and not (is_salvaged or {HAS_ALL_COPIES}) and not exists (
             select from meta.replicas o join meta.servers s on s.server = o.server and s.removed_at is null
-            where o.chunk = r.chunk and o.server <> $1 and (o.state in (1, 2, 3) or o.state = 4 and exists (
+            where o.chunk = r.chunk and o.server <> $1 \
+and (o.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) or o.state = {ReplicaState.BAD} \
+and exists (
                 select from meta.partial_chunks p
-                where p.chunk = r.chunk and o.server = any(p.holders) and r.state = 4 and $1 = any(p.examined) offset 0
+                where p.chunk = r.chunk and o.server = any(p.holders) and r.state = {ReplicaState.BAD} \
+and $1 = any(p.examined) offset 0
             ))
         )) as only_copies
     from meta.replicas r join meta.chunks c on c.chunk = r.chunk
@@ -71,7 +77,10 @@ class Removal:
         self._database, self._servers = database, servers
 
     async def keep(self, server: ServerId, *, only_own: bool = False) -> None:
-        """Cancel the removal of a server. One of the cluster's own is taken back even after its removal."""
+        """Cancel the removal of a server.
+
+        A server on the cluster's own machine is taken back even after its removal.
+        """
         async with self._database.connection() as connection:
             if only_own and await connection.fetchval(
                 "select node from meta.servers where server = $1", server
@@ -123,9 +132,9 @@ class Removal:
             if left.chunks:
                 return left
         async with self._database.transaction() as connection:
-            await connection.execute(
-                ONE_AT_A_TIME
-            )  # a registration that has passed its check would undo this
+            # Wait for running registrations. One that has already passed its check for removed servers would undo the
+            # removal.
+            await connection.execute(ONE_AT_A_TIME)
             found = await connection.fetchrow(_LEFT, server)
             assert found is not None
             removed = row.state.silent or not found["chunks"]
