@@ -92,8 +92,8 @@ _ROWS: Final = f"""
     insert into meta.buckets (bucket) select distinct bucket from held on conflict do nothing;
     insert into meta.objects (chunk, bucket, state, size_bytes, verified_at)
     select chunk, bucket, {ObjectState.STORED}, size_bytes, now() from held;
-    update meta.objects o set state = {ObjectState.STORED}, due_at = now() \
-where state in ({ObjectState.STORED}, {ObjectState.RETURNING}) and (
+    update meta.objects o set state = {ObjectState.STORED}, due_at = now()
+        where state in ({ObjectState.STORED}, {ObjectState.RETURNING}) and (
         chunk in (select chunk from placed) or exists (select from meta.replicas r where r.chunk = o.chunk)
     );
 
@@ -107,13 +107,13 @@ where state in ({ObjectState.STORED}, {ObjectState.RETURNING}) and (
 
     delete from meta.replicas r using placed p
     where p.chunk = r.chunk and (not p.is_whole or r.server in (select server from own));
-    update meta.replicas set state = {ReplicaState.BAD}, changed_at = now() \
-where state <> {ReplicaState.DOOMED} and chunk in (select chunk from placed);
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = now()
+        where state <> {ReplicaState.DOOMED} and chunk in (select chunk from placed);
     insert into meta.replicas (chunk, server, state, position)
     select p.chunk, o.server, {ReplicaState.GOOD}, o.position from placed p join own o using (position);
 
-    update meta.chunks set state = {ChunkState.SEALED}, epoch = epoch + (state <> {ChunkState.SEALED})::integer, \
-sealing = false, pinned_by = null,
+    update meta.chunks set state = {ChunkState.SEALED}, epoch = epoch + (state <> {ChunkState.SEALED})::integer,
+        sealing = false, pinned_by = null,
         sealed_length = coalesce(sealed_length, committed_end), durable_length = coalesce(sealed_length, committed_end),
         kept_bytes = coalesce(kept_bytes, sealed_length, committed_end), sealed_at = coalesce(sealed_at, now())
     where chunk in (select chunk from placed union all select chunk from held);

@@ -68,8 +68,8 @@ _OPEN: Final = """
     join meta.sessions ss on ss.session = o.session and ss.user_id = $3 and ss.grant_id = $4
 """
 _ROOT: Final = f"""
-    select exists (select from meta.inodes where space = $1 and ino = $2 \
-and (mode & {TYPE_BITS}) = {FOLDER} and nlink > 0)
+    select exists (select from meta.inodes where space = $1 and ino = $2
+        and (mode & {TYPE_BITS}) = {FOLDER} and nlink > 0)
 """  # noqa: S608
 
 

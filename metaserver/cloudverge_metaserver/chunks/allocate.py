@@ -78,8 +78,8 @@ _HELD: Final = f"""
     cross join lateral (
         select space, session = $2 as is_own, state = {ChunkState.OPEN} as is_open, limit_bytes <= $4 as is_small,
             session <> $2 and (state = {ChunkState.OPEN} or limit_bytes > $4) as is_ignored,
-            greatest(0, case when state = {ChunkState.OPEN} then limit_bytes else sealed_length end - live_bytes) \
-as unreferenced
+            greatest(0, case when state = {ChunkState.OPEN} then limit_bytes else sealed_length end - live_bytes)
+                as unreferenced
         from meta.chunks where pinned_by is not null and space = k.space and not exists (
             -- a device that may be lost must not use up the quota
             select from meta.incarnations i where i.incarnation = pinned_by and i.released_at is not null
@@ -98,17 +98,17 @@ _ALLOCATE: Final = """
 # Whether deleted or replaced contents still use disk space that will be freed, so that a refused mount should retry.
 # The conditions repeat those of the partial indexes, so that PostgreSQL uses these.
 _FREEABLE: Final = f"""
-    select exists (select from meta.chunks \
-where state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and live_bytes = 0 and pinned_by is null)
-        or exists (select from meta.replicas where state = {ReplicaState.DOOMED} \
-and state in ({ReplicaState.UNTOLD}, {ReplicaState.BAD}, {ReplicaState.STALE}, {ReplicaState.DOOMED}))
+    select exists (select from meta.chunks
+        where state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and live_bytes = 0 and pinned_by is null)
+        or exists (select from meta.replicas where state = {ReplicaState.DOOMED}
+            and state in ({ReplicaState.UNTOLD}, {ReplicaState.BAD}, {ReplicaState.STALE}, {ReplicaState.DOOMED}))
         or exists (select from meta.chunks where state = {ChunkState.SEALED} and pinned_by is null and live_bytes > 0
             and (coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8 > sealed_length)
         or (select coalesce(sum(past_bytes), 0) from meta.chunks where past_bytes > 0) >= {CHUNK_AT_LEAST_BYTES}
             and not exists (select from meta.buckets) and not exists (select from meta.keep_history)
             and not exists (select from meta.history_at_risk where is_stopped)
-        or exists (select from meta.chunks \
-where space = $1 and pinned_by is not null and session = $2 and state = {ChunkState.SEALED}
+        or exists (select from meta.chunks
+            where space = $1 and pinned_by is not null and session = $2 and state = {ChunkState.SEALED}
             and (sealed_length - live_bytes) * 8 > sealed_length)
 """  # noqa: S608  # our own number
 _APPENDABLE: Final = f"""

@@ -44,8 +44,8 @@ _STEP: Final = f"""
                 coalesce(nullif(count(*) filter (where not s.draining and r.state <> {ReplicaState.BAD}), 0),
                     count(*) filter (where not s.draining)) as copies
             from meta.replicas r join meta.servers s on s.server = r.server
-            where r.chunk = c.chunk and (r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
-or {IS_HOLDER}) and s.removed_at is null
+            where r.chunk = c.chunk and (r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+                or {IS_HOLDER}) and s.removed_at is null
                 and {_RUNS} and (c.state <> {ChunkState.DAMAGED} or $5)
         ) on_disks, (select {has_all_copies_now(_RUNS)}::integer as in_bucket offset 0) stored
     ) found on c.state <> {ChunkState.DELETED} and c.live_bytes > 0
@@ -53,13 +53,14 @@ or {IS_HOLDER}) and s.removed_at is null
         select
             array(
                 select server from meta.replicas r
-                where chunk = c.chunk \
-and (state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) or {IS_HOLDER}) order by 1
+                where chunk = c.chunk
+                    and (state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+                    or {IS_HOLDER}) order by 1
             ) as holders,
             array(
                 select server from meta.replicas r
-                where chunk = c.chunk and state in ({ReplicaState.BAD}, {ReplicaState.STALE}) and not {IS_HOLDER} \
-order by 1
+                where chunk = c.chunk and state in ({ReplicaState.BAD}, {ReplicaState.STALE}) and not {IS_HOLDER}
+                    order by 1
             ) as mendable,
             c.wanted_replicas as wanted, {HAS_ALL_COPIES} as is_in_bucket
         where readable > 0 and copies < c.wanted_replicas offset 0

@@ -54,15 +54,15 @@ HAS_DIFFERING_COPY: Final = "exists (select from meta.differing_copies d where d
 _CHUNK: Final = f"""
     select c.chunk, c.space, c.state = {ChunkState.SEALED} as is_sealed, c.has_unique_id, d.packed,
         coalesce(c.sealed_length, greatest(c.durable_length, c.committed_end)) as length
-    from meta.chunks c left join meta.digests d on d.chunk = c.chunk \
-where c.chunk = $1 and c.state <> {ChunkState.DELETED}
+    from meta.chunks c left join meta.digests d on d.chunk = c.chunk
+        where c.chunk = $1 and c.state <> {ChunkState.DELETED}
 """  # noqa: S608
 _COPIES: Final = f"""
     with holders as (
-        select server as holder, true as is_listed from meta.replicas \
-where chunk = $1 and state + 0 in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
-        union all select 0, true from meta.objects \
-where chunk = $1 and state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.RETURNING})
+        select server as holder, true as is_listed from meta.replicas
+            where chunk = $1 and state + 0 in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+        union all select 0, true from meta.objects
+            where chunk = $1 and state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.RETURNING})
         union all select server, false from meta.differing_copies where chunk = $1
     )
     select h.holder, h.is_listed, s.server, s.host, s.frame_port, s.runs
@@ -98,8 +98,8 @@ _UNLIST: Final = f"""
 # stays in meta.differing_copies until its server has deleted it.
 _DISCARD: Final = f"""
     with note as (delete from meta.differing_copies where chunk = $1 and server = 0 and 0 = any($2::bigint[])),
-    object as (delete from meta.objects \
-where chunk = $1 and state + 0 = {ObjectState.SENDING} and 0 = any($2::bigint[]))
+    object as (delete from meta.objects
+        where chunk = $1 and state + 0 = {ObjectState.SENDING} and 0 = any($2::bigint[]))
     insert into meta.replicas (chunk, server, state, position)
     select $1, server, {ReplicaState.DOOMED}, 100 from unnest($2::bigint[]) k(server) where server <> 0
     on conflict (chunk, server) do update set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()

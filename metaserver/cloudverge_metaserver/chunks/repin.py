@@ -36,8 +36,8 @@ _HEALTHY: Final = f"""
         and not exists (select from meta.partial_chunks p where p.chunk = c.chunk offset 0)
         and ({has_all_copies_now(_RUNS)} or c.wanted_replicas <= (
             select count(*) from meta.replicas r join meta.servers s on s.server = r.server
-            where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
-and s.removed_at is null and {_RUNS}
+            where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+                and s.removed_at is null and {_RUNS}
         ))
     order by c.chunk
 """  # noqa: S608  # our own texts

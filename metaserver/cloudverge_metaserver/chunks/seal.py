@@ -60,8 +60,9 @@ _RAISE: Final = """
 """
 _PLACES: Final = f"""
     select r.server, s.host, s.frame_port from meta.replicas r join meta.servers s on s.server = r.server
-    where s.removed_at is null and r.chunk = $1 \
-and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD}) order by r.position
+    where s.removed_at is null and r.chunk = $1
+        and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
+        order by r.position
 """  # noqa: S608
 _SEALED: Final = f"""
     update meta.chunks set state = {ChunkState.SEALED}, sealed_length = $2, sealing = false,
@@ -71,10 +72,11 @@ _SEALED: Final = f"""
 """  # noqa: S608
 _DAMAGED: Final = f"update meta.chunks set state = {ChunkState.DAMAGED} where chunk = $1"  # noqa: S608
 _MEMBERS: Final = f"""
-    update meta.replicas set state = \
-case when server = any($2::bigint[]) then {ReplicaState.UNTOLD} else $3::smallint end,
-        changed_at = clock_timestamp() \
-where chunk = $1 and state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
+    update meta.replicas set state =
+        case when server = any($2::bigint[]) then {ReplicaState.UNTOLD} else $3::smallint end,
+        changed_at = clock_timestamp()
+            where chunk = $1 and state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD},
+            {ReplicaState.BAD})
 """  # noqa: S608
 _TOLD: Final = f"""
     update meta.replicas set state = {ReplicaState.GOOD}, changed_at = clock_timestamp()

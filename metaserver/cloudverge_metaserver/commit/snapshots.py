@@ -35,8 +35,8 @@ _TOO_LARGE: Final = (
 )
 
 _FOLDER: Final = f"""
-    select exists (select from meta.inodes where space = $1 and ino = $2 \
-and mode & {TYPE_BITS} = {FOLDER} and nlink > 0)
+    select exists (select from meta.inodes where space = $1 and ino = $2
+        and mode & {TYPE_BITS} = {FOLDER} and nlink > 0)
 """  # noqa: S608
 _ADD: Final = """
     insert into meta.snapshots (space, folder, name, number, made_by, by_owner) values ($1, $2, $3, $4, $5, $6)

@@ -39,8 +39,8 @@ SUCCESSOR: Final = "meta.successor($1, coalesce({0}.item, {0}.ino), {0}.until)"
 # SQL about the folder {0} in meta.names: the last names of the deleted folders from which it was restored.
 EARLIER_FOLDERS: Final = f"""(
     select distinct on (ino) * from meta.names_of_item($1, {{0}}.item)
-    where {{0}}.kind = {FOLDER} and {{0}}.stated is not null and ino <> {{0}}.ino and until < {{0}}.until \
-order by ino, until desc
+    where {{0}}.kind = {FOLDER} and {{0}}.stated is not null and ino <> {{0}}.ino and until < {{0}}.until
+        order by ino, until desc
 )"""  # noqa: S608
 # SQL about the past name {0}: whether it is the last name of a deleted file. Either the file was deleted together with
 # this name, or the history has no name of it that was deleted later.

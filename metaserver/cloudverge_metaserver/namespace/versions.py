@@ -106,8 +106,8 @@ _VERSIONS: Final = f"""
         i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
         i.is_here or i.name = $3 and meta.item_of($1, i.folder) = meta.item_of($1, $2) as has_the_path,
         i.ino in (select ino from sources) as is_source,
-        i.mode & {TYPE_BITS} = {FOLDER} \
-and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
+        i.mode & {TYPE_BITS} = {FOLDER}
+            and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = i.named_until and i.deleted) as ended_by,
         extract(epoch from meta.date_of(i.ended_at))::float8 as ended_s,
         who.at_s, who.user_name, who.device_name, (

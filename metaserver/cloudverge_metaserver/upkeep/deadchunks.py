@@ -38,8 +38,8 @@ _DEAD: Final = f"""
 _DELETE: Final = f"""
     with gone as (
         update meta.chunks set state = {ChunkState.DELETED}, idle_since = clock_timestamp()
-        where chunk = any($2::bigint[]) and space = $1 and state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) \
-and live_bytes = 0
+        where chunk = any($2::bigint[]) and space = $1 and state in ({ChunkState.SEALED}, {ChunkState.DAMAGED})
+            and live_bytes = 0
             and pinned_by is null
         returning chunk
     )

@@ -21,16 +21,16 @@ _CHANGE: Final = """
         limit_bytes = coalesce($4, limit_bytes), draining = false where bucket = $1
 """
 _SETTLE: Final = f"""
-    update meta.objects set due_at = changed_at + $2::float8 * interval '1 s' \
-where bucket || '' = $1 and state = {ObjectState.SENT}
+    update meta.objects set due_at = changed_at + $2::float8 * interval '1 s'
+        where bucket || '' = $1 and state = {ObjectState.SENT}
 """  # noqa: S608
 _DRAIN: Final = "update meta.buckets set draining = true where bucket = $1"
 _NEEDED: Final = f"""
     select count(*) as chunks, count(*) filter (where o.state = {ObjectState.BAD}) as damaged,
         coalesce(sum(o.size_bytes), 0)::bigint as size_bytes, coalesce(max(c.wanted_replicas), 1) as copies
     from meta.objects o join meta.chunks c on c.chunk = o.chunk and c.state <> {ChunkState.DELETED}
-    where o.bucket || '' = $1 \
-and not exists (select from meta.replicas r where r.chunk = o.chunk and r.state = {ReplicaState.GOOD})
+    where o.bucket || '' = $1
+        and not exists (select from meta.replicas r where r.chunk = o.chunk and r.state = {ReplicaState.GOOD})
 """  # noqa: S608
 # Forgets the objects and gateways of a bucket. Gateways on the cluster's own machine are deleted, because they have no
 # token to revoke, and their names are used again. Those on storage nodes are recorded as removed.

@@ -41,8 +41,8 @@ _DEAD: Final = f"""
     limit $2
 """  # noqa: S608
 _KEPT: Final = f"""
-    select chunk from meta.objects \
-where chunk = any($1::bigint[]) and state = {ObjectState.DOOMED} and due_at >= clock_timestamp()
+    select chunk from meta.objects
+        where chunk = any($1::bigint[]) and state = {ObjectState.DOOMED} and due_at >= clock_timestamp()
 """  # noqa: S608
 _FORGET: Final = "delete from meta.objects where chunk = any($1::bigint[]) and bucket = $2"
 _SCRUB: Final = f"""
@@ -50,8 +50,8 @@ _SCRUB: Final = f"""
         update meta.buckets set scrubbed_at = clock_timestamp()
         where bucket = $1 and scrubbed_at < clock_timestamp() - $2::float8 * interval '1 s' returning bucket
     ) update meta.objects set due_at = coalesce(due_at, clock_timestamp()) where exists (select from due) and chunk = (
-        select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED} \
-order by verified_at nulls first limit 1
+        select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED}
+            order by verified_at nulls first limit 1
     )
 """  # noqa: S608
 

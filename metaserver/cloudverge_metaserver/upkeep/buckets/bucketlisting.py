@@ -47,8 +47,8 @@ _RESIZE: Final = "update meta.objects set size_bytes = $3 where chunk = $1 and c
 # never deleted: they belong to a later state or a copy of the cluster (I15).
 _UNKNOWN: Final = f"""
     insert into meta.objects (chunk, bucket, state, size_bytes, due_at)
-    select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end, \
-k.size_bytes, case when c.chunk is null then
+    select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end,
+        k.size_bytes, case when c.chunk is null then
         greatest(clock_timestamp(), (select max(since) from meta.lost_chunks) + $4::float8 * interval '1 s') end
     from unnest($2::bigint[], $3::bigint[]) k(chunk, size_bytes) left join meta.chunks c on c.chunk = k.chunk
     where k.chunk <= (select last_value from meta.chunk_ids) and exists (select from meta.buckets where bucket = $1)

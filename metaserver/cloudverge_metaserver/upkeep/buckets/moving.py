@@ -53,16 +53,17 @@ _CANDIDATES: Final = f"""
         c.sealed_at < (select clock_timestamp()) - $4::float8 * interval '1 s' as is_old, k.is_tight
     from (
         select chunk, bool_or(server = any($5::bigint[])) as is_tight
-        from (select chunk, server from meta.replicas where chunk > $1 and state + 0 = {ReplicaState.GOOD} \
-order by chunk limit $2) r
+        from (select chunk, server from meta.replicas where chunk > $1 and state + 0 = {ReplicaState.GOOD}
+            order by chunk limit $2) r
         group by chunk
     ) k left join lateral (
         select * from meta.chunks c where c.chunk = k.chunk and c.state = {ChunkState.SEALED} and c.pinned_by is null
             and not {HAS_DIFFERING_COPY}
             and c.sealed_length > 0 and (c.live_bytes > 0 or {needed_since("c.idle_since")})
             and not exists (
-                select from meta.objects o \
-where o.chunk = c.chunk and (o.bucket <> $3 or o.state not in ({ObjectState.SENDING}, {ObjectState.BAD}))
+                select from meta.objects o
+                    where o.chunk = c.chunk and (o.bucket <> $3 or o.state not in ({ObjectState.SENDING},
+                    {ObjectState.BAD}))
             ) and not exists (
                 select from meta.unused_pages u
                 where u.chunk = c.chunk and u.waits_for is null and not {needed_since("u.found_at")}
@@ -83,25 +84,25 @@ _SOURCES: Final = f"""
 """  # noqa: S608
 _SENDING: Final = f"""
     with taking as (select bucket from meta.buckets where bucket = $2 and not draining for update), noted as (
-        insert into meta.objects (chunk, bucket, state, size_bytes) select $1, bucket, {ObjectState.SENDING}, 0 \
-from taking
+        insert into meta.objects (chunk, bucket, state, size_bytes) select $1, bucket, {ObjectState.SENDING}, 0
+            from taking
         on conflict do nothing
     ) select exists (select from taking)
 """  # noqa: S608
 _REFUSAL: Final = "update meta.buckets set refusal = $2 where bucket = $1 and refusal <> $2"
 _SENT: Final = f"""
-    update meta.objects o set state = {ObjectState.SENT}, bucket = b.bucket, size_bytes = $3, \
-changed_at = clock_timestamp(),
+    update meta.objects o set state = {ObjectState.SENT}, bucket = b.bucket, size_bytes = $3,
+        changed_at = clock_timestamp(),
         verified_at = null, due_at = clock_timestamp() + b.settle_s * interval '1 s'
     from meta.buckets b where o.chunk = $1 and b.bucket = $2
 """  # noqa: S608
 _DUE: Final = f"""
     select o.chunk, o.state, o.changed_at, c.space, c.sealed_length from meta.objects o
     join meta.chunks c on c.chunk = o.chunk and c.state = {ChunkState.SEALED}
-    where o.due_at < clock_timestamp() and o.bucket = $1 \
-and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD})
-        and ($2 or not exists (select from meta.replicas r \
-where r.chunk = o.chunk and r.state <> {ReplicaState.DOOMED}))
+    where o.due_at < clock_timestamp() and o.bucket = $1
+        and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD})
+        and ($2 or not exists (select from meta.replicas r
+            where r.chunk = o.chunk and r.state <> {ReplicaState.DOOMED}))
         and not {HAS_DIFFERING_COPY}
     order by o.due_at limit $3
 """  # noqa: S608  # our own text
@@ -122,8 +123,8 @@ _HAS_LATE_REPLICA: Final = f"""{VERIFY_AGAIN}
 _LEAVE_DISKS: Final = f"""
     with whole as (update meta.chunks set durable_length = sealed_length where chunk = $1)
     update meta.replicas r set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
-    where r.chunk = $1 and r.state <> {ReplicaState.DOOMED} \
-and not exists (select from meta.differing_copies where chunk = $1)
+    where r.chunk = $1 and r.state <> {ReplicaState.DOOMED}
+        and not exists (select from meta.differing_copies where chunk = $1)
     and (r.server = any($2::bigint[]) or exists (
         select from meta.servers s where s.server = r.server and s.removed_at is not null
     ))

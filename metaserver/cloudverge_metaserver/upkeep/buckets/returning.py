@@ -44,8 +44,8 @@ _BEGIN_DRAIN: Final = _BEGIN.format(
 _BEGIN_REWRITE: Final = _BEGIN.format(f"""
     select distinct p.chunk from meta.unused_pages p
     join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = {ObjectState.STORED}
-    join meta.chunks c on c.chunk = p.chunk and c.state = {ChunkState.SEALED} and c.live_bytes > 0 \
-and c.kept_bytes * 2 <= o.size_bytes
+    join meta.chunks c on c.chunk = p.chunk and c.state = {ChunkState.SEALED} and c.live_bytes > 0
+        and c.kept_bytes * 2 <= o.size_bytes
     where p.waits_for is null
         and not exists (select from meta.unused_pages u where u.chunk = c.chunk and {needed_since("u.found_at")})
 """)  # noqa: S608
@@ -65,8 +65,8 @@ _RELEASE: Final = f"""
     where chunk = $1 and changed_at = $2 returning true
 """  # noqa: S608
 _BAD: Final = f"""
-    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp() \
-where chunk = $1 and server = $2 and state = {ReplicaState.GOOD}
+    update meta.replicas set state = {ReplicaState.BAD}, changed_at = clock_timestamp()
+        where chunk = $1 and server = $2 and state = {ReplicaState.GOOD}
 """  # noqa: S608
 _LEAVE_BEHIND: Final = """
     with noted as (delete from meta.differing_copies where chunk = $1 and server = 0 and $2)

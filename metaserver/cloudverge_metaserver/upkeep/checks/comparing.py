@@ -16,15 +16,15 @@ NEWEST: Final = 20
 DIFFERING_EVERY_S: Final = 10.0
 
 _WAITING: Final = f"""
-    select chunk from meta.chunks where needs_digest and state = {ChunkState.SEALED} and chunk <= $1 \
-order by chunk desc limit $2
+    select chunk from meta.chunks where needs_digest and state = {ChunkState.SEALED} and chunk <= $1
+        order by chunk desc limit $2
 """  # noqa: S608
 _DIFFERING: Final = (
     "select distinct chunk from meta.differing_copies where chunk > $1 order by chunk limit $2"
 )
 _COUNT: Final = f"""
-    select count(distinct d.chunk) \
-from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> {ChunkState.DELETED}
+    select count(distinct d.chunk)
+        from meta.differing_copies d join meta.chunks c on c.chunk = d.chunk and c.state <> {ChunkState.DELETED}
 """  # noqa: S608
 
 

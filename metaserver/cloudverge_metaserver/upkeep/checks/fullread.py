@@ -33,13 +33,13 @@ _COPIES_OF: Final = f"""
     select c.chunk, {_LENGTH} as length, h.* from ({{}}) c cross join lateral (
         select '' as bucket, s.server, s.host, s.frame_port
         from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
-        where r.chunk = c.chunk \
-and r.state + 0 in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
+        where r.chunk = c.chunk
+            and r.state + 0 in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}, {ReplicaState.BAD})
         union all select o.bucket, g.server, g.host, g.frame_port from meta.objects o left join lateral (
             select * from meta.servers where bucket = o.bucket and removed_at is null
             order by last_seen < now() - interval '10 s', bucket_trouble <> '' limit 1
-        ) g on true where o.chunk = c.chunk \
-and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})
+        ) g on true where o.chunk = c.chunk
+            and o.state + 0 in ({ObjectState.SENT}, {ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})
     ) h where c.state <> {ChunkState.DELETED} and {_LENGTH} > 0
 """  # noqa: S608  # our own text
 _COPIES: Final = _COPIES_OF.format("select * from meta.chunks where chunk > $1 and chunk <= $2")

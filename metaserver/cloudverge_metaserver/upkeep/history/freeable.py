@@ -63,8 +63,8 @@ _HELD: Final = f"""
             select min(found_at) as found_at, max(found_at) as last_found_at
             from meta.unused_pages p where p.chunk = c.chunk
         ) u
-        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.pinned_by is null \
-and (c.live_bytes < c.sealed_length or u.found_at is not null)
+        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.pinned_by is null
+            and (c.live_bytes < c.sealed_length or u.found_at is not null)
     ), held as (
         select c.*, c.size * {COPIES} as on_disks from unused c
         where c.size > 0 and (c.counted_at is not null or c.size * 8 > c.sealed_length)
@@ -80,8 +80,8 @@ and (c.live_bytes < c.sealed_length or u.found_at is not null)
 # The copies of the chunk ``c`` on the servers $1 that ``cleaning`` can be expected to free. It may fail on damaged
 # replicas, and skips chunks that are in a bucket or have a copy with different contents.
 _CLEANABLE_COPIES: Final = f"""(
-    select count(*) from meta.replicas r \
-where r.chunk = c.chunk and r.state = {ReplicaState.GOOD} and r.server + 0 = any($1::bigint[])
+    select count(*) from meta.replicas r
+        where r.chunk = c.chunk and r.state = {ReplicaState.GOOD} and r.server + 0 = any($1::bigint[])
         and not exists (select from meta.objects o where o.chunk = c.chunk and o.state <> {ObjectState.SENDING})
         and not {HAS_DIFFERING_COPY}
 )"""  # noqa: S608
@@ -90,8 +90,8 @@ where r.chunk = c.chunk and r.state = {ReplicaState.GOOD} and r.server + 0 = any
 _RELEASED: Final = f"""
     select coalesce(sum(size), 0)::bigint from (
         select c.sealed_length * {COPIES} as size from meta.chunks c
-        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.live_bytes = 0 and c.pinned_by is null \
-and not {needed_since("c.idle_since")}
+        where c.state in ({ChunkState.SEALED}, {ChunkState.DAMAGED}) and c.live_bytes = 0 and c.pinned_by is null
+            and not {needed_since("c.idle_since")}
         union all
         select c.sealed_length from meta.replicas r join meta.chunks c on c.chunk = r.chunk
         where r.state = {ReplicaState.DOOMED} and r.server + 0 = any($1::bigint[])

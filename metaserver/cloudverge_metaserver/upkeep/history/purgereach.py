@@ -174,8 +174,8 @@ _HAS_OTHER_TIMES: Final = f"""
     ) found)
 """  # noqa: S608
 _PRESENT_FOLDERS: Final = f"""
-    select ino from meta.inodes \
-where space = $1 and ino = any($2::bigint[]) and mode & {TYPE_BITS} = {FOLDER} and nlink > 0
+    select ino from meta.inodes
+        where space = $1 and ino = any($2::bigint[]) and mode & {TYPE_BITS} = {FOLDER} and nlink > 0
 """  # noqa: S608
 _FOLDERS_AMONG: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) cross join lateral (

@@ -34,18 +34,18 @@ _SET: Final = "update meta.spaces set replicas = $2 where space = $1"
 _FOLLOW: Final = f"""
     update meta.chunks c set wanted_replicas = s.replicas, durable_length = case
         when c.state = {ChunkState.SEALED} and s.replicas <= (
-            select count(*) from meta.replicas r \
-where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+            select count(*) from meta.replicas r
+                where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
         ) then c.sealed_length else c.durable_length end
     from meta.spaces s where s.space = $1 and c.wanted_replicas <> s.replicas and c.chunk = any(array(
-        select chunk from meta.chunks where space + 0 = $1 and state <> {ChunkState.DELETED} and chunk > $2 \
-order by chunk limit $3
+        select chunk from meta.chunks where space + 0 = $1 and state <> {ChunkState.DELETED} and chunk > $2
+            order by chunk limit $3
     ))
 """  # noqa: S608
 _BEHIND: Final = f"""
     select max(c.chunk) as last, count(*) as chunks,
-        array_agg(distinct c.space) \
-filter (where c.state <> {ChunkState.DELETED} and c.wanted_replicas <> s.replicas) as spaces
+        array_agg(distinct c.space)
+            filter (where c.state <> {ChunkState.DELETED} and c.wanted_replicas <> s.replicas) as spaces
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c
     left join meta.spaces s on s.space = c.space
 """  # noqa: S608

@@ -37,14 +37,14 @@ _REPLICA: Final = f"""
     select c.space, c.state, c.sealed_length, c.durable_length, r.state as replica, s.host, s.frame_port
     from meta.chunks c join meta.replicas r on r.chunk = c.chunk and r.server = $2
     join meta.servers s on s.server = r.server
-    where c.chunk = $1 and c.state in ({ChunkState.OPEN}, {ChunkState.SEALED}) \
-and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+    where c.chunk = $1 and c.state in ({ChunkState.OPEN}, {ChunkState.SEALED})
+        and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
 """  # noqa: S608
 # If the report is about an object in a bucket, this makes it due for verification by ``bucketjob``.
 _OBJECT: Final = f"""
     update meta.objects o set due_at = clock_timestamp() from meta.chunks c, meta.servers s
-    where o.chunk = $1 and o.state = {ObjectState.STORED} and o.due_at is null and c.chunk = o.chunk \
-and c.space = coalesce($3, c.space)
+    where o.chunk = $1 and o.state = {ObjectState.STORED} and o.due_at is null and c.chunk = o.chunk
+        and c.space = coalesce($3, c.space)
         and s.server = $2 and s.bucket = o.bucket
 """  # noqa: S608
 _BAD: Final = f"""

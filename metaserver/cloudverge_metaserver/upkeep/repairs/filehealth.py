@@ -67,15 +67,15 @@ _ALL_BLOCKS: Final = frozenset(range(CHUNK_BYTES // BLOCK_BYTES))
 _DOUBTFUL: Final = f"""
     select c.chunk from meta.chunks c cross join lateral (
         select count(*) as copies from meta.replicas r join meta.servers s on s.server = r.server
-        where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
-and s.removed_at is null
+        where r.chunk = c.chunk and r.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+            and s.removed_at is null
             and s.last_seen > (select clock_timestamp()) - interval '1 min'
     ) good where c.space + 0 = $1 and c.state <> {ChunkState.DELETED} and c.live_bytes > c.past_bytes
     order by good.copies + c.wanted_replicas * {HAS_ALL_COPIES}::integer, c.chunk limit $2
 """  # noqa: S608  # our own text
 _IN_USE: Final = f"""
-    select chunk from meta.chunks \
-where space + 0 = $1 and state <> {ChunkState.DELETED} and live_bytes > past_bytes and chunk > $2
+    select chunk from meta.chunks
+        where space + 0 = $1 and state <> {ChunkState.DELETED} and live_bytes > past_bytes and chunk > $2
     order by chunk limit $3
 """  # noqa: S608
 _COPIES: Final = f"""
@@ -86,8 +86,8 @@ _COPIES: Final = f"""
     left join meta.servers s on s.server = r.server and s.removed_at is null
 """  # noqa: S608
 _OBJECTS: Final = f"""
-    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket, \
-o.state = {ObjectState.BAD} as is_bad,
+    select c.chunk, c.sealed_length as length, g.server, g.host, g.frame_port, g.bucket,
+        o.state = {ObjectState.BAD} as is_bad,
         coalesce(extract(epoch from meta.date_of(o.verified_at)), 0)::float8 as verified_at_s
     from unnest($1::bigint[]) k(chunk) join meta.chunks c on c.chunk = k.chunk
     cross join {GATEWAYS} where o.chunk = c.chunk

@@ -32,11 +32,11 @@ _CHUNKS: Final = """
 """
 _ENDED: Final = f"""
     delete from meta.partial_chunks p where p.chunk > 0 and not exists (
-        select from meta.chunks c \
-where c.chunk = p.chunk and c.state = {ChunkState.SEALED} and not {NEEDS_NO_REPLICAS} and not exists (
+        select from meta.chunks c
+            where c.chunk = p.chunk and c.state = {ChunkState.SEALED} and not {NEEDS_NO_REPLICAS} and not exists (
             select from meta.replicas r join meta.servers s on s.server = r.server and s.removed_at is null
-            where r.chunk = c.chunk and r.state + 0 = {ReplicaState.GOOD} \
-and s.last_seen > clock_timestamp() - interval '10 s'
+            where r.chunk = c.chunk and r.state + 0 = {ReplicaState.GOOD}
+                and s.last_seen > clock_timestamp() - interval '10 s'
         ) offset 0
     )
 """  # noqa: S608  # our own text
@@ -50,8 +50,8 @@ _STORE: Final = "update meta.partial_chunks set files = $3, files_for = $4 where
 _FILES: Final = f"select unnest(p.files) from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
 _OF_SPACE: Final = f"select p.chunk from {_CHUNKS} where p.chunk > 0 and c.space = $1 limit $2"  # noqa: S608
 _IN_HISTORY: Final = f"""
-    select count(*) from {_CHUNKS} \
-where p.chunk > 0 and p.files = '{{}}' and c.state = {ChunkState.SEALED} and c.past_bytes > 0
+    select count(*) from {_CHUNKS}
+        where p.chunk > 0 and p.files = '{{}}' and c.state = {ChunkState.SEALED} and c.past_bytes > 0
 """  # noqa: S608
 
 

@@ -36,8 +36,9 @@ KNOWN_MAX: Final = 500_000
 
 _SOUGHT: Final = f"""
     select chunk, space, coalesce(sealed_length, greatest(durable_length, committed_end)) as length,
-        (select bucket from meta.objects o \
-where o.chunk = c.chunk and o.state in ({ObjectState.STORED}, {ObjectState.BAD}, {ObjectState.RETURNING})) as bucket
+        (select bucket from meta.objects o
+            where o.chunk = c.chunk and o.state in ({ObjectState.STORED}, {ObjectState.BAD},
+            {ObjectState.RETURNING})) as bucket
     from meta.chunks c where chunk = any($1::bigint[]) and state <> {ChunkState.DELETED}
 """  # noqa: S608
 _FOUND_OBJECT: Final = f"""
@@ -47,8 +48,8 @@ _FOUND_OBJECT: Final = f"""
             sealed_at = coalesce(sealed_at, clock_timestamp()),
             kept_bytes = case when $6 then coalesce(kept_bytes, sealed_length, $3) else kept_bytes end,
             has_all_pages = has_all_pages and not $6
-        where chunk = $1 and state <> {ChunkState.DELETED} \
-and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+        where chunk = $1 and state <> {ChunkState.DELETED}
+            and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
         returning chunk
     ), unsealed as (
         update meta.replicas set state = {ReplicaState.STALE}, changed_at = clock_timestamp()
@@ -57,25 +58,25 @@ and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
     insert into meta.objects as o (chunk, bucket, state, size_bytes, due_at)
     select chunk, b.bucket, {ObjectState.STORED}, $5, clock_timestamp() + b.settle_s * interval '1 s'
     from whole, meta.buckets b where b.bucket = $2
-    on conflict (chunk) do update set bucket = $2, state = {ObjectState.STORED}, size_bytes = $5, \
-changed_at = clock_timestamp(),
+    on conflict (chunk) do update set bucket = $2, state = {ObjectState.STORED}, size_bytes = $5,
+        changed_at = clock_timestamp(),
         due_at = excluded.due_at
 """  # noqa: S608
 # Lists a copy that was found. For a chunk that is not sealed, it becomes an OPEN replica, which the seal will ask.
 _FOUND: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
-    select chunk, $2, case when state = {ChunkState.SEALED} then {ReplicaState.GOOD} else {ReplicaState.OPEN} end, \
-100 from meta.chunks
-    where chunk = $1 and state <> {ChunkState.DELETED} \
-and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
+    select chunk, $2, case when state = {ChunkState.SEALED} then {ReplicaState.GOOD} else {ReplicaState.OPEN} end,
+        100 from meta.chunks
+    where chunk = $1 and state <> {ChunkState.DELETED}
+        and coalesce(sealed_length, greatest(durable_length, committed_end)) <= $3
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state in ({ReplicaState.BAD}, {ReplicaState.STALE})
 """  # noqa: S608
 # Lists a damaged copy as BAD, so that repair reads it. Its good blocks may exist nowhere else.
 _FOUND_DAMAGED: Final = f"""
     insert into meta.replicas (chunk, server, state, position)
-    select chunk, $2, {ReplicaState.BAD}, 100 from meta.chunks \
-where chunk = $1 and state <> {ChunkState.DELETED} on conflict do nothing
+    select chunk, $2, {ReplicaState.BAD}, 100 from meta.chunks
+        where chunk = $1 and state <> {ChunkState.DELETED} on conflict do nothing
 """  # noqa: S608
 
 

@@ -30,10 +30,10 @@ _DUE: Final = f"""
     select c.space, c.chunk from meta.chunks c cross join lateral (
         select array_agg(r.server) as holders,
             bool_or(r.server = any($1::bigint[]) or s.removed_at is not null) as lacks
-        from meta.replicas r join meta.servers s on s.server = r.server \
-where r.chunk = c.chunk and r.state = {ReplicaState.OPEN}
-    ) h where c.state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) and c.state = {ChunkState.OPEN} and not c.sealing \
-and c.committed_end > 0 and (
+        from meta.replicas r join meta.servers s on s.server = r.server
+            where r.chunk = c.chunk and r.state = {ReplicaState.OPEN}
+    ) h where c.state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) and c.state = {ChunkState.OPEN} and not c.sealing
+        and c.committed_end > 0 and (
         h.lacks and h.holders && $2::bigint[] and not $3::bigint[] <@ h.holders
         or h.holders <@ $2::bigint[] and c.created_at < clock_timestamp() - $4::float8 * interval '1 s'
     ) order by h.lacks desc limit $5

@@ -94,8 +94,8 @@ _UNWELL: Final = f"""
         select k.chunk from (
             select unnest($1::bigint[]) union select server from meta.servers where removed_at is not null
         ) l(server) cross join lateral (
-            select chunk from meta.replicas \
-where server + 0 = l.server and state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) offset 0
+            select chunk from meta.replicas
+                where server + 0 = l.server and state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) offset 0
         ) k
         union all
         select chunk from meta.objects where state = {ObjectState.RETURNING}
@@ -104,8 +104,8 @@ where server + 0 = l.server and state in ({ReplicaState.GOOD}, {ReplicaState.UNT
             or c.tried_at < least($4::timestamptz, clock_timestamp() - $2::float8 * interval '1 s')
             or c.tried_at > clock_timestamp() and c.wanted_replicas > (
                 select count(*) from meta.replicas r join meta.servers s on s.server = r.server
-                where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}) \
-and s.removed_at is null
+                where r.chunk = c.chunk and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+                    and s.removed_at is null
                     and r.server <> all($1::bigint[])))
     limit $3
 """  # noqa: S608  # our own text
@@ -145,8 +145,8 @@ _DOOM: Final = f"""
         and server not in (select server from meta.differing_copies where chunk = $1)
         and (select wanted_replicas from meta.chunks where chunk = $1) <= (
             select count(*) from meta.replicas r
-            where r.chunk = $1 and r.server = any($3::bigint[]) \
-and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}))
+            where r.chunk = $1 and r.server = any($3::bigint[])
+                and r.state in ({ReplicaState.GOOD}, {ReplicaState.UNTOLD}))
 """  # noqa: S608
 _WHOLE: Final = f"""
     update meta.chunks c set durable_length = c.sealed_length where c.chunk = $1 and c.wanted_replicas <= (

@@ -30,20 +30,21 @@ _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
 # Undoes the removal of a server on the cluster's own machine. A removed storage node must join again instead.
 _TAKE_BACK: Final = "update meta.servers set removed_at = null where server = $1 and node = ''"
 _LEFT: Final = f"""
-    select count(*) filter (where not is_salvaged) as chunks, count(*) \
-filter (where c.state = {ChunkState.OPEN}) as open_chunks,
+    select count(*) filter (where not is_salvaged) as chunks, count(*)
+        filter (where c.state = {ChunkState.OPEN}) as open_chunks,
         coalesce(sum(coalesce(c.sealed_length, c.durable_length)) filter (where not is_salvaged), 0)::bigint
             as size_bytes,
         count(*) filter (where is_salvaged) as damaged_chunks,
-        count(*) filter (where c.state <> {ChunkState.DELETED} and r.state <> {ReplicaState.DOOMED} \
-and not (is_salvaged or {HAS_ALL_COPIES}) and not exists (
+        count(*) filter (where c.state <> {ChunkState.DELETED} and r.state <> {ReplicaState.DOOMED}
+            and not (is_salvaged or {HAS_ALL_COPIES}) and not exists (
             select from meta.replicas o join meta.servers s on s.server = o.server and s.removed_at is null
-            where o.chunk = r.chunk and o.server <> $1 \
-and (o.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD}) or o.state = {ReplicaState.BAD} \
-and exists (
+            where o.chunk = r.chunk and o.server <> $1
+                and (o.state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})
+                or o.state = {ReplicaState.BAD}
+                and exists (
                 select from meta.partial_chunks p
-                where p.chunk = r.chunk and o.server = any(p.holders) and r.state = {ReplicaState.BAD} \
-and $1 = any(p.examined) offset 0
+                where p.chunk = r.chunk and o.server = any(p.holders) and r.state = {ReplicaState.BAD}
+                    and $1 = any(p.examined) offset 0
             ))
         )) as only_copies
     from meta.replicas r join meta.chunks c on c.chunk = r.chunk

@@ -42,8 +42,9 @@ _HOLDERS: Final = f"""
     select c.chunk, c.space, c.state, c.wanted_replicas, r.servers,
         c.state = {ChunkState.DELETED} or c.sealed_length = 0 or r.is_unwell or {NEEDS_NO_REPLICAS} as is_left_out
     from (select * from meta.chunks where chunk > $1 order by chunk limit $2) c cross join lateral (
-        select coalesce(array_agg(server order by server) \
-filter (where state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})), '{{}}') as servers,
+        select coalesce(array_agg(server order by server)
+            filter (where state in ({ReplicaState.OPEN}, {ReplicaState.GOOD}, {ReplicaState.UNTOLD})), '{{}}')
+            as servers,
             bool_or(state in ({ReplicaState.BAD}, {ReplicaState.STALE})) as is_unwell
         from meta.replicas where chunk = c.chunk
     ) r order by c.chunk
