@@ -1,10 +1,44 @@
 -- The present schema auth, for reading. The servers do not use this file: they run the migrations in
 -- cloudverge_auth/schema. After a new migration, run: ./dev run python -m tests.schemas
 -- That command writes the statements again, and keeps the comments. So correct a comment here, not in a migration.
+--
+-- Paths such as signins.py are in cloudverge_auth. docs/glossary.md explains the terms.
+--
+-- Which tables belong together:
+--
+--   accounts        users, invites, policy, open_directory
+--   sign-ins        devices, families, refresh_tokens, expired_tokens, steps, login_rate
+--   second factors  totp, passkeys, recovery_codes, factors_required
+--   single sign-on  sso_provider, sso_accounts, member_groups
+--   rights          spaces, members, grants, share_names
+--   log of rights   audit, audit_heads
+--   notices, mail   notices, alerts, emails, mail_links, mail_server
+--   cluster         signing_keys, enrolments, clock, clock_periods
+--
+-- For example, Ann is a row in users, and her laptop a row in devices. Each sign-in of the laptop is a row in families,
+-- with its tokens in refresh_tokens. Ann reaches a whole space through members, or one of Bob's folders through grants.
+--
+-- No migration makes the tables auth.migrations and auth.histories, or those in the schema public, such as
+-- public.cluster. So they are not in this file: see migrate.py and clusterid.py in cloudverge_wire.
+--
+-- Rules for all tables:
+--
+--  * Ids are never reused.
+--  * Transactions lock rows in this order, which prevents deadlocks: the user, the spaces by id, a space's row in
+--    audit_heads, and the row for accounts in audit_heads.
+--  * A transaction that takes away a right to a space also raises spaces.membership_epoch. Every change of a right adds
+--    a line to audit in the same transaction.
+--  * Passwords are stored as argon2id hashes, and random secrets as SHA-256 hashes. Only secrets that auth itself must
+--    use are stored as they are: in signing_keys, totp, sso_provider, sso_accounts, steps and mail_server.
+--  * Most times are dates, because sign-ins, grants, links and invitations end at their dates. But purge_from, mail_at,
+--    retry_at, and the times in signing_keys, login_rate and sso_accounts are cluster times. The cluster time advances
+--    only as real time passes, whatever the machine's date does (see the table clock). date_of converts it to a date.
+--  * A table with a column called one has at most one row.
 
 create schema auth;
 set check_function_bodies = off;
 
+-- The cluster time at the start of the transaction (see the table clock).
 create function auth.cluster_time() returns timestamp with time zone language plpgsql stable as $$
 declare
     unsaved_s bigint := auth.unsaved_s();
@@ -17,41 +51,50 @@ begin
     ), pg_catalog.now());
 end $$;
 
+-- Not a counter: the start of the cluster clock's window in Unix seconds, if that is later than clock.valid_from. An
+-- idle cluster moves the window only here, because setting an unlogged sequence writes nothing to the disk. A crash
+-- resets the value. (PostgreSQL 14 has only logged sequences.)
 create unlogged sequence auth.clock_unsaved start 1 increment 1;
 
+-- The accounts. The row of a deleted user stays for ever, so that devices that return learn why they are refused.
 create table auth.users (
     id bigint not null generated always as identity,
-    -- [a-z0-9._-], 1 to 64; also the name of the first space
+    -- 1 to 64 characters from [a-z0-9._-]. The user's personal space gets the same name.
     name text not null,
-    -- argon2id in PHC form, its parameters included
+    -- The argon2id hash in PHC format, which includes its parameters. It is empty if the user has no password, as with
+    -- single sign-on.
     password_hash text not null,
     created_at timestamptz not null default now(),
-    -- set: may not sign in, all tokens are refused
+    -- If set, the user cannot sign in, and all of the user's tokens are refused.
     disabled_at timestamptz,
-    -- may use /v1/admin
+    -- The user is an administrator, and may use /v1/admin.
     admin boolean not null default false,
-    -- over all spaces he owns; 0: none
+    -- The limit for the sum of all spaces that count for this user (spaces.owner_id); 0: no limit.
     quota_bytes bigint not null default 0,
-    -- the same in inodes; 0: none
+    -- The limit for the number of inodes in these spaces; 0: no limit.
     quota_inodes bigint not null default 0,
-    -- disabled_at is the same moment, unless the user was disabled before
+    -- When the user was deleted. A deleted user is always disabled, too, so checks of rights need only look at
+    -- disabled_at.
     deleted_at timestamptz,
-    -- of a deleted user: the end of the time to return
+    -- A deleted user can be restored until this time, and keeps the name so long.
     purge_from timestamptz,
-    -- set: ``name`` is one that nobody can have, and all rights are gone
+    -- When the deletion became final (namereuse.py). All rights of the user have ended, and name is a placeholder that
+    -- nobody can choose.
     purged_at timestamptz,
-    -- the name at the deletion
+    -- The name that the user had at the deletion.
     deleted_name text,
-    -- '~ID' if an earlier account had the name. name || suffix is the "account": unlike the name, it never means
-    -- anybody else
+    -- '~ID' with the id of this user, if an earlier user had the same name; otherwise ''. name || suffix is the
+    -- "account", such as ann~42. Other servers store it instead of the name, so that a new ann inherits nothing from a
+    -- deleted one.
     suffix text not null default '',
-    -- Set: all devices are refused, and none loses its sign-in. The next sign-in at the provider ends this.
+    -- Set if the sign-in provider has refused the user, or has not confirmed the user for a week (ssorefresh.py). All
+    -- devices are then refused, but keep their sign-ins. The user's next sign-in at the provider ends the suspension.
     suspended_at timestamptz,
-    -- '': the page shows the user name
+    -- The name that other people see; '': they see the user name.
     display_name text not null default '',
-    -- '': that of the browser
+    -- The language that the user has chosen for the web page and for mail; '': that of the browser applies.
     language text not null default '',
-    -- of the last visit, for mail
+    -- The language of the browser at the last visit. Mail uses it if language is ''.
     browser_language text not null default 'en',
     unique (name),
     primary key (id),
@@ -61,53 +104,62 @@ create table auth.users (
 );
 create index users_by_deleted_name on auth.users (deleted_name) where deleted_name is not null;
 
+-- The machines, browsers and apps that have signed in as a user.
 create table auth.devices (
     id bigint not null generated always as identity,
     user_id bigint not null,
-    -- as the device calls itself; shown to its owner's other devices
+    -- The name that the device has given itself, which its user sees in the list of devices.
     name text not null,
     created_at timestamptz not null default now(),
-    -- last sign-in or refresh
+    -- The last sign-in or refresh.
     seen_at timestamptz not null default now(),
-    -- set: for ever; signing in again makes another device
+    -- When the device was revoked. That is final: signing in again under its name makes a new device.
     revoked_at timestamptz,
-    -- What a stolen device has added is found by these two: see ``additions``. null: the user signed in there
+    -- The device that has added this one; null: the user signed in on this device. It shows which devices a thief has
+    -- added (additions.py).
     added_by bigint,
     primary key (id),
     foreign key (user_id) references auth.users(id) on delete cascade,
     foreign key (added_by) references auth.devices(id) on delete set null
 );
 create index devices_by_parent on auth.devices (added_by) where added_by is not null;
--- A user's living devices have distinct names: signing in again from one finds it.
+-- The names of a user's devices are unique, apart from revoked ones. So a new sign-in finds its device by the name.
 create unique index devices_alive on auth.devices (user_id, name) where revoked_at is null;
 
--- One sign-in and the chain of refresh tokens that grew from it.
+-- The sign-ins. Each is a family of refresh tokens that replace each other (signins.py).
 create table auth.families (
     id bigint not null generated always as identity,
     device_id bigint not null,
     created_at timestamptz not null default now(),
-    -- set: its refresh and access tokens are refused
+    -- If set, the refresh tokens and access tokens of this sign-in are refused.
     ended_at timestamptz,
-    -- logout, reuse, revoked, superseded
+    -- Why the sign-in ended: 'logout', 'logout-others' (the user ended all other sign-ins), 'reuse' (a refresh token
+    -- was used twice), 'revoked' (its device was revoked), 'superseded' (a newer sign-in replaced it), 'password' (the
+    -- password was changed), 'disabled' or 'deleted' (the user was disabled or deleted).
     end_reason text,
-    -- When the user last showed a password, a passkey or the provider's word for this sign-in, or for the one that made
-    -- it.
+    -- When the user last proved their identity for this sign-in, with a password, a passkey or the sign-in provider. An
+    -- added device inherits the time from the sign-in that added it. Dangerous changes need a time within the last five
+    -- minutes.
     proved_at timestamptz not null default '1970-01-01 00:00:00+00'::timestamp with time zone,
     primary key (id),
     foreign key (device_id) references auth.devices(id) on delete cascade
 );
 create index families_of_device on auth.families (device_id) where ended_at is null;
 
+-- The refresh tokens of all sign-ins. Each works once, and is exchanged for the next one.
 create table auth.refresh_tokens (
-    -- SHA-256 of the token: 32 random bytes need no slow hash
+    -- The SHA-256 hash of the token. A token has 32 random bytes, so it needs no slow hash.
     hash bytea not null,
     family_id bigint not null,
     created_at timestamptz not null default now(),
     expires_at timestamptz not null,
-    -- set at its one use; kept, so that a second use is noticed
+    -- When the token was exchanged. The row stays, so that a second use is noticed, which ends the sign-in.
     used_at timestamptz,
-    -- hash of the token that was traded for this one; null: of a sign-in
+    -- The hash of the token that was exchanged for this one; null: no token was. With it, auth recognizes a refresh
+    -- that is repeated because its answer was lost.
     prior bytea,
+    -- This is the spare token of its sign-in. It works only if the database was restored from a backup after the token
+    -- was made, because the database then lacks the newest refresh tokens.
     spare boolean not null default false,
     primary key (hash),
     foreign key (family_id) references auth.families(id) on delete cascade
@@ -115,31 +167,33 @@ create table auth.refresh_tokens (
 create index refresh_tokens_by_expiry on auth.refresh_tokens (expires_at);
 create index refresh_tokens_by_family on auth.refresh_tokens (family_id);
 
+-- The spaces. Their files are in the schema meta, under the same id.
 create table auth.spaces (
     id bigint not null generated always as identity,
-    -- counts for the quota's price, and may not leave
+    -- The owner against whose quota the space counts. A team space can have further owners in members.
     owner_id bigint not null,
     name text not null,
-    -- 0: none
+    -- The limit for the size of the space's files; 0: no limit.
     quota_bytes bigint not null default 0,
-    -- 0: none
+    -- The limit for the number of the space's inodes; 0: no limit.
     quota_inodes bigint not null default 0,
-    -- raised in the transaction that takes a role or a device away: tickets with a lower one are refused by who has
-    -- seen a higher
+    -- The transaction that takes away a right to the space raises this number. A server that has seen the new number
+    -- refuses tickets with a lower one.
     membership_epoch bigint not null default 1,
     created_at timestamptz not null default now(),
-    -- personal: made with the account, its
+    -- 'personal': the space that was made with its owner's account. 'team': a space that can have several owners.
     kind text not null default 'personal',
-    -- null: never raised
+    -- When membership_epoch was last raised; null: never. /v1/revocations lists the space for some minutes afterwards.
     epoch_raised_at timestamptz,
-    -- set: nobody's; its row stays, so that servers learn of it
+    -- When the space was deleted. Nobody has access since. The row stays, so that the metaserver learns of the
+    -- deletion.
     deleted_at timestamptz,
-    -- the metaserver has removed its content
+    -- When the metaserver reported that it has removed the files of the deleted space.
     purged_at timestamptz,
-    -- of a deleted space: its data is removed from then on
+    -- A deleted space can be restored until this time. Then the metaserver removes its files.
     purge_from timestamptz,
-    -- The deleted user for whom the space counted, and will count again after a restore. No reference: checking it
-    -- would lock a user after a space.
+    -- The deleted user against whose quota the space counted, and will count again if that user is restored. It is no
+    -- foreign key, because checking one would lock a user after a space, against the order of locks.
     former_owner_id bigint,
     primary key (id),
     foreign key (owner_id) references auth.users(id),
@@ -151,14 +205,17 @@ create index spaces_by_owner on auth.spaces (owner_id, name);
 create index spaces_by_raise on auth.spaces (epoch_raised_at);
 create index spaces_to_purge on auth.spaces (purge_from) where purge_from is not null and purged_at is null;
 
+-- The members of each space, with their roles.
 create table auth.members (
     space_id bigint not null,
     user_id bigint not null,
     role text not null,
     since timestamptz not null default now(),
-    -- false: the space cannot count for this owner
+    -- False: the user was made an owner, and has not accepted that yet. Until then, the space cannot count against this
+    -- user's quota.
     accepted boolean not null default true,
-    -- The group that made this row, and will remove it. Empty: an owner made it, and no group changes it.
+    -- The group (member_groups.name) through which the user is a member. The row goes when no group gives the user a
+    -- role any more. '': the user was added directly, and groups do not change the row.
     by_group text not null default '',
     primary key (space_id, user_id),
     foreign key (user_id) references auth.users(id) on delete cascade,
@@ -167,69 +224,85 @@ create table auth.members (
 );
 create index members_by_user on auth.members (user_id);
 
--- Rotation: a new key is published at once, signs from signs_from on (when every verifier has fetched it), and after
--- retired_at is published for as long as a token signed by it may live.
+-- The Ed25519 keys with which auth signs access tokens and identity tickets. The keys rotate (signingkeys.py).
 create table auth.signing_keys (
-    -- hash of the public key, in every token's header
+    -- The key id: a hash of the public key, which is in the header of every token.
     kid text not null,
-    -- raw Ed25519 private key; only auth's role may read this schema
+    -- The raw private key. Because of it, only auth's database role should be able to read this schema.
     private bytea not null,
+    -- The key is published from this time on.
     created_at timestamptz not null default auth.cluster_time(),
+    -- The key signs from this time on. The delay lets all servers fetch the key first.
     signs_from timestamptz not null default auth.cluster_time(),
-    -- set: signs nothing new
+    -- The key signs nothing after this time, but stays published until its last token has expired. Null: it has no
+    -- successor yet.
     retired_at timestamptz,
     primary key (kid)
 );
 
--- Rate limit of sign-in attempts: the time at which a subject would have no debt left (GCRA).
+-- The state of the rate limits for sign-ins, and for other attempts to guess secrets or names. loginrate.py explains
+-- the algorithm (GCRA).
 create table auth.login_rate (
-    -- hash of user, address or both: never a password
+    -- A hash of what is limited, such as a user name, an address, or both together. It never contains a password.
     subject text not null,
+    -- Each attempt moves this time ahead, and attempts are refused while it is too far in the future. Once it has
+    -- passed, the row can be deleted.
     free_at timestamptz not null,
     primary key (subject)
 );
 create index login_rate_by_time on auth.login_rate (free_at);
 
--- Rights to a part of a space, of one sequence of ids. They work while working_grants (below) says so.
+-- The rights to one folder or file of a space: shares, tokens for machines, and public links. The view working_grants
+-- tells which are in force.
 create table auth.grants (
     id bigint not null generated always as identity,
+    -- 'user': a folder for one user. 'team': a folder for all members of a team space. 'file': one file for one user to
+    -- read. 'token': a folder for whoever has the secret, such as a machine or the visitor of a link for uploads.
+    -- 'link': a public link to read a file or folder.
     kind text not null,
     space_id bigint not null,
-    -- an owner or editor of the space; loses that: all he gave ends
+    -- The owner or editor who gave the grant. The grant ends if this user is no longer an owner or editor, and pauses
+    -- while the user is disabled.
     given_by bigint not null,
-    -- kind user: whom
+    -- For the kinds 'user' and 'file', the user who gets the right.
     to_user bigint,
-    -- kind token: what the machine is called
+    -- For the kind 'token', the name of the machine. The web server gives all links for uploads one fixed label.
     label text not null default '',
-    -- kinds token and link: SHA-256 of 32 random bytes
+    -- For the kinds 'token' and 'link', the SHA-256 hash of the secret, which has 32 random bytes.
     secret_hash bytea,
-    -- inode: the folder (link: the file) it reaches; renames keep it
+    -- The inode of the folder or file, so a rename does not affect the grant. For a file with an item, it is the inode
+    -- that the item had when auth last asked the metaserver.
     root bigint not null,
-    -- where that was when it was given; for people to read
+    -- The path of root when the grant was given, for display.
     path text not null,
-    -- false: to read only
+    -- True: the grant allows changes. False: it allows only reading.
     rw boolean not null default false,
-    -- null: no end
+    -- When the grant expires; null: never.
     until timestamptz,
-    -- kind link: argon2id; null: needs none
+    -- For a link, the argon2id hash of its password; null: it needs none.
     password_hash text,
-    -- kind link: how many have begun
+    -- For a link, the number of downloads that have begun.
     downloads bigint not null default 0,
-    -- kind link: after these it opens no more; null: no limit
+    -- For a link, the number of downloads after which it no longer opens; null: no limit.
     max_downloads bigint,
     created_at timestamptz not null default clock_timestamp(),
-    -- set (clock_timestamp()): for ever
+    -- When the grant was ended. That is final, unless end_reason is 'space'.
     ended_at timestamptz,
-    -- revoked, membership, space
+    -- 'revoked': somebody ended or replaced the grant. 'membership': given_by has lost the role that it needs. 'user':
+    -- given_by or to_user was deleted for good. 'team': to_team was deleted for good. 'space': the space was deleted,
+    -- and restoring it revives the grant.
     end_reason text,
-    -- Older links are to files, whatever their inode is: auth never checked that.
+    -- True for a link to a folder. Links from before migration 0009 count as links to files, whatever root is.
     is_folder boolean not null default false,
-    -- given_by has it from a deleted user
+    -- given_by has taken over the grant from a deleted user (handover.py).
     is_inherited boolean not null default false,
+    -- For the kind 'team', the team space whose members get the right.
     to_team bigint,
+    -- For a shared file or a link to a file, the item of that file, by which the grant outlasts saves (fileitems.py).
+    -- Null: the grant is for a folder, or auth has not learnt the item yet.
     item bigint,
-    -- The item and generation of a shared file, or of the file of a link: see fileitems.py. Null: it is not bound yet.
-    -- root is then the inode that the item had when auth last asked.
+    -- The generation of the item (meta.dentries.generation). A file that is restored from the trash has a new one, so
+    -- an old link does not make it public again.
     generation bigint not null default 0,
     unique (secret_hash),
     primary key (id),
@@ -256,25 +329,26 @@ create index grants_ended on auth.grants (ended_at) where kind = any (array['lin
 create index grants_ever_received on auth.grants (to_user);
 create index grants_until on auth.grants (until) where (kind = any (array['link'::text, 'file'::text])) and ended_at is null;
 
--- One-time secrets with which strangers become users, or users administrators.
+-- The invitations: one-time secrets with which a stranger signs up, or a user becomes an administrator.
 create table auth.invites (
     id bigint not null generated always as identity,
-    -- SHA-256 of 32 random bytes
+    -- The SHA-256 hash of the secret.
     hash bytea not null,
-    -- who uses it becomes an administrator
+    -- Whoever uses the invitation becomes an administrator.
     admin boolean not null default false,
-    -- null: the operator's file
+    -- The administrator who made the invitation; null: it comes from the operator's --admin-invite-file.
     made_by bigint,
     created_at timestamptz not null default now(),
-    -- null: no end
+    -- When the invitation expires; null: never.
     until timestamptz,
-    -- set at its one use
+    -- When the invitation was used; null: it is unused.
     used_at timestamptz,
     used_by bigint,
     revoked_at timestamptz,
-    -- The new user becomes an editor there, if the inviter is still an owner.
+    -- A team space in which the new user becomes an editor, if made_by is still an owner of it.
     space_id bigint,
-    -- set: nobody else has seen its secret
+    -- The address to which auth has mailed the invitation; '': it was not mailed. Nobody else has seen a mailed secret,
+    -- so this becomes the new user's confirmed address.
     mailed_to text not null default '',
     unique (hash),
     primary key (id),
@@ -283,66 +357,76 @@ create table auth.invites (
     foreign key (made_by) references auth.users(id)
 );
 
--- What an administrator has decided, over what the server was started with. At most one row.
+-- The rule for signing up that an administrator has chosen. Without a row, the server's --sign-up applies.
 create table auth.policy (
     one boolean not null default true,
-    -- read at every sign-up
+    -- 'open': anybody may sign up. 'invite': signing up needs an invitation. 'closed': only an invitation that makes an
+    -- administrator works.
     sign_up text not null,
     primary key (one),
     check (sign_up = any (array['open'::text, 'invite'::text, 'closed'::text])),
     check (one)
 );
 
--- One-time codes with which a new storage host gets its certificate and the join token.
+-- The one-time codes with which a new storage node gets its certificate and its own token (enrolment.py).
 create table auth.enrolments (
-    -- SHA-256 of the code
+    -- The SHA-256 hash of the code.
     hash bytea not null,
+    -- When the code expires.
     until timestamptz not null,
-    -- set at its one use
+    -- When the code was used; null: it is unused.
     used_at timestamptz,
-    -- the host that was named then
+    -- The host name that the node gave when it used the code.
     used_for text,
     primary key (hash)
 );
 
--- What was done to rights: one chain per space; space 0 is the accounts'. Written in the transaction of the change.
+-- The log of all changes of rights. Each line is written in the transaction of its change. The lines of each space form
+-- a chain of hashes, so that a later change of a line is noticed.
 create table auth.audit (
-    -- no reference: 0 is none, and the log outlives its space
+    -- The space, or 0 for the chain about accounts. It is no foreign key, because no space has the id 0, and a log
+    -- outlasts its space.
     space_id bigint not null,
-    -- 1, 2, ... without a gap
+    -- The number of the line in its chain: 1, 2, and so on, without gaps.
     seq bigint not null,
     at timestamptz not null,
-    -- who did it; 0: the operator of the server
+    -- The user who made the change; 0: the operator, or the server itself.
     user_id bigint not null,
-    -- as it was then
+    -- The name that the user had then.
     user_name text not null,
     device_id bigint not null,
+    -- The name that the device had then.
     device_name text not null,
-    -- such as member.add
+    -- The kind of change, such as member.add.
     action text not null,
-    -- what, to whom; for people to read
+    -- What was changed, and for whom, as a text for people. additions.py also parses its first words.
     detail text not null,
-    -- audit_hash of the row before and this one
+    -- The result of audit_hash for this line and the hash of the line before.
     hash bytea not null,
     primary key (space_id, seq)
 );
+-- Finds what a stolen device has done (additions.py).
 create index audit_by_device on auth.audit (device_id);
 
--- The end of each chain: locked by who appends, so a chain has no forks; a cut-off end is noticed.
+-- The seq, time and hash of the last line of each chain in audit. A writer locks this row, so a chain cannot fork. The
+-- row also reveals if the last lines were deleted.
 create table auth.audit_heads (
     space_id bigint not null,
     seq bigint not null,
-    -- of the last row
+    -- The time of the last line.
     at timestamptz not null,
     hash bytea not null,
     primary key (space_id)
 );
 
+-- The folder names under which apps and WebDAV show a user's further spaces and received grants. Sync clients upload by
+-- path, so a name never changes. Its row also stays after the right has ended, so that no other share gets the name and
+-- receives those uploads.
 create table auth.share_names (
     user_id bigint not null,
-    -- 0 for a grant
+    -- The space that has this name; 0 if the row is about a grant.
     space_id bigint not null,
-    -- 0 for a space
+    -- The grant that has this name; 0 if the row is about a space.
     grant_id bigint not null,
     name text not null,
     since timestamptz not null default now(),
@@ -351,57 +435,67 @@ create table auth.share_names (
     foreign key (user_id) references auth.users(id) on delete cascade
 );
 
--- The last refresh token of each sign-in that has expired. It signs nobody in. A device that returns with it learns
--- whether it was revoked meanwhile, or only has to sign in again.
+-- The last refresh token of each sign-in that has expired. Such a token signs nobody in. But a device that returns with
+-- it learns whether it was revoked meanwhile, or only has to sign in again.
 create table auth.expired_tokens (
+    -- The SHA-256 hash of the token.
     hash bytea not null,
     device_id bigint not null,
     expired_at timestamptz not null,
-    -- as in families; null: nobody has ended the sign-in
+    -- As families.end_reason; null: nobody has ended the sign-in.
     end_reason text,
     primary key (hash),
     foreign key (device_id) references auth.devices(id) on delete cascade
 );
 create index expired_tokens_device_id_idx on auth.expired_tokens (device_id);
 
--- Sign-ins that have begun and wait for a browser, a provider or an authenticator.
+-- The state of sign-ins that take several requests, while they wait for a browser, the sign-in provider or an
+-- authenticator (steps.py).
 create table auth.steps (
-    -- SHA-256 of the kind and the secret that continues it
+    -- The SHA-256 hash of the kind of step and of the secret with which the caller continues it.
     hash bytea not null,
-    -- JSON
+    -- The state in JSON.
     facts text not null,
+    -- When the step expires.
     until timestamptz not null,
     primary key (hash)
 );
 create index steps_by_time on auth.steps (until);
 
+-- The secrets of authenticator apps (TOTP), which are a second factor.
 create table auth.totp (
     user_id bigint not null,
-    -- base32; null: not confirmed yet. Checking needs it unhashed
+    -- The secret in base32; null: the user has not confirmed one yet. It is not hashed, because checking a code needs
+    -- the secret itself.
     secret text,
-    -- takes the place of ``secret`` with its first right code
+    -- A new secret that was shown to the user. It replaces secret when the user enters a correct code for it.
     offered text,
-    -- of the last code that was accepted: each works once
+    -- The TOTP time step of the last accepted code. Only codes of later steps are accepted, so each works once.
     last_step bigint not null default 0,
     primary key (user_id),
     foreign key (user_id) references auth.users(id) on delete cascade
 );
 
+-- The unused one-time codes with which a user signs in after losing the second factor. Using a code deletes its row.
 create table auth.recovery_codes (
     user_id bigint not null,
-    -- SHA-256 of 128 random bits; the row goes at its use
+    -- The SHA-256 hash of the code, which has 128 random bits.
     hash bytea not null,
     primary key (user_id, hash),
     foreign key (user_id) references auth.users(id) on delete cascade
 );
 
+-- The passkeys (WebAuthn credentials) of users.
 create table auth.passkeys (
     id bigint not null generated always as identity,
     user_id bigint not null,
+    -- The name under which the user sees the passkey.
     name text not null,
+    -- The credential id that the authenticator has chosen.
     credential bytea not null,
-    -- COSE
+    -- The public key in COSE format.
     public_key bytea not null,
+    -- The authenticator's signature counter at the last use, by which a cloned authenticator is noticed.
     sign_count bigint not null,
     created_at timestamptz not null default now(),
     unique (credential),
@@ -410,35 +504,42 @@ create table auth.passkeys (
 );
 create index passkeys_by_user on auth.passkeys (user_id);
 
--- With this row, a password alone signs nobody in.
+-- With a row in this table, all users need a second factor: a password alone signs nobody in.
 create table auth.factors_required (
     one boolean not null default true,
     primary key (one),
     check (one)
 );
 
+-- The sign-in provider (OpenID Connect). Without a row, single sign-on is off.
 create table auth.sso_provider (
     one boolean not null default true,
-    -- JSON of ``ssosettings.Settings``, with the client's secret
+    -- ssosettings.Settings in JSON, including the client secret.
     settings text not null,
     primary key (one),
     check (one)
 );
 
--- Such a user has no password (password_hash is empty) and no second factor here.
+-- The users who sign in through the sign-in provider (sso.py). Such a user has neither a password nor a second factor
+-- in this database. Auth asks the provider about each of them every hour, which is called a refresh (ssorefresh.py).
 create table auth.sso_accounts (
     user_id bigint not null,
+    -- The URL that identifies the provider.
     issuer text not null,
+    -- The user's permanent id at the provider.
     subject text not null,
+    -- The user's groups, as the provider has last reported them.
     groups text[] not null default '{}'::text[],
-    -- the provider's; empty: it gave none
+    -- The refresh token that the provider has issued; '': it has issued none.
     refresh_token text not null default '',
+    -- When the provider last confirmed the user, at a sign-in or a refresh.
     confirmed_at timestamptz not null default auth.cluster_time(),
-    -- of the next refresh
+    -- When the next refresh is due.
     due_at timestamptz not null default auth.cluster_time(),
-    -- a server is refreshing it: a token may work only once
+    -- An auth server has claimed the refresh until this time. No other server may try meanwhile, because the provider's
+    -- token may work only once.
     busy_until timestamptz not null default auth.cluster_time(),
-    -- why the last refresh failed
+    -- Why the last refresh failed; '': it did not fail.
     trouble text not null default '',
     unique (issuer, subject),
     primary key (user_id),
@@ -447,8 +548,10 @@ create table auth.sso_accounts (
 create index sso_accounts_by_group on auth.sso_accounts using gin (groups);
 create index sso_accounts_by_time on auth.sso_accounts (due_at);
 
+-- The groups of the sign-in provider that have a role in a space. Their users get rows in members (members.by_group).
 create table auth.member_groups (
     space_id bigint not null,
+    -- The name of the group, as in sso_accounts.groups.
     name text not null,
     role text not null,
     since timestamptz not null default now(),
@@ -458,62 +561,69 @@ create table auth.member_groups (
 );
 create index member_groups_by_name on auth.member_groups (name);
 
--- The cluster clock: see cloudverge_wire/clusterclock.py. Cluster times are purge_from, and the times in signing_keys,
--- login_rate and sso_accounts. All others are dates, because sign-ins, grants, links and invitations end at their
--- dates. one row; none: no server has run yet, and the date counts
+-- The state of the cluster clock (cloudverge_wire/clusterclock.py). The cluster time is the date minus shift, but it
+-- stays within the window from valid_from to valid_until, which the servers move on. So a leap of the date cannot make
+-- anything expire. Without a row, the cluster time is the date.
 create table auth.clock (
     one boolean not null default true,
-    -- the cluster time when this row was written
+    -- The cluster time at which this row was written.
     valid_from timestamptz not null,
-    -- it stops here, until a server writes this row again
+    -- The cluster time stops here until a server moves the window on.
     valid_until timestamptz not null,
-    -- the date minus the cluster time
+    -- The date minus the cluster time.
     shift interval not null,
-    -- of the machine that wrote this row, with the history
+    -- The boot id of the machine that wrote this row, and the id of the database history. While both stay the same,
+    -- uptime_s tells how much time has really passed.
     boot text not null,
-    -- its monotonic clock then
+    -- The monotonic clock of that machine when it wrote this row.
     uptime_s double precision not null,
+    -- Rises with each write. If two servers have read the same row, only the first can replace it.
     revision bigint not null default 0,
     primary key (one),
     check (one)
 );
 
--- The times between leaps of the date. A restore and a boot of the machine are leaps, too.
+-- The periods between leaps of the date, by which date_of converts cluster times. A restore and a boot of the machine
+-- count as leaps, too.
 create table auth.clock_periods (
-    -- cluster time
+    -- The cluster time at which the period began.
     since timestamptz not null,
-    -- the date minus the cluster time, as it was then
+    -- The date minus the cluster time, as it was measured during the period.
     seen_shift interval not null,
-    -- the same, corrected if that date has turned out wrong
+    -- The shift that date_of uses. It differs from seen_shift if the date of this period has turned out to be wrong.
     shift interval not null,
     primary key (since)
 );
 
--- With this row, all users are suggested for sharing.
+-- With a row in this table, all users are suggested to somebody who shares. Without it, only people are suggested with
+-- whom that user already shares something, or whom that user has invited.
 create table auth.open_directory (
     one boolean not null default true,
     primary key (one),
     check (one)
 );
 
+-- The SMTP server through which auth sends mail. Without a row, mail is off.
 create table auth.mail_server (
     one boolean not null default true,
-    -- JSON of ``mail.smtp.Settings``, with the password
+    -- mail.smtp.Settings in JSON, including the password.
     settings text not null,
-    -- why the last message was not sent
+    -- Why the last message could not be sent; '': it was sent.
     trouble text not null default '',
     primary key (one),
     check (one)
 );
 
--- Only confirmed addresses. Several users may have the same one, as in a family.
+-- The confirmed e-mail address of each user. Several users may have the same address, as in a family.
 create table auth.emails (
     user_id bigint not null,
     address text not null,
+    -- The user wants to get notices by mail, too.
     wants_notices boolean not null default true,
-    -- that confirmed it; 0: an invitation did
+    -- The device that has confirmed the address; 0: a mailed invitation has confirmed it.
     device_id bigint not null default 0,
-    -- the sign-in of that device; 0: unknown
+    -- The sign-in that has confirmed the address; 0: unknown. If another sign-in changes the password, the address is
+    -- removed, because a thief may have set it (mail/addresses.py).
     family_id bigint not null default 0,
     confirmed_at timestamptz not null default now(),
     primary key (user_id),
@@ -521,13 +631,17 @@ create table auth.emails (
 );
 create index emails_by_address on auth.emails (lower(address));
 
--- Links that were mailed and not used yet. A restore deletes them all.
+-- The one-time links that were mailed and are not used yet. A restore of the database deletes them all, because they
+-- may have been used after the backup.
 create table auth.mail_links (
     user_id bigint not null,
+    -- 'confirmation': the link confirms an address. 'reset': the link lets the user set a new password.
     kind text not null,
-    -- SHA-256 of 32 random bytes
+    -- The SHA-256 hash of the link's secret, which has 32 random bytes.
     hash bytea not null,
+    -- The address to which the link was sent.
     address text not null,
+    -- When the link expires.
     until timestamptz not null,
     primary key (hash),
     foreign key (user_id) references auth.users(id) on delete cascade,
@@ -536,23 +650,29 @@ create table auth.mail_links (
 create index mail_links_by_user on auth.mail_links (user_id);
 create unique index mail_links_one_confirmation on auth.mail_links (user_id) where kind = 'confirmation'::text;
 
--- They contain no names: these come from the right, for as long as it works.
+-- The notifications of users (notices.py). A notice stores no names of files or spaces. They are read from its grant or
+-- membership whenever it is shown, so that it reveals nothing after the right has ended.
 create table auth.notices (
     id bigint not null generated always as identity,
     user_id bigint not null,
+    -- 'share': the user has got a grant. 'member': the user has got a role in a space. 'handover': the user has got a
+    -- space of a deleted user. 'upload': files have arrived through the user's link for uploads. 'mail': the user's
+    -- e-mail address was removed.
     kind text not null,
-    -- no reference: checking it would lock a user after a space
+    -- The user who caused the notice. It is no foreign key, because checking one would lock a user after a space,
+    -- against the order of locks.
     by_user bigint,
-    -- the share, or the token of the link for uploads
+    -- For the kind 'share', the grant. For the kind 'upload', the token of the link for uploads.
     grant_id bigint,
-    -- for the kinds without a grant
+    -- For the kinds 'member' and 'handover', the space. For the kind 'mail', the user's personal space.
     space_id bigint,
-    -- kind upload
+    -- For the kind 'upload', the number of files that have arrived.
     files bigint not null default 1,
     at timestamptz not null default now(),
     is_read boolean not null default false,
-    -- of the next attempt; null: there is none
+    -- When the next attempt to mail the notice is due; null: none is planned.
     mail_at timestamptz,
+    -- The number of attempts to mail the notice.
     attempts integer not null default 0,
     primary key (id),
     foreign key (user_id) references auth.users(id) on delete cascade,
@@ -562,19 +682,22 @@ create table auth.notices (
 );
 create index notices_by_user on auth.notices (user_id, at);
 create index notices_to_mail on auth.notices (mail_at) where mail_at is not null;
--- Uploads add up in one notice until its user is told.
+-- Uploads through one link are counted in one notice, until the user has read it or auth has tried to mail it.
 create unique index notices_growing on auth.notices (user_id, grant_id) where kind = 'upload'::text and not is_read and attempts = 0;
 
--- The lasting problems of the cluster, for each administrator.
+-- Which administrator is told by mail about which lasting problem of the cluster, so that each is told once
+-- (mail/alerts.py). The rows of a problem are deleted when it is over.
 create table auth.alerts (
     user_id bigint not null,
+    -- The key that identifies the problem (mail/health.py).
     problem text not null,
-    -- null: it was sent
+    -- When to try again to send the mail; null: it was sent.
     retry_at timestamptz,
     primary key (user_id, problem),
     foreign key (user_id) references auth.users(id) on delete cascade
 );
 
+-- The hash of a line of audit. The argument before is the hash of the previous line.
 create function auth.audit_hash(before bytea, space_id bigint, seq bigint, at timestamp with time zone, user_id bigint, user_name text, device_id bigint, device_name text, action text, detail text) returns bytea language sql immutable as $$
     select sha256(before || convert_to(
         jsonb_build_array(
@@ -583,7 +706,7 @@ create function auth.audit_hash(before bytea, space_id bigint, seq bigint, at ti
         )::text, 'UTF8'))
 $$;
 
--- The date that users see for a cluster time.
+-- Converts a cluster time to the date that users see.
 create function auth.date_of(at timestamp with time zone) returns timestamp with time zone language plpgsql stable strict as $$
 begin
     return at + coalesce(
@@ -591,13 +714,16 @@ begin
         (select shift from auth.clock_periods order by since limit 1), interval '0');
 end $$;
 
+-- The trigger function that deletes a user's mailed links when the user's address is changed or removed.
 create function auth.end_mail_of_address() returns trigger language plpgsql as $$
 begin
     delete from auth.mail_links where user_id = old.user_id;
     return null;
 end $$;
 
--- Triggers, so that no way to change a password, an account or an address can leave a link behind.
+-- The trigger function that deletes a user's mailed links when the password changes, or the user is disabled, enabled
+-- or purged. As a trigger, it covers every code path that makes such a change. For a purged user, it also deletes the
+-- address and the notices.
 create function auth.end_mail_of_user() returns trigger language plpgsql as $$
 begin
     delete from auth.mail_links where user_id = new.id;
@@ -609,7 +735,9 @@ begin
     return null;
 end $$;
 
--- As in 0006_share_names.sql, with the grants to the user's teams, and without files.
+-- Adds the missing rows of share_names for the user who: for further spaces, and for folders that are shared with the
+-- user or the user's teams. Equal names get numbers. Grants that have ended get names, too, because a sync client may
+-- still know them. Only migration 0006 has passed true for is_upgrade, to keep the names that clients knew before.
 create function auth.name_shares(who bigint, is_upgrade boolean) returns void language plpgsql as $$
 declare
     share record;
@@ -655,20 +783,21 @@ begin
 end
 $$;
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create function auth.notify_change() returns trigger language plpgsql as $$
 begin
     notify cloudverge_auth;
     return null;
 end $$;
 
+-- The invitations that are neither used, revoked nor expired. This includes paused ones, which open_invites leaves out.
 create view auth.unused_invites as
  select invites.id, invites.hash, invites.admin, invites.used_at, invites.used_by,
     invites.revoked_at, invites.made_by
    from auth.invites
   where invites.used_at is null and invites.revoked_at is null and (invites.until is null or invites.until > now());
 
--- The grants that give anything now: the one definition, used by every ticket and every opening of a link.
+-- The grants that are in force. Every ticket for a grant and every opening of a link is checked against this view.
 create view auth.working_grants as
  select g.id, g.kind, g.space_id, g.given_by, g.to_user, g.label, g.secret_hash, g.root, g.path,
     g.rw, g.until, g.password_hash, g.downloads, g.max_downloads, g.created_at, g.is_folder,
@@ -679,14 +808,15 @@ create view auth.working_grants as
      join auth.spaces s on s.id = g.space_id and s.deleted_at is null
   where g.ended_at is null and (g.until is null or g.until > clock_timestamp());
 
--- Who may get mail now.
+-- The users who can get mail: those with a confirmed address who are neither disabled nor suspended.
 create view auth.recipients as
  select e.user_id, e.address, e.wants_notices, u.name, u.admin,
     u.password_hash <> ''::text as has_password
    from auth.emails e
      join auth.users u on u.id = e.user_id and u.disabled_at is null and u.suspended_at is null;
 
--- A standby cannot read the sequence. Null: a promotion has left it empty.
+-- The value of the sequence clock_unsaved. It is 0 on a PostgreSQL standby, which cannot read an unlogged sequence, and
+-- null if the promotion of a standby has left the sequence empty.
 create function auth.unsaved_s() returns bigint language plpgsql stable as $$
 begin
     if pg_is_in_recovery() then
@@ -695,7 +825,8 @@ begin
     return (select last_value from auth.clock_unsaved);
 end $$;
 
--- The operator's invitation has no maker. A deleted user is disabled, too.
+-- The invitations that can be used. An invitation is paused while its maker is no administrator, or is disabled,
+-- deleted or suspended. The operator's invitation has no maker, and is never paused.
 create view auth.open_invites as
  select i.id, i.hash, i.admin, i.used_at, i.used_by, i.revoked_at
    from auth.unused_invites i
@@ -703,8 +834,9 @@ create view auth.open_invites as
            from auth.users u
           where u.id = i.made_by and u.admin and u.disabled_at is null and u.suspended_at is null));
 
--- Who has which working grant now, and since when: the one definition, for tickets, lists and suggestions. A member who
--- inherits a grant to the team keeps it, because a mount may have unsent changes under it.
+-- Which user has which working grant, and since when, either directly or as a member of a team. Tickets, lists and
+-- suggestions all use this view. The giver of a grant to a team does not receive it. But a member who has inherited the
+-- grant keeps it, because a mount may have unsent changes under it.
 create view auth.received_grants as
  select g.to_user as user_id, g.created_at as since, g.id, g.kind, g.space_id, g.given_by, g.to_user,
     g.label, g.secret_hash, g.root, g.path, g.rw, g.until, g.password_hash, g.downloads,
@@ -721,22 +853,22 @@ union all
 
 create trigger end_mail after update of password_hash, disabled_at, purged_at on auth.users for each row when (old.password_hash is distinct from new.password_hash or old.disabled_at is distinct from new.disabled_at or old.purged_at is distinct from new.purged_at) execute function auth.end_mail_of_user();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after update of disabled_at on auth.users for each row execute function auth.notify_change();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after update of membership_epoch, epoch_raised_at, owner_id, purge_from, purged_at on auth.spaces for each row execute function auth.notify_change();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after insert or delete or update on auth.signing_keys for each row execute function auth.notify_change();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after update of ended_at, until, given_by on auth.grants for each row execute function auth.notify_change();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after insert on auth.mail_server for each row execute function auth.notify_change();
 
 create trigger end_mail after delete or update of address on auth.emails for each row execute function auth.end_mail_of_address();
 
--- Tells all auth servers that keys or revocations may have changed: see changes.py.
+-- Tells all auth servers that keys, revocations or pending mail may have changed (changes.py).
 create trigger notify_change after insert on auth.notices for each row when (new.mail_at is not null) execute function auth.notify_change();

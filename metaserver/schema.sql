@@ -1,12 +1,58 @@
 -- The present schema meta, for reading. The servers do not use this file: they run the migrations in
 -- cloudverge_metaserver/schema. After a new migration, run: ./dev run python -m tests.schemas
 -- That command writes the statements again, and keeps the comments. So correct a comment here, not in a migration.
+--
+-- Paths such as commit/items.py are in cloudverge_metaserver. docs/glossary.md explains the terms.
+--
+-- Which tables belong together:
+--
+--   present files   spaces, inodes, dentries, extents, xattrs, orphans, attribute_use, oplog
+--   history, trash  moments, snapshots, past_inodes, past_dentries, past_extents, past_xattrs, past_gaps, cluster_trash
+--   full disks      early_losses, history_at_risk, room_steps, keep_history
+--   contents        chunks, replicas, digests, differing_copies, partial_chunks, unused_pages
+--   storage         servers, removed_nodes, buckets, objects
+--   mounts          sessions, incarnations, leases, id_ranges, idle_sessions
+--   audit log       audit, audited, audit_folders, whole_log, unreported
+--   search          name_index, name_indexed, file_facts, facts_indexed, cluster_indexing
+--   backups         backups, offsite, lost_chunks, earlier_lost_ids
+--   rollbacks       marks, left_marks, witnesses, last_failover
+--   metaservers     metaservers, homes, shared_settings, used_codes
+--   keys, time      signing_keys, known_keys, followed_keys, clock, clock_periods
+--
+-- For example, to read report.odt, dentries gives the inode for the name, and inodes its size. extents gives the ranges
+-- of chunks with its bytes. replicas and servers, or objects and buckets, tell where these chunks are.
+--
+-- The views NAME_then show a table as it was in a snapshot, and the views NAME_deleted show its part of the trash.
+-- database/past.py puts their names into the queries for the present.
+--
+-- No migration makes the tables meta.migrations and meta.histories, or those in the schema public, such as
+-- public.cluster. So they are not in this file: see migrate.py and clusterid.py in cloudverge_wire.
+--
+-- Rules for all tables:
+--
+--  * A transaction that changes a space first locks its row in spaces. That lock orders all changes of the space. The
+--    busy tables have no foreign keys, because checking one would cost more than writing the row.
+--  * A column called space, ino, chunk, server, session or incarnation has the id of a row in spaces, inodes, chunks,
+--    servers, sessions or incarnations. Inode numbers and seqs are unique only within their space. The ids of users,
+--    devices and grants come from the schema auth.
+--  * These ids are never reused. A restore of the database makes their counters jump ahead, past all ids that can have
+--    been given out after the backup.
+--  * A column called version has the seq of the last operation that changed the row.
+--  * A column that ends in _ns has nanoseconds since 1970, as a device or a program has set them. A timestamptz is a
+--    cluster time, unless its comment says otherwise. The cluster time advances only as real time passes, whatever the
+--    machine's date does (see the table clock). date_of converts it to a date.
+--  * A table with a column called one has at most one row.
+--  * Many indexes have an expression such as space + 0, space - 0 or space * 1, and a query chooses its index by
+--    repeating that expression. With outdated statistics, PostgreSQL would otherwise take any index that begins with
+--    space, and read the whole space for each lookup. A condition such as "(ino + 0) is not null" also keeps other
+--    queries from using an index. "offset 0" keeps a subquery a lookup by key, which PostgreSQL could turn into a join.
 
 create schema meta;
 set check_function_bodies = off;
 
--- Connections have meta before pg_catalog in their search_path, so these two replace PostgreSQL's own in all queries.
--- The default of a new column must name them: meta.now().
+-- The cluster time at the start of the transaction (see the table clock). The connections of the metaserver have meta
+-- before pg_catalog in their search_path, so this function replaces PostgreSQL's now() in all their queries. In a
+-- migration, the default of a column must name it in full: meta.now().
 create function meta.now() returns timestamp with time zone language plpgsql stable as $$
 declare
     unsaved_s bigint := meta.unsaved_s();
@@ -19,6 +65,7 @@ begin
     ), pg_catalog.now());
 end $$;
 
+-- The cluster time at the instant of the call. Like meta.now(), it replaces PostgreSQL's function of the same name.
 create function meta.clock_timestamp() returns timestamp with time zone language plpgsql as $$
 declare
     unsaved_s bigint := meta.unsaved_s();
@@ -31,446 +78,517 @@ begin
     ), pg_catalog.clock_timestamp());
 end $$;
 
+-- Gives the ids of chunks. An id is the next value minus a random number below the increment, so that two copies of the
+-- database do not give out the same ids (database/randomids.py).
 create sequence meta.chunk_ids start 1 increment 1048576;
 
+-- Gives the ids of chunkservers and gateways.
 create sequence meta.server_ids start 1 increment 1;
 
+-- Gives the ids of sessions.
 create sequence meta.session_ids start 1 increment 1;
 
+-- Gives the ids of incarnations. It jumps by a random amount from time to time (database/randomids.py).
 create sequence meta.incarnation_ids start 1 increment 1;
 
+-- Gives the values of metaservers.rank.
 create sequence meta.metaserver_ranks start 1 increment 1;
 
+-- Not a counter: the start of the cluster clock's window in Unix seconds, if that is later than clock.valid_from. An
+-- idle cluster moves the window only here, because setting an unlogged sequence writes nothing to the disk. A crash
+-- resets the value. (PostgreSQL 14 has only logged sequences.)
 create unlogged sequence meta.clock_unsaved start 1 increment 1;
 
--- Ed25519 keys that sign this cluster's chunk tickets and server tickets. Several metaservers share them.
+-- The Ed25519 keys with which all metaservers sign chunk tickets and server tickets. The keys rotate
+-- (access/ownkeys.py). The row of a retired key stays, because the id of the oldest key identifies this database.
 create table meta.signing_keys (
-    -- key id, as in the tickets' header
+    -- The key id, as in the header of a ticket.
     kid text not null,
-    -- raw private key, 32 bytes
+    -- The raw private key of 32 bytes. It is emptied after retired_at.
     private bytea not null,
-    -- the newest key signs, all are published
+    -- When the key was made. A rotation begins when the newest key has become too old.
     created_at timestamptz not null default meta.now(),
-    -- no longer published once the last ticket has run out
+    -- The key is published until then, so that its last tickets can still be verified. Null: no end is planned yet.
     retired_at timestamptz,
-    -- Signing keys rotate (access/ownkeys.py). A key is published until retired_at, and the newest one whose signs_from
-    -- has come signs. Afterwards its row stays with an empty private key: the first row names the database.
+    -- The key may sign from then on. Of the published keys that may sign, the newest one does.
     signs_from timestamptz not null default meta.now(),
     primary key (kid)
 );
 
--- The keys auth published last: a metaserver that starts while auth is away still knows its users.
+-- The public keys that auth has published last. With them, a metaserver that starts while auth is down can still verify
+-- identity tickets.
 create table meta.known_keys (
-    -- key id
+    -- The key id.
     kid text not null,
-    -- raw public key, base64url
+    -- The raw public key in base64url.
     public text not null,
-    -- when auth last published it
+    -- When the key was first stored. No code reads this column.
     seen_at timestamptz not null default meta.now(),
     primary key (kid)
 );
 
--- One namespace tree each. This row is the lock for everything in it.
+-- One row for each space. Every transaction that changes a space locks this row first.
 create table meta.spaces (
-    -- id, given by auth
+    -- The id that auth has given to the space.
     space bigint not null,
-    -- of the last committed operation
+    -- The seq of the last committed operation.
     seq bigint not null default 0,
-    -- the oldest seq still in the oplog
+    -- The oldest seq that is still in the oplog.
     feed_from bigint not null default 1,
-    -- next free inode or dentry id; given out in ranges
+    -- The next free id for inodes and dentries. Mounts get these ids in ranges (id_ranges).
     next_id bigint not null default 1024,
-    -- limit of used_bytes; 0: none. Learnt from tickets
+    -- The limit of used_bytes; 0: no limit. The metaserver copies the quotas and the owner from identity tickets.
     quota_bytes bigint not null default 0,
-    -- limit of used_inodes; 0: none
+    -- The limit of used_inodes; 0: no limit.
     quota_inodes bigint not null default 0,
-    -- logical bytes mapped by extents of committed inodes
+    -- The bytes of files that extents map. Holes, further replicas and the history do not count.
     used_bytes bigint not null default 0,
-    -- committed inodes, root and orphans included
+    -- The number of inodes, including the root and orphans.
     used_inodes bigint not null default 1,
-    -- R of new chunks
+    -- The number of replicas (R) that new chunks get.
     replicas smallint not null,
-    -- raised by every takeover; a batch with a lower one is refused
+    -- The epoch of the newest session lease (leases.epoch).
     lease_epoch bigint not null default 0,
-    -- highest seen in a ticket; one with a lower one is refused
+    -- The highest membership epoch that the metaserver has seen. A ticket with a lower one is refused.
     membership_epoch bigint not null default 0,
-    -- metaserver that serves this space; null: any
+    -- Unused. The table homes tells which metaserver serves the space.
     home text,
-    -- raised when the home moves
+    -- The number of the present term. It rises whenever a metaserver begins to keep this space's leases in its memory.
     home_epoch bigint not null default 0,
     created_at timestamptz not null default meta.now(),
-    -- Whoever locks a space's row also raises this number: what a metaserver remembers of the space from its last
-    -- transaction is still true as long as the number is the same (see cloudverge_metaserver.kept).
+    -- Every transaction that locks this row raises this number. While it is unchanged, the rows that a metaserver has
+    -- cached from its last commit are still valid (commit/recentrows.py).
     revision bigint not null default 0,
-    -- The owner's own quota counts all spaces he owns; learnt from tickets like that of the space. 0: none.
+    -- The user against whose quota the space counts; 0: none is known.
     owner bigint not null default 0,
+    -- The limit of used_bytes, summed over all spaces of the owner; 0: no limit.
     owner_quota_bytes bigint not null default 0,
+    -- The limit of used_inodes, summed over all spaces of the owner; 0: no limit.
     owner_quota_inodes bigint not null default 0,
+    -- The first id of the range that the last restore of the database has skipped; null: there was no restore. Mounts
+    -- may have got these ids after the backup, and may still send files with them. So every session may use this range
+    -- (database/restored.py).
     lost_ids bigint,
-    -- Inode numbers from here on, as many as a restore leaves out, were given out after the backup; null: never
-    -- restored.
+    -- The number of ids in the range that begins at lost_ids.
     lost_ids_count bigint,
-    -- the last moment; -1: keep no history
+    -- The seq of the newest moment; -1: the space keeps no history.
     moment_seq bigint not null default 0,
-    -- and its number
+    -- The number of the newest moment (moments.number).
     moment_number bigint not null default 0,
-    -- the next change records a moment
+    -- The first commit after this time records a new moment. It is 'infinity' while the retention policy is 'none'.
     moment_due timestamptz not null default meta.now(),
-    -- the shortest time between two moments
+    -- The shortest regular interval between two moments. A deleted file that is younger than this usually does not go
+    -- to the trash (commit/history.py).
     moment_every_s integer not null default 60,
-    -- the last commit
+    -- The time of the last commit.
     changed_at timestamptz not null default meta.now(),
-    -- see upkeep/thinning; null: the cluster's
+    -- The retention policy of this space; null: that of the cluster applies (database/clusterpolicy.py).
     retention text,
-    -- When files were last copied from the past. For a while after that, the history may be larger: see
-    -- upkeep/thinning.
+    -- When a restore of files or an undo last read from the history. Thinning waits for some minutes afterwards, so
+    -- that it does not remove the source (database/restoring.py). For a day, the history may also take more of the
+    -- quota (upkeep/history/quotashare.py).
     copied_back_at timestamptz,
     primary key (space)
 );
 create index spaces_by_owner on meta.spaces (owner);
 
+-- The present files, folders, symlinks and special files, without their names.
 create table meta.inodes (
     space bigint not null,
-    -- inode number; 1 is the root
+    -- The inode number; 1 is the root folder.
     ino bigint not null,
-    -- file type and permissions, as st_mode
+    -- The file type and permissions, as in st_mode. mode & 61440 (TYPE_BITS) is the type, as in dentries.kind.
     mode integer not null,
-    -- owner
+    -- The POSIX owner. This is not a user id of auth.
     uid bigint not null,
-    -- group
+    -- The POSIX group.
     gid bigint not null,
-    -- names; of a folder 2 + sub-folders; 0: an orphan
+    -- The number of names of a file, or 2 plus the number of subfolders of a folder; 0: the inode is an orphan.
     nlink bigint not null,
-    -- bytes; of a symlink its target's length, of a folder 0
+    -- The size in bytes. A symlink has the length of its target, and a folder has 0.
     size bigint not null,
-    -- last access that was recorded
+    -- The last access that was recorded.
     atime_ns bigint not null,
-    -- last change of content
+    -- The last change of the contents.
     mtime_ns bigint not null,
-    -- last change of anything
+    -- The last change of the contents or attributes.
     ctime_ns bigint not null,
-    -- birth
+    -- The time of creation.
     btime_ns bigint not null,
-    -- device number of a device node
+    -- The device number of a device node.
     rdev bigint not null default 0,
-    -- of a folder: where it is; otherwise 0
+    -- For a folder, the folder that contains it. For a file, its home folder, whose lease covers it.
     parent bigint not null default 0,
-    -- of a folder: names in it; otherwise 0
+    -- The number of names in a folder; 0 for other types.
     entries bigint not null default 0,
-    -- of a symlink
+    -- The target of a symlink; empty for other types.
     target bytea not null default '\x',
-    -- seq of the last change
+    -- The seq of the last operation that changed this row.
     version bigint not null,
-    -- How many bytes below a file's size no extent maps: what it takes up is size - hole_bytes.
+    -- The number of bytes below size that no extent maps. The file occupies size - hole_bytes.
     hole_bytes bigint not null default 0,
-    -- A packed Upload (cloudverge_protocol/inodes.py) while a device has the rest of a closed file; else empty.
+    -- The upload mark: a packed Upload (cloudverge_protocol/inodes.py) while a device has not finished uploading this
+    -- closed file, and empty otherwise. Its first 8 bytes are the id of the session.
     upload bytea not null default '\x',
     primary key (space, ino)
 ) with (fillfactor=90);
+-- Finds the files that have an upload mark of a given session.
 create index inodes_uploading on meta.inodes (substr(upload, 1, 8)) where upload <> '\x'::bytea;
 
+-- The present names (directory entries). Each name belongs to an item; commit/items.py has the rules for items.
 create table meta.dentries (
     space bigint not null,
-    -- folder
+    -- The inode of the folder that contains the name.
     parent bigint not null,
-    -- any bytes but / and NUL, at most 255
+    -- Up to 255 bytes of any value except / and NUL.
     name bytea not null,
-    -- what it names
+    -- The inode to which the name refers.
     ino bigint not null,
-    -- file type bits of that inode
+    -- The type of that inode (database/filetypes.py): 16384 FOLDER, 32768 FILE, 40960 SYMLINK, or the S_IFMT bits of a
+    -- special file.
     kind integer not null,
-    -- id, grows with age: order and cookie of listings
+    -- The id of this name. Listings are sorted by it, and use it as the position at which they continue.
     dentry bigint not null,
-    -- seq of the last change
+    -- The seq of the last operation that changed this row.
     version bigint not null,
+    -- The id of the item. Null means that the id equals ino, because the item has never had another inode. A new item
+    -- that cannot take the number of its inode, such as a further hard link, gets the negative seq of its operation.
     item bigint,
-    -- Items: see commit/items.py. A null item is the number of the inode. Once an item has passed to another inode, all
-    -- its later names state it. Names from before this migration have the generation 0, and hard links among them -1.
+    -- The seq that made the item, or brought it back after a deletion. A share or link reaches only the generation for
+    -- which it was made. Names from before migration 0046 have 0, or -1 if they were hard links.
     generation bigint not null default 0,
+    -- When the item was created; null: at the same time as its inode.
     born_ns bigint,
+    -- The seq of the rename to this name, as long as that rename can be the first step of a save, as when an editor
+    -- renames report.odt to report.odt~. Otherwise null.
     moved_seq bigint,
+    -- True once a share or link was made for the item; otherwise null. Such a file is never taken for the temporary
+    -- file of a save, which would give it another item.
     is_shared boolean,
     primary key (space, parent, name)
 );
--- Listings go by dentry id. Not unique: ids come from untrusted mounts, and a doubled one must be able to spoil no more
--- than the listing of its own folder. "parent + 0": a planner that knows nothing yet of a young table must not take
--- this index for a look-up by name, which would read whole folders; so each query can use one index only.
+-- Serves listings, which are sorted by dentry. The index is not unique, because untrusted mounts choose the ids: a
+-- duplicate must spoil no more than the listing of its own folder.
 create index dentries_by_age on meta.dentries ((space - 0), (parent + 0), dentry);
--- From an inode to its names: whether a file lies below a folder is asked for every operation of a session that is
--- confined to a sub-tree. "+ 0": as with dentries_by_age.
+-- Finds the names of an inode. Each operation of a guest needs this, to check that the file lies below the shared
+-- folder.
 create index dentries_by_inode on meta.dentries ((space + 0), (ino + 0));
--- No other index has these expressions, so wrong statistics cannot lead a query to another one: see 0018.
+-- Finds the name of an item whose id is stored in the column item.
 create index dentries_by_item on meta.dentries ((item + 0), (space * 1)) where (item + 0) is not null;
+-- Finds the subfolders of a folder (16384 is FOLDER) without reading the names of its files.
 create index dentries_of_folders on meta.dentries ((space * 1), (parent - 0)) where kind = 16384 and (parent - 0) is not null;
 
--- Extents, packed per inode and region of 64 MiB of the file.
+-- Where the contents of the present files are stored. One row has all extents of one region, which is 64 MiB of a file.
 create table meta.extents (
     space bigint not null,
     ino bigint not null,
-    -- file offset / 64 MiB
+    -- The offset in the file, divided by 64 MiB.
     region bigint not null,
-    -- number of extents in packed
+    -- The number of extents in packed.
     pieces integer not null,
-    -- format byte 1, then msgpack [[offset, length, chunk, chunk offset], ...]
+    -- The byte 1, followed by msgpack of [[offset, length, chunk, offset in the chunk], ...]. A long list begins with
+    -- the byte 0xc1 instead, and has the format of cloudverge_protocol/packedextents.py.
     packed bytea not null,
     version bigint not null,
     primary key (space, ino, region)
 ) with (fillfactor=80);
 
+-- The extended attributes of the present inodes.
 create table meta.xattrs (
     space bigint not null,
     ino bigint not null,
-    -- at most 255 bytes
+    -- At most 255 bytes.
     name bytea not null,
-    -- at most 64 KiB
+    -- At most 64 KiB.
     value bytea not null,
     version bigint not null,
     primary key (space, ino, name)
 );
 
--- Inodes without a name that are still open in a mount.
+-- The inodes without a name that are still open in a mount, with one row for each such mount. An inode is deleted when
+-- its last row is gone.
 create table meta.orphans (
     space bigint not null,
     ino bigint not null,
-    -- who has it open; only this one may reap it
+    -- The session that has the file open.
     session bigint not null,
-    -- reaped by the metaserver when this one is closed
+    -- The incarnation that has the file open. When it is released, the metaserver removes this row (upkeep/orphans.py).
     incarnation bigint not null,
-    -- seq at which it lost its last name
+    -- The seq at which the inode lost its last name.
     version bigint not null,
     primary key (space, ino, session)
 );
 create index orphans_by_incarnation on meta.orphans (incarnation);
 
--- Committed operations of each space, for other mounts, for mounts that come back, and for the curious.
+-- The committed operations of each space. Mounts read them to catch up, and the audit log and the search indexes are
+-- made from them. Rows are deleted after 90 days (upkeep/oplogpruning.py).
 create table meta.oplog (
     space bigint not null,
-    -- 1, 2, ... without a gap
+    -- The number of the operation: 1, 2, and so on. It skips numbers only at a restore of the database, which empties
+    -- this table.
     seq bigint not null,
-    -- 0: the metaserver itself
+    -- The session that sent the operation; 0: the metaserver made it.
     session bigint not null,
-    -- as the entry was born; 0 with session 0
+    -- The incarnation that wrote the entry to its journal; 0 if session is 0.
     incarnation bigint not null,
-    -- as the entry was born; 0 with session 0
+    -- The number of the entry in that incarnation; 0 if session is 0.
     number bigint not null,
-    -- msgpack of the operation
+    -- The operation in msgpack (cloudverge_protocol/operations.py).
     op bytea not null,
+    -- The time of the commit.
     at timestamptz not null default meta.now(),
+    -- The name from which the item in departure has departed: the inode of the folder in 8 bytes, big-endian, followed
+    -- by the name.
     vacated bytea,
+    -- The time of the departure, by the clock of the device.
     vacated_ns bigint,
-    -- The departure that an operation has caused. vacated: the folder in eight bytes, and the name.
+    -- A Departure in msgpack (database/departures.py), if the operation has taken a regular file away from a name;
+    -- otherwise null. With it, a file that gets this name later can continue the item.
     departure bytea,
-    -- The names that folders, symlinks and special files have left, in the form of the column vacated. One rename can
-    -- end two of them. They tell which deleted files the trash did not list at an earlier seq: see
-    -- namespace/trashentries.py.
+    -- Further names that the operation has vacated, such as those of folders, symlinks and special files, in the format
+    -- of vacated. They tell which deleted files the trash did not list at an earlier seq (namespace/trashentries.py).
     vacated_by_others bytea[],
-    -- An exchange of two files has two departures. The name of the second one is the first of vacated_by_others.
+    -- The other Departure of an operation that has two, such as an exchange of two files. Its name is the first element
+    -- of vacated_by_others.
     second_departure bytea,
     primary key (space, seq)
 );
+-- Finds the latest departures from a name.
 create index oplog_departures on meta.oplog (vacated, (space + 0), seq) where vacated is not null;
 create index oplog_second_departures on meta.oplog ((vacated_by_others[1]), (space + 0), seq) where second_departure is not null;
 
--- Chunkservers.
+-- The chunkservers and gateways, with the figures of their last heartbeat. The row of a removed server stays, so that
+-- its replicas count again if its disk comes back.
 create table meta.servers (
     server bigint not null default nextval('meta.server_ids'::regclass),
-    -- made by the server, kept in its data folder
+    -- The identity that the server has generated, and keeps in its data folder.
     uuid text not null,
-    -- of the frame port, as clients reach it
+    -- The host at which clients reach frame_port.
     host text not null,
+    -- The port of the binary protocol, over which chunks are read and written.
     frame_port integer not null,
     http_url text not null,
-    -- failure domain above the host
+    -- The name of a group of hosts that can fail together. The replicas of a chunk go to different racks if possible.
     rack text not null default '',
-    -- shared key of its receipts; never leaves this table
+    -- The secret key of the server's receipts, which only the server and the metaservers know. The server also proves
+    -- its identity with it.
     receipt_key bytea not null,
+    -- The size of the server's storage.
     capacity_bytes bigint not null default 0,
-    -- as it reported last, promises to OPEN chunks taken off
+    -- The space that is available for new chunks. open_bytes is already subtracted.
     free_bytes bigint not null default 0,
-    -- what its OPEN chunks may still grow by
+    -- The space that the server has set aside for the growth of its OPEN chunks.
     open_bytes bigint not null default 0,
-    -- replicas it holds
+    -- The number of replicas on the server.
     chunks bigint not null default 0,
-    -- it says it can take no more
+    -- The server reports that it can take no more chunks.
     "full" boolean not null default false,
-    -- an operator wants it empty
+    -- An operator has asked to move all chunks off this server.
     draining boolean not null default false,
+    -- The time of the first registration. No code reads this column.
     registered_at timestamptz not null default meta.now(),
-    -- last heartbeat
+    -- The time of the last heartbeat. It is 'infinity' while the server is idle and the leader keeps its heartbeats
+    -- only in memory (chunks/idleservers.py).
     last_seen timestamptz not null default meta.now(),
-    -- Servers may share a disk, and then they share its room. the same for all on one; '': unknown
+    -- An id that is equal for all servers on one file system, which share its free space; '': unknown.
     disk text not null default '',
-    -- open_bytes not taken off
+    -- The free space of that file system without the reserve. open_bytes is not subtracted.
     disk_free_bytes bigint not null default 0,
-    -- Storage nodes that an operator removes. Their rows stay: if the disk of one that was thought dead comes back
-    -- under new credentials, its replicas count again. whose token it registered with; '': the cluster's
+    -- The id of the storage node with whose token the server has registered; '': it used a token of the cluster itself.
     node text not null default '',
-    -- null: it belongs to the cluster
+    -- When an operator removed the server; null: it belongs to the cluster.
     removed_at timestamptz,
-    -- what its chunks use on the disk
+    -- The disk space that the server's chunks occupy.
     stored_bytes bigint not null default 0,
-    -- a history that lacks chunks which this server has
+    -- The id of a database history in which this server had newer chunks than the database knew, which reveals a
+    -- rollback; '': none. The server is refused as long as that history lasts (database/continuity.py).
     ahead_of text not null default '',
-    -- the name of its data folder, if cv up runs it
+    -- The name of the server's data folder, if cv up runs the server.
     folder text not null default '',
-    -- null: it stores chunks on a disk
+    -- The bucket for which this server is a gateway; null: it stores chunks on a disk. A gateway has no rows in
+    -- replicas, so its loss causes no copying.
     bucket text,
-    -- the history that may change the bucket; '': not known
+    -- The id of the database history that may change the bucket, as the gateway reports it; '': unknown.
     bucket_owner text not null default '',
-    -- why it cannot reach the bucket; only for operators
+    -- Why the gateway cannot reach its bucket; '': it can. Only operators may see this text.
     bucket_trouble text not null default '',
-    -- While the leader keeps the heartbeats of a server in its memory, last_seen is 'infinity': see
-    -- chunks/idleservers.py. then: the last heartbeat that was stored
+    -- While last_seen is 'infinity', the time of the last heartbeat that was stored. Otherwise null.
     last_stored timestamptz,
-    -- The bytes that a server must free before its own limit (--capacity-bytes) allows a new chunk. 0: none, or
+    -- The bytes that the server must free before its own limit (--capacity-bytes) allows a new chunk; 0: none, or
     -- unknown.
     over_limit_bytes bigint not null default 0,
+    -- The free space of the file system including the reserve, minus the unused pages that it has kept because it does
+    -- not support holes. So the value can be negative. Null: the server does not report it.
     available_bytes bigint,
-    -- available_bytes: the free space of the server's file system, including the reserve, less the unused pages that a
-    -- file system without holes has kept. So it can be negative. null: the server does not report it. freed_bytes: all
-    -- that the server has ever freed. freed_since_start: its own count of that, as last reported.
+    -- The total of all bytes that the server has ever freed.
     freed_bytes bigint not null default 0,
+    -- The bytes that the server has freed since its start, as last reported. freed_bytes grows by the difference
+    -- between two reports.
     freed_since_start bigint not null default 0,
     unique (uuid),
     primary key (server)
 );
 create index servers_of_buckets on meta.servers (bucket) where bucket is not null;
 
--- states of a chunk: 1 OPEN, 2 SEALED, 3 DAMAGED (no reachable replica reaches the length it must have: it waits), 4
--- DELETED (nothing refers to it; its replicas are being removed)
+-- One row for each chunk. The tables replicas and objects tell where its copies are.
 create table meta.chunks (
     chunk bigint not null default nextval('meta.chunk_ids'::regclass),
     space bigint not null,
+    -- ChunkState (chunks/durability.py). 1 OPEN: its writer may append. 2 SEALED: its length is final. 3 DAMAGED: it
+    -- waits to be sealed, because no reachable replica has the length that it must have. 4 DELETED: nothing refers to
+    -- it, and its copies are being removed.
     state smallint not null default 1,
-    -- of the append right; raised by a seal
+    -- The epoch of the right to append. Each attempt to seal the chunk raises it, which ends the writer's appends.
     epoch bigint not null default 1,
-    -- whose writes may name it
+    -- The session for which the chunk was allocated. Only its write operations may refer to the chunk.
     session bigint not null,
-    -- whose appends it takes while OPEN
+    -- The incarnation that may append while the chunk is OPEN.
     incarnation bigint not null,
-    -- it never grows past this
+    -- The length beyond which the chunk may not grow.
     limit_bytes bigint not null,
-    -- D: what all replicas of its set have receipted
+    -- The length up to which all replicas have given receipts.
     durable_length bigint not null default 0,
-    -- highest end of any extent ever committed
+    -- The highest offset at which a committed extent has ever ended in this chunk.
     committed_end bigint not null default 0,
-    -- final length; null while OPEN
+    -- The final length; null until the chunk is SEALED.
     sealed_length bigint,
-    -- logical bytes that extents map to it
+    -- The sum of the lengths of all extents that refer to this chunk, including those in the history. A byte that two
+    -- extents share counts twice.
     live_bytes bigint not null default 0,
-    -- incarnation whose journal may still name it; null: none
+    -- The incarnation whose journal may still refer to the chunk; null: the chunk is not pinned.
     pinned_by bigint,
-    -- R
+    -- The number of replicas (R) that the chunk should have.
     wanted_replicas smallint not null,
     created_at timestamptz not null default meta.now(),
     sealed_at timestamptz,
-    -- a seal was begun: no append right is given any more
+    -- A seal has begun and is not finished, so nobody gets the right to append.
     sealing boolean not null default false,
-    -- last attempt to seal, repair or delete it
+    -- The last attempt to seal or repair the chunk, after which the jobs wait before they retry. Repair can set a time
+    -- in the future to wait longer. Null: there was no attempt since the chunk was made or sealed.
     tried_at timestamptz,
-    -- last change of live_bytes or pin: the grace counts from here
+    -- The last change of live_bytes, or the time at which the chunk was unpinned, sealed or set to DELETED. The grace
+    -- period before an unused chunk is deleted counts from here.
     idle_since timestamptz not null default meta.now(),
-    -- Cleaning frees the disk space of unused pages in chunks that are partly in use. live_bytes when it was cleaned
-    -- last; null: never
+    -- The value of live_bytes - past_bytes at the last cleaning (upkeep/cleaning.py). It is sealed_length during the
+    -- first cleaning, and null before. Once it is set, a write operation may refer to the chunk only while the chunk is
+    -- pinned, because its unused pages may be gone.
     kept_bytes bigint,
-    -- live_bytes counts what the past needs, too. Its part in it:
+    -- The part of live_bytes that belongs to the history.
     past_bytes bigint not null default 0,
-    -- its copies are still to be compared with its digest
+    -- The copies of the chunk have yet to be compared with its digest.
     needs_digest boolean not null default true,
-    -- false: a rollback may have given its id out twice
+    -- False for chunks from before migration 0031, whose id a rollback of the database may have given out twice.
     has_unique_id boolean not null default true,
-    -- Cleaning has examined the chunk, and has never found an unused page. So it may be pinned again: see chunks/repin.
+    -- Cleaning has examined the chunk, and has never found an unused page in it. So the chunk may be pinned again
+    -- (chunks/repin.py).
     has_all_pages boolean not null default false,
+    -- The size of the pages that cleaning has found unused. Null: the last cleaning was before migration 0052.
     found_bytes bigint default 0,
-    -- The size of the pages that cleaning has found unused, and the part of that which chunkservers have freed. null:
-    -- an earlier release has cleaned the chunk, and cleaning has not searched it, or freed its pages, since.
+    -- The part of found_bytes that the chunkservers have freed. Null: no pages were freed since a cleaning before
+    -- migration 0052.
     freed_bytes bigint default 0,
     primary key (chunk)
 );
--- "+ 0": as with dentries_by_age
+-- Finds the chunks of a space that are not DELETED, for example to remove a deleted space.
 create index chunks_by_space on meta.chunks ((space + 0), chunk) where state <> 4;
+-- Finds the SEALED and DAMAGED chunks to which nothing refers (upkeep/deadchunks.py).
 create index chunks_dead on meta.chunks (idle_since) where (state = any (array[2, 3])) and live_bytes = 0 and pinned_by is null;
 create index chunks_deleted on meta.chunks (idle_since) where state = 4;
+-- Serves the view device_holds.
 create index chunks_held on meta.chunks (space) where pinned_by is not null;
 create index chunks_past on meta.chunks (space) where past_bytes > 0;
 create index chunks_pinned on meta.chunks (pinned_by) where pinned_by is not null;
--- Chunks in which much has become unused since then; the condition is that of the job "clean".
+-- Finds the SEALED chunks of which more than an eighth has become unused since the last cleaning. The queries of
+-- upkeep/cleaning.py must repeat this condition.
 create index chunks_unclean on meta.chunks (space) where state = 2 and pinned_by is null and live_bytes > 0 and ((coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8) > sealed_length;
 create index chunks_unsealed on meta.chunks (incarnation) where state = any (array[1, 3]);
 create index chunks_without_digest on meta.chunks (chunk) where needs_digest and state = 2;
 
--- states of a replica: 1 OPEN (member of an OPEN chunk), 2 GOOD (verified over the whole seal, and sealed), 3 UNTOLD
--- (verified over the whole seal, has not confirmed it yet), 4 BAD (member with bad blocks), 5 STALE (was left out of
--- the set by a seal), 6 DOOMED (to be removed from its server)
+-- The copies of chunks on the disks of chunkservers.
 create table meta.replicas (
     chunk bigint not null,
     server bigint not null,
+    -- ReplicaState (chunks/durability.py). 1 OPEN: its chunk is not sealed yet. 2 GOOD: it is verified up to the sealed
+    -- length, and its server has confirmed the seal. 3 UNTOLD: it is verified, but its server has not confirmed the
+    -- seal yet. 4 BAD: it has damaged blocks. 5 STALE: it does not count as a copy, for example because it missed the
+    -- seal. 6 DOOMED: it is to be removed from its server.
     state smallint not null default 1,
-    -- in the append chain
+    -- The place of the server in the chain through which appends are passed on.
     "position" smallint not null,
-    -- highest length it has receipted in the chunk's epoch
+    -- The highest length for which the server has given a receipt in the chunk's epoch.
     receipted bigint not null default 0,
+    -- The last change of state.
     changed_at timestamptz not null default meta.now(),
     primary key (chunk, server)
 );
--- "+ 0": as with dentries_by_age
+-- Finds the replicas of one server.
 create index replicas_by_server on meta.replicas ((server + 0), state);
+-- Finds the UNTOLD, BAD, STALE and DOOMED replicas for the background jobs.
 create index replicas_unwell on meta.replicas (state, changed_at) where state = any (array[3, 4, 5, 6]);
 
--- One mount of one space by one device: a cache folder.
+-- One row for each session: one mount of one space, identified by its cache folder.
 create table meta.sessions (
     session bigint not null default nextval('meta.session_ids'::regclass),
     space bigint not null,
     user_id bigint not null,
-    -- 16 random bytes kept in the cache folder
+    -- 16 random bytes that are stored in the cache folder.
     cache_id bytea not null,
-    -- as in the ticket that opened it last
+    -- The id of the device, from the ticket that opened the session last.
     device bigint not null,
-    -- shown to others who wait for it
+    -- The name of the device. Others see it while they wait for this session.
     device_name text not null,
-    -- for people
+    -- The path of the mount on the device, only for display.
     mountpoint text not null default '',
     opened_at timestamptz not null default meta.now(),
-    -- clean end; null: open, or died
+    -- When the session was closed properly; null: it is open, or its mount has died.
     closed_at timestamptz,
-    -- A session belongs to one right: what a grant reaches must not be widened by its user's own membership. of auth;
-    -- 0: a member's
+    -- The grant (auth.grants) through which the session has access; 0: its user is a member. A session has only one
+    -- right, so that a membership of its user cannot widen what a grant reaches.
     grant_id bigint not null default 0,
-    -- as in the ticket that opened it last
+    -- The name of the user, from the ticket that opened the session last.
     user_name text not null default '',
-    -- last renewal of a reader, which has no lease
+    -- The last renewal of a session that only reads, and therefore has no row in leases.
     read_at timestamptz,
     unique (space, cache_id, user_id, grant_id),
     primary key (session)
 );
 
--- One start of a session's mount.
+-- One row for each start of a session's mount. access/leases.py explains how an incarnation ends.
 create table meta.incarnations (
     incarnation bigint not null default nextval('meta.incarnation_ids'::regclass),
     session bigint not null,
     space bigint not null,
-    -- highest entry number applied
+    -- The number of the last journal entry that was applied. It keeps an entry that is sent again from being applied
+    -- twice.
     high_water bigint not null default 0,
     opened_at timestamptz not null default meta.now(),
-    -- replaced by a later incarnation or another session, or closed
+    -- When the incarnation was fenced, closed, or replaced by a later one; null: it has not ended.
     fenced_at timestamptz,
-    -- its pins and orphans are gone (closed, or 7 days after it was fenced)
+    -- When its orphans were given up: at closed_at, or 7 days after fenced_at. Its chunks are unpinned then, too. But
+    -- if it was not closed, chunks with bytes stay pinned for a year (upkeep/orphans.py).
     released_at timestamptz,
-    -- the journal has been shipped: no entry of it can come any more
+    -- When the mount declared that it has sent the whole journal of this incarnation, so that no further entry can
+    -- come.
     closed_at timestamptz,
-    -- it began after the backup
+    -- The incarnation began after the backup from which the database was restored, and a mount has named it since. Its
+    -- number is not secret, so each session that names it gets its own row, and cannot use up the entry numbers of
+    -- another session.
     adopted boolean not null default false,
+    -- The device of this incarnation, if its session has got another device or device name since. Null: sessions.device
+    -- applies.
     former_device bigint,
-    -- The device of an incarnation, if its session has got another device or name since; null: that of the session.
+    -- The name of former_device. Null: sessions.device_name applies.
     former_name text,
     primary key (incarnation, session)
 );
 create index incarnations_by_session on meta.incarnations (session);
 create index incarnations_unreleased on meta.incarnations (fenced_at) where released_at is null;
 
--- Ids given to incarnations; a create may use those of its own session only.
+-- The ranges of ids for inodes and dentries that were given to incarnations. An operation may use only ids from the
+-- ranges of its own session, or those that a restore has skipped (spaces.lost_ids).
 create table meta.id_ranges (
     incarnation bigint not null,
+    -- The first id of the range.
     first bigint not null,
     count bigint not null,
     session bigint not null,
@@ -478,68 +596,73 @@ create table meta.id_ranges (
 );
 create index id_ranges_by_session on meta.id_ranges (session);
 
--- Who may change a space, or a sub-tree of it, without asking.
+-- The session leases: a session may send changes while it has a row here (access/leases.py). The leases of folders and
+-- files are not in the database, but in the memory of the space's home (leasing/).
 create table meta.leases (
     space bigint not null,
     session bigint not null,
     incarnation bigint not null,
-    -- spaces.lease_epoch when it was granted
+    -- The value of spaces.lease_epoch when the lease was granted. A request with another epoch is refused.
     epoch bigint not null,
     granted_at timestamptz not null,
-    -- on PostgreSQL's clock
+    -- When the lease ends unless it is renewed. A row in idle_sessions extends it, so queries must use EXPIRY of
+    -- access/idlerows.py.
     expires_at timestamptz not null,
-    -- What is promised of an owner's quota is kept with the lease, so that no byte is promised twice; how much that may
-    -- be is decided in cloudverge_metaserver.quotas, which the functions of 0003 said once more. the level
-    -- spaces.used_bytes may
+    -- The session's reservation of the quota: the value up to which grown_bytes may rise; 0: no reservation
+    -- (access/quotas.py).
     promised_bytes bigint not null default 0,
-    -- reach; 0: no promise
+    -- The value up to which grown_inodes may rise; 0: no reservation.
     promised_inodes bigint not null default 0,
-    -- it answers recalls; false: it is alone
+    -- True: the mount answers recalls, so other sessions can have leases at the same time. False: it needs the space
+    -- for itself.
     shares boolean not null default false,
+    -- By how much the commits under this lease have changed spaces.used_bytes.
     grown_bytes bigint not null default 0,
-    -- Several sessions of a space can have a promise of its quota. Each is a level of the session's own growth.
+    -- By how much the commits under this lease have changed spaces.used_inodes.
     grown_inodes bigint not null default 0,
     primary key (space, session)
 );
 
--- Who did what to which file from which device. Made from the oplog behind the commits, a few seconds later, and kept
--- when the oplog is pruned. Each row's hash covers the row and the hash before it, so one that is changed, taken out or
--- slipped in breaks the chain from there on. Rows are never updated; the oldest may be dropped (--audit-days).
+-- The audit log: who did what to which file, from which device. A job makes these lines from the oplog shortly after
+-- the commits, and they outlast the oplog. The hash of each line covers the hash of the line before, so changing,
+-- removing or inserting a line breaks the chain. Lines are never updated, and the oldest are deleted after
+-- --audit-days.
 create table meta.audit (
     space bigint not null,
-    -- 1, 2, ... without a gap
+    -- The number of the line in its space: 1, 2, and so on, without gaps.
     n bigint not null,
-    -- of the operations that were put together here; those of other rows may
+    -- The seq of the first operation in this line. One line can combine several changes of one file.
     seq_first bigint not null,
-    -- lie between them
+    -- The seq of the last operation in this line. Operations of other lines can lie between seq_first and seq_last.
     seq_last bigint not null,
-    -- commit of the first
+    -- The time at which the first operation was committed.
     at timestamptz not null,
-    -- 0: the metaserver itself
+    -- The user who made the change; 0: the metaserver made it.
     user_id bigint not null,
-    -- as of then
+    -- The name that the user had then.
     user_name text not null,
-    -- 0: a machine's token, or the metaserver itself
+    -- The device that made the change; 0: a machine with a token, or the metaserver.
     device bigint not null,
-    -- as of then
+    -- The name that the device had then.
     device_name text not null,
     session bigint not null,
-    -- created, wrote, changed, renamed, linked, removed, replaced
+    -- One of created, wrote, changed, renamed, linked, removed, replaced and purged.
     action text not null,
-    -- to what
+    -- The inode that the action concerns.
     ino bigint not null,
-    -- folder and name that were made or taken away; of a rename, the old ones;
+    -- The folder of name.
     parent bigint,
-    -- null where no name was touched
+    -- The name that was made or removed, or the old name of a rename; null: the action concerns no name.
     name bytea,
-    -- of a rename: the new ones
+    -- The folder of new_name.
     new_parent bigint,
+    -- The new name of a rename; null for other actions.
     new_name bytea,
-    -- for people
+    -- A text for display, such as "mode 0644".
     detail text not null,
-    -- hash of the row before; of the first row empty
+    -- The hash of the line before; empty in line 1.
     prev bytea not null,
-    -- BLAKE2b-256, see cloudverge_metaserver.auditrows
+    -- BLAKE2b-256 of this line and prev (audit/lines.py).
     hash bytea not null,
     primary key (space, n)
 );
@@ -548,108 +671,121 @@ create index audit_by_ino on meta.audit (space, ino, n);
 create index audit_departures on meta.audit (space, parent, name, n) where action = any (array['removed'::text, 'renamed'::text, 'replaced'::text]);
 create index audit_names on meta.audit (space, ino, n) where name is not null;
 
--- How far each space's oplog has been told. This row is the lock for its part of meta.audit.
+-- How far the oplog of each space has been turned into audit lines. Writers of a space's audit log lock this row.
 create table meta.audited (
     space bigint not null,
-    -- the last operation that is in meta.audit
+    -- The last operation that the audit log covers.
     seq bigint not null default 0,
-    -- its last row
+    -- The number of the last line.
     n bigint not null default 0,
-    -- and that row's hash
+    -- The hash of the last line.
     hash bytea not null default '\x',
-    -- the oldest row that is kept
+    -- The number of the oldest line that has not been deleted.
     first_n bigint not null default 1,
-    -- and what its prev must be
+    -- The value that audit.prev must have in line first_n.
     first_prev bytea not null default '\x',
-    -- The lines after this one are not in meta.audit_folders yet.
+    -- The number of the last line that audit_folders covers.
     indexed_n bigint not null default 0,
     primary key (space)
 );
 
+-- The storage nodes whose tokens are refused for ever, because the node was removed or has joined again with a new
+-- token.
 create table meta.removed_nodes (
-    -- its token is refused for ever
+    -- The id of the node, as in servers.node.
     node text not null,
     removed_at timestamptz not null default meta.now(),
     primary key (node)
 );
 
--- Backups of this database. Contents of files that were deleted since are kept, so that they can be restored, too.
+-- The backups of this database, with their backup holds. Contents that were in use at taken_at stay on the disks until
+-- keeps_until, so that the backup can be restored with them (upkeep/backups.py). A running off-site backup and a
+-- restore of the database add rows, too.
 create table meta.backups (
-    -- of its folder
+    -- The name of the backup's folder, or a generated name if there is no folder.
     name text not null,
-    -- the backup contains everything that was committed before
+    -- The backup contains everything that was committed before this time.
     taken_at timestamptz not null default meta.clock_timestamp(),
-    -- null: it is being made, or this has failed
+    -- Null: the backup is still being made, or has failed.
     finished_at timestamptz,
-    -- the contents that it needs are kept until then
+    -- The end of the backup hold.
     keeps_until timestamptz not null,
-    -- made every day; keeps nothing if the chunkservers get full
+    -- True for a daily backup, and for the hold that a restore adds for deleted files. Such a hold can end early when
+    -- the disks get full.
     automatic boolean not null default false,
-    -- of its folder
+    -- The size of the backup's folder.
     size_bytes bigint not null default 0,
+    -- Null, except in one special row that each restore adds: the chunks that were not sealed in the restored database.
+    -- They may end with bytes that were written after the backup. This row holds only those of them that turn out to be
+    -- longer than open_lengths says.
     open_chunks bigint[],
-    -- After a restore, the chunks that were open may have bytes of the lost changes at their end. A row with these
-    -- columns keeps only those of them that turn out to be longer than the restored database knew.
+    -- For each of open_chunks, the length that the restored database knew.
     open_lengths bigint[],
     primary key (name)
 );
 
--- The pages that cleaning found unused, until no backup needs them.
+-- The pages of chunks that cleaning has found unused, and that are not freed yet. They are freed after a grace period,
+-- once no backup needs them (upkeep/cleaning.py).
 create table meta.unused_pages (
     chunk bigint not null,
-    -- no file has used them since
+    -- No file has used the unused pages since this time.
     found_at timestamptz not null,
-    -- one byte for each page of 4 KiB, 1: in use; compressed (zlib)
+    -- One byte for each page of 4 KiB, compressed with zlib; 1: the page is in use.
     pages bytea not null,
-    -- Servers that were away when these pages were to be freed. They free them after their return. null: no server has
-    -- been asked yet
+    -- The servers that were down when the pages were to be freed, and must free them after their return. Null: no
+    -- server has been asked yet.
     waits_for bigint[],
     primary key (chunk, found_at)
 );
 create index unused_pages_by_age on meta.unused_pages (found_at);
 
--- Chunks from this number on were made after a backup that was restored. Chunkservers still have them.
+-- One row for each restore of the database. The chunks that were made after the backup are not in the table chunks, but
+-- chunkservers still have them. They are deleted after a week (upkeep/lostchunks.py).
 create table meta.lost_chunks (
+    -- The ids of these chunks begin here.
     first bigint not null,
-    -- the restore
+    -- The time of the restore.
     since timestamptz not null default meta.now(),
     primary key (first)
 );
 
--- History: earlier states of a space. A *moment* is a seq that can be viewed later. A row that is replaced or deleted
--- goes to a table past_..., if a moment lies in the time in which it was true: version <= moment < until.
+-- The states of a space that can be viewed later. A moment is an automatic snapshot, or the state to which a named
+-- snapshot refers. It consists of the present rows with version <= seq, and the past rows with version <= seq < until.
 create table meta.moments (
     space bigint not null,
-    -- the high bits of inode numbers in this moment, see cloudverge_protocol/moments.py
+    -- The id of the moment, which forms the high bits of the inode numbers in it (cloudverge_protocol/moments.py).
+    -- Numbers are reused, so they do not give the order of moments.
     number bigint not null,
-    -- the last operation before it
+    -- The last operation that the moment includes.
     seq bigint not null,
-    -- when that was committed
+    -- When that operation was committed.
     at timestamptz not null,
-    -- The age of a moment counts from its end: the last commit before the next moment. All states of files that are in
-    -- no later moment had ended by then. Thinning stores it before it removes the next moment; null: it is not stored
-    -- yet.
+    -- The time from moments.at to the last commit before the next moment. Retention counts the age of a moment from
+    -- that end. Thinning stores the value before it removes the next moment; null: it is not stored yet.
     lasted interval,
     primary key (space, number)
 );
 create index moments_by_seq on meta.moments (space, seq);
 
--- Moments with a name. They stay until a user deletes the name.
+-- The named snapshots. Thinning keeps the moment of each until a user deletes the name.
 create table meta.snapshots (
     space bigint not null,
-    -- where the user made it
+    -- The inode of the folder in which the user made the snapshot.
     folder bigint not null,
     name bytea not null,
-    -- of the moment
+    -- The moment (moments.number).
     number bigint not null,
     made_at timestamptz not null default meta.now(),
+    -- The name of the user who made the snapshot.
     made_by text not null default '',
-    -- Editors cannot delete the snapshots of owners. Of earlier ones, only those of the owner for the quota are known.
+    -- An owner of the space made the snapshot, so editors cannot delete it. For snapshots from before migration 0035,
+    -- this is known only of the user in spaces.owner.
     by_owner boolean not null default false,
     primary key (space, folder, name)
 );
 
--- until: seq of the change that ended the row. deleted: the file or folder was deleted then, and is in the trash.
+-- Earlier rows of inodes; see there for the columns. A row that is replaced or deleted is copied here if a moment
+-- contains it, or if it goes to the trash (commit/history.py).
 create table meta.past_inodes (
     space bigint not null,
     ino bigint not null,
@@ -668,16 +804,20 @@ create table meta.past_inodes (
     target bytea not null,
     version bigint not null,
     hole_bytes bigint not null,
+    -- The seq of the operation that replaced or deleted the row.
     until bigint not null,
+    -- The row is in the trash: it is the last state of a deleted file or folder.
     deleted boolean not null,
+    -- When the operation with the seq until was committed. The time in the trash counts from here.
     ended_at timestamptz not null default meta.now(),
     upload bytea not null default '\x',
     primary key (space, ino, until)
 );
--- "space + 0": as with dentries_by_age
+-- Lets thinning find the rows that ended between two moments.
 create index past_inodes_by_end on meta.past_inodes ((space + 0), until);
 create index past_inodes_trash on meta.past_inodes ((space + 0), ended_at) where deleted and (space + 0) is not null;
 
+-- Earlier rows of dentries. The columns are those of dentries, with until and ended_at as in past_inodes.
 create table meta.past_dentries (
     space bigint not null,
     parent bigint not null,
@@ -687,29 +827,35 @@ create table meta.past_dentries (
     dentry bigint not null,
     version bigint not null,
     until bigint not null,
+    -- The name was deleted, and is kept for the trash. This includes a removed hard link of a file that still has other
+    -- names.
     deleted boolean not null,
     ended_at timestamptz not null default meta.now(),
     item bigint,
     generation bigint not null default 0,
-    -- A deleted save that lasted for less than a minute. It is in the trash only because its item is older, and leaves
-    -- the trash when a later save continues that item: see commit/history.py.
+    -- True if the deleted inode existed for less than a minute, and is in the trash only because its item is older;
+    -- otherwise null. The deletion may have been a step of a save. So thinning removes the row if a later save
+    -- continues the item (commit/history.py).
     is_brief boolean,
     primary key (space, parent, name, until)
 );
 create index past_dentries_brief on meta.past_dentries ((space + 0)) where is_brief and deleted;
 create index past_dentries_by_age on meta.past_dentries ((space - 0), (parent + 0), dentry);
 create index past_dentries_by_end on meta.past_dentries ((space + 0), until);
--- Where an inode of the past lay, for guests. Only a query with "ino + 0" can use it: see 0024.
+-- Finds the folders in which an inode lay, to decide whether a guest may see its history.
 create index past_dentries_by_inode on meta.past_dentries ((ino + 0), (space + 0)) where (ino + 0) is not null;
 create index past_dentries_by_item on meta.past_dentries ((item + 0), (space * 1), deleted, (until + 0)) where (item + 0) is not null;
--- These indexes let the trash and a purge find their folders without reading the names of all files in them. No other
--- index has these expressions, so wrong statistics cannot lead a query to another one: see 0018.
+-- Finds the deleted names of a folder in the order of their deletion.
 create index past_dentries_deleted_by_folder on meta.past_dentries ((space * 1), (parent * 1), (until * 1)) where deleted and (parent * 1) is not null;
 -- Finds the last deleted name of a file in one step, also among thousands of hard links.
 create index past_dentries_deleted_by_inode on meta.past_dentries ((ino * 1), (space * 1), (until * 1)) where deleted and (ino * 1) is not null;
+-- Lets the trash and a purge find the former subfolders of a folder (16384 is FOLDER) without reading the names of its
+-- files.
 create index past_dentries_of_folders on meta.past_dentries ((space * 1), (parent - 0)) where kind = 16384 and (parent - 0) is not null;
 create index past_dentries_trash on meta.past_dentries ((space + 0), ended_at) where deleted and (space + 0) is not null;
 
+-- Earlier rows of extents. The columns are those of extents, with until, deleted and ended_at as in past_inodes. The
+-- bytes of these rows count in chunks.live_bytes and chunks.past_bytes.
 create table meta.past_extents (
     space bigint not null,
     ino bigint not null,
@@ -725,6 +871,7 @@ create table meta.past_extents (
 create index past_extents_by_end on meta.past_extents ((space + 0), until);
 create index past_extents_trash on meta.past_extents ((space + 0), ended_at) where deleted and (space + 0) is not null;
 
+-- Earlier rows of xattrs. The columns are those of xattrs, with until, deleted and ended_at as in past_inodes.
 create table meta.past_xattrs (
     space bigint not null,
     ino bigint not null,
@@ -739,281 +886,310 @@ create table meta.past_xattrs (
 create index past_xattrs_by_end on meta.past_xattrs ((space + 0), until);
 create index past_xattrs_trash on meta.past_xattrs ((space + 0), ended_at) where deleted and (space + 0) is not null;
 
--- Moments between these were removed. Rows that were true only there are still to be deleted.
+-- Unfinished work of thinning. It has removed the moments between low and high, and has yet to delete the past rows
+-- that only those moments contained (upkeep/history/thinning.py).
 create table meta.past_gaps (
     space bigint not null,
-    -- the kept moment before
+    -- The seq of the kept moment before the gap.
     low bigint not null,
-    -- the kept moment after
+    -- The seq of the kept moment after the gap.
     high bigint not null,
     primary key (space, low, high)
 );
 
--- States of this database that servers remember. A copy that lacks one of them is older than their contents.
+-- The database marks that metaservers have written, and that servers and devices remember. If one of them shows a
+-- database mark that is missing here, the database was rolled back (database/continuity.py).
 create table meta.marks (
-    -- random, for each start of a metaserver
+    -- A random id for each start of a metaserver.
     run text not null,
-    -- rises after changes of files
+    -- The newest database mark of this run, which implies all lower ones. It rises after changes of files.
     number bigint not null,
     primary key (run)
 );
 
--- The off-site backups of this cluster, for cv status and the metrics. cv offsite writes it. At most one row.
+-- The state of the off-site backups, for cv status and the metrics. cv offsite writes it. Without a row, no target is
+-- set.
 create table meta.offsite (
     one boolean not null default true,
-    -- a folder or an s3:// address; only administrators may see it
+    -- A folder or an s3:// address. Only administrators may see it.
     target text not null,
-    -- as in public.cluster. With another one, backups are paused
+    -- The id of the database history in which the target was set. While public.cluster has another one, as after a
+    -- restore, backups are paused.
     history text not null,
-    -- when this target was chosen
+    -- When this target was chosen.
     set_at timestamptz not null default meta.now(),
-    -- the state in the newest complete backup; null: there is none
+    -- The time of the state in the newest complete backup, as a date and not a cluster time; null: there is no complete
+    -- backup.
     complete_at timestamptz,
-    -- why the last run failed; only administrators may see it
+    -- Why the last run failed; '': it did not fail. Only administrators may see this text.
     trouble text not null default '',
-    -- the target is on a disk of the cluster
+    -- The target is on a disk that the cluster uses, too.
     is_same_disk boolean not null default false,
-    -- a run renews it every ten seconds; null: it has ended
+    -- A running backup renews this time every ten seconds; null: the last run has recorded its end.
     running_at timestamptz,
-    -- the progress of the last run
+    -- How much the last run has sent so far.
     sent_bytes bigint not null default 0,
+    -- How much the last run has to send in all.
     wanted_bytes bigint not null default 0,
-    -- The off-site backups are in a bucket that also has the only copy of contents.
+    -- The target is in a bucket that also has the only copy of some contents.
     is_same_bucket boolean not null default false,
     primary key (one),
     check (one)
 );
 
--- The index for searching names. It is made from meta.dentries when a space is first searched, and then follows the
--- oplog. Unlogged: a crash or a failover empties both tables, and the next search makes them again.
+-- The index for searching names (namespace/nameindex.py). It is built from dentries when a space is first searched, and
+-- then follows the oplog. A row can be outdated, so readers join it with dentries. This table and name_indexed are
+-- unlogged: a crash or a failover empties both, and the next search builds them again.
 create unlogged table meta.name_index (
     space bigint not null,
     parent bigint not null,
     name bytea not null,
-    -- the name without case and accents
+    -- The name without case and accents.
     folded bytea not null,
-    -- each three bytes of that, with the space in the high bits
+    -- The trigrams of folded: one number for each run of three bytes, with the id of the space in the high bits.
     grams bigint[] not null,
     primary key (space, parent, name)
 );
 create index name_index_by_grams on meta.name_index using gin (grams) with (gin_pending_list_limit='512');
 
--- This row is the lock for its part of meta.name_index.
+-- How far name_index is up to date for each space. Writers of a space's part of that index lock this row.
 create unlogged table meta.name_indexed (
     space bigint not null,
-    -- the operations after this one are still to be applied
+    -- The last operation of the oplog that was applied to the index; -1: building has not begun.
     seq bigint not null default '-1'::integer,
+    -- The first pass over all names of the space is finished.
     is_built boolean not null default false,
-    -- until it is built: the last name that was read
+    -- The folder of name.
     parent bigint not null default 0,
+    -- Until is_built is true, the last name that the first pass has read.
     name bytea not null default '\x',
     primary key (space)
 );
 
--- The keys of auth when the metaserver looked last. It repeats each rotation of auth, also one that it has missed.
+-- The keys of auth when a metaserver last looked at them. The metaservers rotate their own keys whenever auth does, and
+-- this row reveals a rotation that happened while they were down (access/ownkeys.py).
 create table meta.followed_keys (
-    -- there is at most one row
+    -- Allows at most one row.
     one boolean not null default true,
-    -- key id; changes when auth drops its keys at once
+    -- The id of auth's oldest key. It changes when auth drops its old keys at once.
     oldest text not null,
-    -- key id; changes with each rotation
+    -- The id of auth's newest key. It changes with each rotation.
     newest text not null,
     primary key (one),
     check (one)
 );
 
--- What the extended attributes of each space weigh (protocol/attributelimit.py): names, values, and 64 bytes for each.
+-- The total size of the extended attributes of each space, which is limited (cloudverge_protocol/attributelimit.py).
 create table meta.attribute_use (
     space bigint not null,
-    -- kept by the triggers below, whoever changes meta.xattrs
+    -- The lengths of all names and values, plus 64 bytes for each attribute. Triggers on xattrs keep it up to date.
     bytes bigint not null,
-    -- what the space had when the limit came
+    -- The value of bytes when migration 0027 introduced the limit. The space may use this much beyond the limit.
     before_bytes bigint not null default 0,
     primary key (space)
 );
 
+-- With a row in this table, the audit log is kept for ever unless --audit-days is given. Only clusters that had spaces
+-- before migration 0028 have the row, because that was their default.
 create table meta.whole_log (
     one boolean
 );
 
--- Stores of objects that keep sealed chunks. Their addresses and keys are known only to their gateways.
+-- The buckets to which sealed chunks move. Only their gateways know their addresses and keys.
 create table meta.buckets (
-    -- its name in commands
+    -- The name of the bucket in commands.
     bucket text not null,
-    -- by which a gateway on another machine shows that it has the key
+    -- The value that a gateway on another machine must present to show that it has the bucket's key.
     proof text not null default '',
-    -- a chunk moves so long after its seal, or when disks get full
+    -- A chunk moves to the bucket this long after its seal, or earlier if the disks get full.
     after_s double precision not null default 604800,
-    -- its replicas stay so long after the upload
+    -- An object is verified this long after its upload. The replicas of its chunk stay at least until then.
     settle_s double precision not null default 3600,
-    -- 0: none
+    -- The limit of stored_bytes; 0: no limit.
     limit_bytes bigint not null default 0,
-    -- an operator wants it empty
+    -- An operator has asked to move all chunks out of this bucket.
     draining boolean not null default false,
-    -- why the last upload has failed; only for operators
+    -- Why the last upload failed; '': it did not fail. Only operators may see this text.
     refusal text not null default '',
-    -- kept by the trigger below, as is stored_bytes
+    -- The number of the bucket's rows in the table objects. A trigger keeps it up to date.
     objects bigint not null default 0,
+    -- The total size of these objects. The same trigger keeps it up to date.
     stored_bytes bigint not null default 0,
-    -- when the last object was chosen for a check
+    -- When an object was last chosen for the periodic verification.
     scrubbed_at timestamptz not null default meta.now(),
     primary key (bucket)
 );
 
--- states of an object: 1 SENDING (it may exist; nothing relies on it), 2 SENT (it waits to be verified), 3 STORED (it
--- counts as all copies), 4 BAD (missing or damaged), 5 RETURNING (good, but disks get replicas again), 6 DOOMED (the
--- database knows no such chunk)
+-- The copies of chunks in buckets. A chunk has at most one.
 create table meta.objects (
     chunk bigint not null,
     bucket text not null,
+    -- ObjectState (chunks/objects.py). 1 SENDING: the object may exist, but nothing relies on it. 2 SENT: it waits to
+    -- be verified. 3 STORED: it is verified, and counts as all R copies. 4 BAD: it is missing or damaged. 5 RETURNING:
+    -- it is good, but its chunk is getting replicas on disks again. 6 DOOMED: the database knows no such chunk, so the
+    -- object is to be deleted.
     state smallint not null,
     size_bytes bigint not null,
-    -- of its state
+    -- The last change of state.
     changed_at timestamptz not null default meta.clock_timestamp(),
-    -- when to verify it, or to delete a DOOMED one; null: no plan
+    -- When to verify the object, or to delete it if it is DOOMED; null: nothing is planned.
     due_at timestamptz,
+    -- The last successful verification; null: there was none since the upload.
     verified_at timestamptz,
     primary key (chunk)
 );
--- as with "+ 0"
+-- Finds the objects of a bucket in one state, first those whose verification is oldest. The expression bucket || '' has
+-- the same purpose as space + 0 in other indexes.
 create index objects_by_state on meta.objects ((bucket || ''::text), state, verified_at nulls first);
 create index objects_due on meta.objects (due_at) where due_at is not null;
 create index objects_returning on meta.objects (changed_at) where state = 5;
 
--- The running metaservers. A row goes only when its process has no connection left, and can get none.
+-- The running metaservers (database/roster.py). A row is deleted only when its process has no connection to PostgreSQL
+-- left, and can get none.
 create table meta.metaservers (
-    -- random, new with each start; in the names of its connections
+    -- A random id for each start of the process. It is part of the application_name of its connections.
     run text not null,
-    -- its --name; '' for the first metaserver
+    -- The value of its --name; '' for the first metaserver.
     name text not null,
-    -- the lowest one leads; null until another one has reached it
+    -- The metaserver with the lowest rank is the leader. A named metaserver has null until another one has reached it.
     rank bigint,
-    -- where its HTTP listens; '' until it does
+    -- The address of its HTTP port; '' until it listens.
     http_url text not null default '',
-    -- host:port of its frame port
+    -- The host:port of its binary protocol; '' until it listens.
     frames text not null default '',
-    -- the last one of PostgreSQL in which it found nothing missing
+    -- The last timeline of PostgreSQL in which this metaserver has found all its commits. After a failover, no
+    -- metaserver goes on until all rows have the new timeline.
     timeline text not null,
-    -- it gets no new connection
+    -- The other metaservers have found this one silent, so it gets no new connection to PostgreSQL.
     is_expelled boolean not null default false,
-    -- its last sign of life, while it is not alone
+    -- Its last sign of life. A metaserver that is alone does not update it.
     last_seen timestamptz not null default meta.now(),
     unique (name),
     primary key (run)
 );
 
--- The metaserver that serves a space and has its leases. Only that one deletes the row, or the end of its own row.
+-- The metaserver that serves each space and has its leases (leasing/homes.py). A row is deleted only by that
+-- metaserver, or together with its row in metaservers.
 create table meta.homes (
     space bigint not null,
     run text not null,
-    -- when the home last found this row
+    -- When the home last claimed this row. A deletion must name this time, so that a delayed one cannot remove a later
+    -- claim.
     since timestamptz not null default meta.clock_timestamp(),
     primary key (space),
     foreign key (run) references meta.metaservers(run) on delete cascade
 );
 create index homes_run_idx on meta.homes (run);
 
--- The settings that all metaservers must share. The first metaserver writes them.
+-- The settings that must be equal on all metaservers. The first metaserver writes them.
 create table meta.shared_settings (
     one boolean not null default true,
-    -- JSON
+    -- The settings in JSON (joining.py).
     settings text not null,
     primary key (one),
     check (one)
 );
 
--- The codes of cv add-node --metaserver that were used.
+-- The one-time codes of cv add-node --metaserver that were used, so that none works twice.
 create table meta.used_codes (
     code text not null,
     used_at timestamptz not null default meta.now(),
     primary key (code)
 );
 
--- The marks that were left in backup targets and buckets. Only the latest ones of each kind are kept.
+-- The database marks that were left in backup targets and buckets (database/witnesses.py). Only the latest ones of each
+-- kind are kept.
 create table meta.left_marks (
-    -- 'target' or 'bucket'
+    -- Where the database mark was left: 'target' or 'bucket'.
     kind text not null,
-    -- rises by one
+    -- Counts the database marks of this kind.
     number bigint not null,
-    -- random, so that another copy of this database has another one
+    -- A random value, so that another copy of this database cannot make the same database mark.
     run text not null,
     primary key (kind, number, run)
 );
 
--- Who has shown a mark that this database lacks. Rows count only while their history is the present one.
+-- The kinds of witnesses that have shown a database mark which this database lacks. While the present database history
+-- has a row here, the cluster changes neither its backup target nor its buckets (database/witnesses.py).
 create table meta.witnesses (
+    -- The id of the database history in which the witness appeared.
     history text not null,
-    -- 'target', 'bucket' or 'device'
+    -- One of 'target', 'bucket' and 'device'.
     kind text not null,
     primary key (history, kind)
 );
 
--- The contents of sealed chunks. With has_unique_id, a digest is from the time of writing, and decides between copies.
+-- The digests of sealed chunks (chunks/digests.py). If chunks.has_unique_id is true, the digest is from the time of
+-- writing, and a copy that differs from it is replaced. Otherwise such a copy is kept and reported.
 create table meta.digests (
     chunk bigint not null,
-    -- of the first value of packed; it never changes
+    -- A hash of the first digest that the chunk had. Unlike packed, it never changes.
     fingerprint text not null,
-    -- a Digest of the protocol; it follows the cleaning of the chunk
+    -- The present Digest, as the protocol encodes it. It is updated when cleaning has freed pages of the chunk.
     packed bytea not null,
     primary key (chunk)
 );
 
--- Copies whose contents differ from the digest of their chunk or, if there is none, from each other.
+-- The copies whose contents differ from the digest of their chunk or, if it has no digest, from each other.
 create table meta.differing_copies (
     chunk bigint not null,
-    -- 0: the object in a bucket
+    -- The server that has the replica; 0: the copy is the object in a bucket.
     server bigint not null,
     primary key (chunk, server)
 );
 
--- The cluster clock: see cloudverge_wire/clusterclock.py. All times in this schema are cluster times, except
--- offsite.complete_at. one row; none: no server has run yet, and the date counts
+-- The state of the cluster clock (cloudverge_wire/clusterclock.py). The cluster time is the date minus shift, but it
+-- stays within the window from valid_from to valid_until, which the servers move on. So a leap of the date cannot make
+-- anything expire. Without a row, the cluster time is the date.
 create table meta.clock (
     one boolean not null default true,
-    -- the cluster time when this row was written
+    -- The cluster time at which this row was written.
     valid_from timestamptz not null,
-    -- it stops here, until a server writes this row again
+    -- The cluster time stops here until a server moves the window on.
     valid_until timestamptz not null,
-    -- the date minus the cluster time
+    -- The date minus the cluster time.
     shift interval not null,
-    -- of the machine that wrote this row, with the history
+    -- The boot id of the machine that wrote this row, and the id of the database history. While both stay the same,
+    -- uptime_s tells how much time has really passed.
     boot text not null,
-    -- its monotonic clock then
+    -- The monotonic clock of that machine when it wrote this row.
     uptime_s double precision not null,
+    -- Rises with each write. If two servers have read the same row, only the first can replace it.
     revision bigint not null default 0,
     primary key (one),
     check (one)
 );
 
--- The times between leaps of the date. A restore and a boot of the machine are leaps, too.
+-- The periods between leaps of the date, by which date_of converts cluster times. A restore and a boot of the machine
+-- count as leaps, too.
 create table meta.clock_periods (
-    -- cluster time
+    -- The cluster time at which the period began.
     since timestamptz not null,
-    -- the date minus the cluster time, as it was then
+    -- The date minus the cluster time, as it was measured during the period.
     seen_shift interval not null,
-    -- the same, corrected if that date has turned out wrong
+    -- The shift that date_of uses. It differs from seen_shift if the date of this period has turned out to be wrong.
     shift interval not null,
     primary key (since)
 );
 
--- Sessions that a metaserver renews in its memory: see access/idlesessions.py. While a session has a row here, it
+-- The sessions whose renewals a metaserver answers from its memory (access/idlesessions.py). A session with a row here
 -- counts as alive, whatever leases.expires_at and sessions.read_at say.
 create table meta.idle_sessions (
-    -- of that metaserver
+    -- The metaserver that answers the renewals (metaservers.run).
     run text not null,
-    -- new each time, so that a late deletion cannot meet a later row
+    -- A new number for each row, so that a delayed deletion cannot remove a later row of the same session.
     number bigint not null,
     space bigint not null,
     session bigint not null,
     incarnation bigint not null,
-    -- the length of the leases that it gives
+    -- The time by which each renewal extends the session lease.
     lease_s double precision not null,
     primary key (run, number)
 );
 create index idle_sessions_session_idx on meta.idle_sessions (session);
 
--- What spaces.lost_ids was before each later restore. A device can stay away through several restores, and then send
--- files with these ids.
+-- The ranges that spaces.lost_ids and lost_ids_count had before further restores replaced them. A device can stay
+-- offline through several restores, and then send files with these ids.
 create table meta.earlier_lost_ids (
     space bigint not null,
     first bigint not null,
@@ -1022,104 +1198,125 @@ create table meta.earlier_lost_ids (
     foreign key (space) references meta.spaces(space) on delete cascade
 );
 
--- Which lines of meta.audit are about something below a folder, at any depth. The root has no rows. A job adds them for
--- many lines at a time. They only say where to look: readers check each line against the caller's rights.
+-- An index of the audit log: which lines are about something below a folder, at any depth. The root folder has no rows.
+-- A job adds rows for many lines at a time. The rows only tell where to look, so readers still check each line against
+-- the caller's rights.
 create table meta.audit_folders (
     space bigint not null,
     folder bigint not null,
+    -- The line (audit.n) for which bit 0 of lines stands.
     first_n bigint not null,
-    -- a number, big-endian: its bit k stands for line first_n + k
+    -- A bitmap, stored as a big-endian number. Bit k stands for line first_n + k.
     lines bytea not null,
     primary key (space, folder, first_n)
 );
 
--- History that was deleted before its retention was over. cv status reports a row for some days after deleted_at.
+-- Sums of the history that was deleted before its retention had ended (database/earlylosses.py). cv status reports a
+-- row for some days after deleted_at.
 create table meta.early_losses (
-    -- null: the row is about the holds of backups
+    -- Null: the row counts backup holds, which belong to no space.
     space bigint,
+    -- 'disks': the disks were full. 'quota': the history took too much of the space's quota.
     reason text not null,
+    -- The number of moments that were removed.
     states bigint not null,
+    -- The number of files and folders that were removed from the trash.
     trash bigint not null,
+    -- The number of backup holds that were ended.
     holds bigint not null,
-    -- all that was deleted had ended before this time
+    -- Everything that was removed had been replaced or deleted before this time.
     until timestamptz not null,
+    -- The time of the last early deletion.
     deleted_at timestamptz not null,
     foreign key (space) references meta.spaces(space) on delete cascade
 );
 create unique index early_losses_by_space on meta.early_losses (coalesce(space, 0::bigint), reason);
 
--- This table has a row while the disks have so little room that history will soon be deleted early.
+-- This table has a row while the disks are so full that history will soon be deleted early. cv status then warns.
 create table meta.history_at_risk (
     one boolean not null default true,
-    -- true: history would give way now, but the last deletion has not made room.
+    -- History would be deleted already, but the last early deletion has freed no disk space, so no further one follows
+    -- (see room_steps).
     is_stopped boolean not null default false,
     primary key (one),
     check (one)
 );
 
--- Sealed chunks with blocks that no running server has. Their replicas are BAD, and none is removed until the chunk is
--- whole again. Repair writes these rows from what the servers answer, so a row can be deleted at any time.
+-- The sealed chunks with blocks that no running server has. Their replicas are BAD, and none is removed until the chunk
+-- is whole again. Repair writes these rows from the answers of the servers, so deleting a row loses nothing.
 create table meta.partial_chunks (
     chunk bigint not null,
-    -- the numbers of these blocks
+    -- The numbers of the blocks that no running server has.
     lost integer[] not null,
-    -- the servers that have all other blocks
+    -- The servers that have all blocks except the lost ones.
     holders bigint[] not null,
-    -- the servers that have no block beyond those of the holders
+    -- The servers that were checked, and have no block that the holders lack.
     examined bigint[] not null,
-    -- some of the present files that need a lost block; null: not known yet
+    -- The inodes of some present files that need a lost block; null: not known yet.
     files bigint[],
-    -- the use of the chunk when files was filled
+    -- The chunk's live_bytes, past_bytes and idle_since when files was filled. If they change, files is filled again
+    -- (upkeep/repairs/lostfiles.py).
     files_for text,
     primary key (chunk)
 );
 
--- The operations whose replaced files the audit job had not yet reported to auth: see namespace/itemholders.py.
+-- Only migration 0046, which introduced items, has written these rows. Before it, the audit job told auth with a delay
+-- which file had replaced which, so that links followed saves. Each row has the operations that the job had not
+-- reported yet. namespace/itemholders.py uses them to find the present file of an old share or link.
 create table meta.unreported (
     space bigint not null,
+    -- The last seq that was reported.
     low bigint not null,
+    -- The last seq before the migration.
     high bigint not null,
     primary key (space)
 );
 
--- For how long the trash is kept in spaces without a policy of their own: see database/clusterpolicy.
+-- How long the trash is kept in spaces without their own retention policy (database/clusterpolicy.py).
 create table meta.cluster_trash (
     one boolean not null default true,
-    -- without --retention
+    -- The time that applies if the metaserver has no --retention: 30 days, or 7 if the cluster had spaces before
+    -- migration 0047.
     default_days integer not null,
-    -- by an administrator; null: --retention or default_days decides
+    -- The time that an administrator has chosen, which has priority; null: --retention or default_days applies.
     chosen_hours integer,
     primary key (one),
     check (one)
 );
 
--- The words of documents, and the dates of photos and videos: see the package search. Backups leave these rows out. The
--- tables are logged all the same, because filling them again reads every file.
+-- The index for searching contents: the words of documents, and the dates of photos and videos (search/). The web
+-- server reads the files and reports these facts. Backups leave the rows out. Unlike name_index, the table is logged,
+-- because filling it again means reading every file.
 create table meta.file_facts (
     space bigint not null,
     ino bigint not null,
-    -- of its name, such as pdf
+    -- The extension of the file's name, such as pdf.
     ending text not null,
-    -- the row counts only while meta.stamp_of gives this
+    -- The result of stamp_of for the contents that this row describes. The row is valid only while stamp_of still
+    -- returns this value.
     stamp text not null,
+    -- The last attempt to read the file has failed.
     has_failed boolean not null default false,
-    -- the mtime of a photo or video; null for a document
+    -- For a photo or video, the date in its name, or else its mtime, in seconds since 1970. Null for a document.
     changed_s bigint,
-    -- the date that the camera has stored
+    -- The date that the camera has stored in the file, in seconds since 1970; null: none is known.
     taken_s bigint,
-    -- each begins with the space, such as 7/boiler
+    -- The words of a document. Each has the id of the space as a prefix, such as 7/boiler.
     words tsvector,
-    -- From then on, the file waits to be read. Null: it was read. -infinity: it is read when no other file waits.
+    -- The file waits to be read from this time on. Null: it has been read. '-infinity': it is read again when no other
+    -- file waits.
     due_at timestamptz,
     primary key (space, ino)
 );
+-- Serves the timeline of photos and videos.
 create index file_facts_by_date on meta.file_facts ((space + 0), coalesce(taken_s, changed_s), (ino + 0)) where changed_s is not null and (space + 0) is not null;
--- Each query can use only one index: see 0018.
+-- Finds the documents that contain a word.
 create index file_facts_by_words on meta.file_facts using gin (words) with (gin_pending_list_limit='512') where words is not null;
 create index file_facts_due on meta.file_facts ((space - 0), (due_at = '-infinity'::timestamp with time zone), (changed_s is not null), due_at) where due_at is not null and (space - 0) is not null;
 create index file_facts_failed on meta.file_facts ((space * 1)) where has_failed and (space * 1) is not null;
 
--- As meta.name_indexed.
+-- How far file_facts has followed the names and the oplog of each space. The columns are those of name_indexed. Writers
+-- of a space's rows in file_facts lock this row.
 create table meta.facts_indexed (
     space bigint not null,
     seq bigint not null default '-1'::integer,
@@ -1129,60 +1326,77 @@ create table meta.facts_indexed (
     primary key (space)
 );
 
--- A cluster that is in use reads no contents until an administrator turns that on.
+-- Whether the contents of files are read for file_facts.
 create table meta.cluster_indexing (
     one boolean not null default true,
+    -- It begins as true in a new cluster. In a cluster that had spaces before migration 0050, an administrator must
+    -- turn it on.
     is_on boolean not null,
     primary key (one),
     check (one)
 );
 
--- The last early deletion of history on each disk, until the disk has gained the space. upkeep/stepcheck.py explains
--- it.
+-- The last early deletion of history (a step) for each disk. A full disk allows the next step only after it has really
+-- gained space. Otherwise a disk that never frees anything, for example because of a btrfs snapshot, would lose all
+-- history. upkeep/history/stepcheck.py has the rules.
 create table meta.room_steps (
-    -- those on the disk
+    -- The chunkservers on the disk.
     servers bigint[] not null,
-    -- the server's own limit decides, and not its disk
+    -- The row is about one server whose own limit (--capacity-bytes) is tighter than the free space of its disk.
     is_limited boolean not null,
+    -- The space that the step should free.
     expected_bytes bigint not null,
-    -- these four are the reading with which later ones are compared
+    -- The free space plus stored_bytes before the step. This column and the next three are the baseline with which
+    -- later measurements are compared.
     usable_bytes bigint not null,
+    -- The sum of servers.freed_bytes before the step.
     freed_bytes bigint not null,
+    -- The size of the deleted contents that only the holds of daily backups kept before the step.
     held_bytes bigint not null,
+    -- The sum of servers.stored_bytes before the step.
     stored_bytes bigint not null,
+    -- 'waiting': the result is not known yet. 'gained': the disk has gained the space. 'failed': it has not.
+    -- 'disturbed': it has not, but the caches of mounts on the same disk may have taken the space. 'allows next': daily
+    -- backups hold the contents, so ending their holds must follow.
     state text not null,
+    -- The number of retries since the last step that has certainly freed space.
     retries integer not null,
+    -- The gain came late or was too large, so another program may have caused it. The disk is measured again before the
+    -- next step.
     is_doubtful boolean not null,
     primary key (servers),
     check (state = any (array['waiting'::text, 'gained'::text, 'disturbed'::text, 'failed'::text, 'allows next'::text]))
 );
 
--- This table has a row while the operator has chosen that full disks delete no history.
+-- This table has a row while the operator has chosen that no history is deleted early because of full disks.
 create table meta.keep_history (
     one boolean not null default true,
     primary key (one),
     check (one)
 );
 
--- One row, once a metaserver has run: the timeline of PostgreSQL that it has seen last. database/failovers.py explains
--- it.
+-- The timeline of PostgreSQL that a metaserver has seen last. Another timeline at the same place means a failover, of
+-- which cv status warns (database/failovers.py).
 create table meta.last_failover (
     one boolean not null default true,
-    -- the PostgreSQL server, and the number of this table there
+    -- PostgreSQL's system identifier and the oid of this table. A restored dump has another place, so a restore is not
+    -- taken for a failover.
     place text not null,
     timeline text not null,
-    -- by the wall clock. null: the database has not failed over at this place
+    -- When the last failover was noticed, as a date and not a cluster time; null: there was none at this place.
     noticed_at timestamptz,
     primary key (one),
     check (one)
 );
 
--- Who made the operations of each incarnation.
+-- The user and the device that made the operations of each incarnation. is_former tells that the session has got
+-- another device or device name since.
 create view meta.authors as
     select ss.space, i.incarnation, ss.user_name, coalesce(i.former_device, ss.device) as device,
         coalesce(i.former_name, ss.device_name) as device_name, i.former_name is not null as is_former
     from meta.sessions ss join meta.incarnations i on i.session = ss.session;
 
+-- The trigger function that keeps attribute_use.bytes up to date.
 create function meta.count_attributes() returns trigger language plpgsql as $$
 begin
     if tg_op <> 'DELETE' then
@@ -1199,6 +1413,7 @@ begin
 end
 $$;
 
+-- Keeps buckets.objects and buckets.stored_bytes up to date when the table objects changes.
 create function meta.count_objects() returns trigger language plpgsql as $$
 begin
     update meta.buckets set objects = objects - 1, stored_bytes = stored_bytes - old.size_bytes
@@ -1208,7 +1423,7 @@ begin
     return null;
 end $$;
 
--- The date that users see for a cluster time.
+-- Converts a cluster time to the date that users see.
 create function meta.date_of(at timestamp with time zone) returns timestamp with time zone language plpgsql stable strict as $$
 begin
     return at + coalesce(
@@ -1216,6 +1431,7 @@ begin
         (select shift from meta.clock_periods order by since limit 1), interval '0');
 end $$;
 
+-- The rows of dentries in a moment. See inodes_then.
 create view meta.dentries_then as
  select dentries.space, dentries.parent, dentries.name, dentries.ino, dentries.kind, dentries.dentry,
     dentries.version
@@ -1227,7 +1443,8 @@ union all
    from meta.past_dentries
   where past_dentries.version <= (( select current_setting('cloudverge.moment'::text)::bigint as current_setting)) and past_dentries.until > (( select current_setting('cloudverge.moment'::text)::bigint as current_setting));
 
--- What a program writes to a file after its deletion is not in the trash.
+-- The extents of the files in the trash. If a deleted file is still open, its unchanged regions are still in the table
+-- extents. What a program writes after the deletion is left out.
 create view meta.extents_deleted as
  select e.space, e.ino, e.region, e.pieces, e.packed, e.version
    from meta.past_extents e
@@ -1244,6 +1461,7 @@ union all
            from meta.past_inodes i
           where i.space = e.space and i.ino = e.ino and i.deleted and i.version >= e.version));
 
+-- The rows of extents in a moment. See inodes_then.
 create view meta.extents_then as
  select extents.space, extents.ino, extents.region, extents.pieces, extents.packed, extents.version
    from meta.extents
@@ -1254,6 +1472,7 @@ union all
    from meta.past_extents
   where past_extents.version <= (( select current_setting('cloudverge.moment'::text)::bigint as current_setting)) and past_extents.until > (( select current_setting('cloudverge.moment'::text)::bigint as current_setting));
 
+-- Deletes the digest of a chunk and its rows in differing_copies when the row of the chunk is deleted.
 create function meta.forget_digest() returns trigger language plpgsql as $$
 begin
     delete from meta.digests where chunk = old.chunk;
@@ -1261,7 +1480,8 @@ begin
     return null;
 end $$;
 
--- The numbers of moments begin again after the highest one, and skip those that are in use, unless all of them are.
+-- The number for a new moment: the next one after last that is not in use. After highest, the numbers begin again at 1.
+-- If all are in use, the result is in use, too.
 create function meta.free_moment_number(of_space bigint, last bigint, highest bigint) returns bigint language plpgsql stable as $$
 begin
     for step in 1..highest loop
@@ -1271,7 +1491,7 @@ begin
     return last;
 end $$;
 
--- The namespace in the moment with the seq cloudverge.moment (a setting of the transaction).
+-- The rows of inodes in the moment whose seq the transaction has put into the setting cloudverge.moment.
 create view meta.inodes_then as
     select space, ino, mode, uid, gid, nlink, size, atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries, target,
         version, hole_bytes, upload
@@ -1282,14 +1502,16 @@ create view meta.inodes_then as
     from meta.past_inodes where version <= (select current_setting('cloudverge.moment')::bigint)
         and until > (select current_setting('cloudverge.moment')::bigint);
 
--- All names of a folder have the same item.
+-- The item of a present or deleted folder. Any of its names will do, because all have the same item.
 create function meta.item_of(its_space bigint, folder bigint) returns bigint language plpgsql stable cost 1 as $$
 begin
     return coalesce((select item from meta.names_of_inode(its_space, folder) limit 1), folder);
 end
 $$;
 
--- The present and past names together. The functions below are its ways of access, and PostgreSQL inlines them.
+-- The present and past names together. item is always the id of the item, and stated is the stored column, which can be
+-- null. Present names have is_now and the highest possible until. Read this view through names_of_inode, names_of_item
+-- and last_name, which use the right indexes, and which PostgreSQL inlines.
 create view meta.names as
     select space, parent, name, ino, kind, item as stated, coalesce(item, ino) as item, generation, version,
         9223372036854775807 as until, false as deleted, true as is_now
@@ -1298,7 +1520,8 @@ create view meta.names as
     select space, parent, name, ino, kind, item, coalesce(item, ino), generation, version, until, deleted, false
     from meta.past_dentries;
 
--- The present or deleted name of the inode that has taken over the item $2 after the seq $3. One index lookup each.
+-- For the space $1, the name under which another inode has taken over the item $2: the present name, or else the last
+-- one that was deleted after the seq $3. There is no row if neither exists.
 create function meta.successor(bigint, bigint, bigint) returns table(parent bigint, name bytea, generation bigint) language sql stable as $$
     (select parent, name, generation from meta.dentries where space * 1 = $1 and item + 0 = $2 limit 1)
     union all (
@@ -1307,15 +1530,17 @@ create function meta.successor(bigint, bigint, bigint) returns table(parent bigi
     ) limit 1
 $$;
 
--- A text that changes with the contents of a file, and not with its name, mode or times. Null if the file is deleted. A
--- hole can remove a whole region without a new version, so the regions are counted.
+-- A text that changes with the contents of a file, and not with its name, mode or times; null if the file is deleted.
+-- It includes the number of regions, because punching a hole can remove a whole region without raising the version of
+-- any other.
 create function meta.stamp_of(of_space bigint, of_ino bigint) returns text language sql stable as $$
     select i.size || '-' || (
         select count(*) || '-' || coalesce(max(version), 0) from meta.extents where space = of_space and ino = of_ino
     ) from meta.inodes i where i.space = of_space and i.ino = of_ino and i.nlink > 0
 $$;
 
--- A standby cannot read the sequence. Null: a promotion has left it empty.
+-- The value of the sequence clock_unsaved. It is 0 on a PostgreSQL standby, which cannot read an unlogged sequence, and
+-- null if the promotion of a standby has left the sequence empty.
 create function meta.unsaved_s() returns bigint language plpgsql stable as $$
 begin
     if pg_is_in_recovery() then
@@ -1324,6 +1549,7 @@ begin
     return (select last_value from meta.clock_unsaved);
 end $$;
 
+-- The extended attributes of the files and folders in the trash, chosen as in extents_deleted.
 create view meta.xattrs_deleted as
  select x.space, x.ino, x.name, x.value, x.version
    from meta.past_xattrs x
@@ -1340,6 +1566,7 @@ union all
            from meta.past_inodes i
           where i.space = x.space and i.ino = x.ino and i.deleted and i.version >= x.version));
 
+-- The rows of xattrs in a moment. See inodes_then.
 create view meta.xattrs_then as
  select xattrs.space, xattrs.ino, xattrs.name, xattrs.value, xattrs.version
    from meta.xattrs
@@ -1349,9 +1576,9 @@ union all
    from meta.past_xattrs
   where past_xattrs.version <= (( select current_setting('cloudverge.moment'::text)::bigint as current_setting)) and past_xattrs.until > (( select current_setting('cloudverge.moment'::text)::bigint as current_setting));
 
--- The disk space that sessions without a lease keep with their pinned chunks, for cv status and cv backups. size_bytes:
--- of one copy, without the bytes that files or earlier states use, too. fenced_at: the end of the last lease, up to 7
--- days after the last contact. The index chunks_held keeps the cost independent of the stored data.
+-- The device holds, for cv status and cv backups: the disk space that sessions without a lease occupy with their pinned
+-- chunks. size_bytes counts one copy, without the bytes that files or the history use, too. fenced_at is the end of the
+-- last lease, which is up to 7 days after the last contact, and since_s is its date in Unix seconds.
 create view meta.device_holds as
     select 'device-' || s.session as name, s.session, held.space, s.user_id, s.grant_id, s.user_name, s.device_name,
         s.mountpoint, held.size_bytes, last.fenced_at, extract(epoch from meta.date_of(last.fenced_at))::float8 as since_s
@@ -1364,23 +1591,28 @@ create view meta.device_holds as
     where held.size_bytes > 0 and last.fenced_at is not null
         and not exists (select from meta.leases l where l.space = s.space and l.session = s.session);
 
--- Where an item is, or else where the trash has it, or else the last name that a moment has.
+-- For the space $1, the present name of the item $2, or else its last name in the trash, or else its last name in a
+-- moment.
 create function meta.last_name(bigint, bigint) returns setof meta.names language sql stable as $$
     select * from meta.names_of_item($1, $2) order by is_now desc, deleted desc, until desc limit 1
 $$;
 
+-- All present and past names of the inode $2 in the space $1.
 create function meta.names_of_inode(bigint, bigint) returns setof meta.names language sql stable as $$
     select * from meta.names where space + 0 = $1 and ino + 0 = $2 offset 0
 $$;
 
+-- All present and past names of the item $2 in the space $1, whichever inodes they refer to.
 create function meta.names_of_item(bigint, bigint) returns setof meta.names language sql stable as $$
     (select * from meta.names where space * 1 = $1 and stated + 0 = $2 offset 0)
     union all
     select * from meta.names_of_inode($1, $2) where stated is null
 $$;
 
--- A deleted folder does not bring back an item that had a newer inode when the folder was deleted, nor a subfolder that
--- was restored and then moved.
+-- The names inside the folders in the trash. A folder is empty when it is deleted, so the trash shows it with the names
+-- that were deleted in it during the hour before. A name is left out if its item has lived on elsewhere, because
+-- restoring the folder would duplicate it. That is a file that had a newer inode before the folder was deleted, or a
+-- subfolder that was restored and then moved.
 create view meta.names_deleted as
     select d.space, d.parent, d.name, d.ino, d.kind, d.dentry, d.version from meta.past_dentries d
     cross join lateral (
@@ -1397,8 +1629,8 @@ create view meta.names_deleted as
         offset 0
     );
 
--- The trash: each file and folder as it was when it was deleted. A folder is empty when it is deleted, so it contains
--- what was deleted in it within an hour before.
+-- The rows of names_deleted whose inodes are in the trash. This leaves out a removed hard link of a file that still
+-- exists.
 create view meta.dentries_deleted as
  select d.space, d.parent, d.name, d.ino, d.kind, d.dentry, d.version
    from meta.names_deleted d
@@ -1407,8 +1639,9 @@ create view meta.dentries_deleted as
           where i.space = d.space and i.ino = d.ino and i.deleted
          offset 0));
 
--- Each page of a deleted folder reads the folder's row, so that row must not cost as much as all its names. entries
--- only tells whether the folder fits one answer of TREE, which has at most 10,000 names.
+-- The files and folders in the trash, each as it was when it was last deleted. A folder has the mtime from before it
+-- was emptied, if the history still has that. Its entries are counted only up to 10,001, because each page of a listing
+-- reads this row. That is enough to tell whether the folder fits into one answer to a TREE request.
 create view meta.inodes_deleted as
  select i.space, i.ino, i.mode, i.uid, i.gid, i.nlink, i.size, i.atime_ns,
     coalesce(
@@ -1444,6 +1677,8 @@ create trigger count_inserted after insert on meta.xattrs referencing new table 
 
 create trigger count_updated after update on meta.xattrs referencing old table as removed new table as added for each statement execute function meta.count_attributes();
 
+-- Deletes the digest of a chunk and its rows in differing_copies when the row of the chunk is deleted.
 create trigger forget_digest after delete on meta.chunks for each row execute function meta.forget_digest();
 
+-- Keeps buckets.objects and buckets.stored_bytes up to date when the table objects changes.
 create trigger count_objects after insert or delete or update of bucket, size_bytes on meta.objects for each row execute function meta.count_objects();
