@@ -59,7 +59,7 @@ class MetaSettings(DatabaseSettings):
     audit_days: float | None = Field(
         None,
         ge=0,
-        description="days to keep the log of changes (0: forever; default: 730, or 0 for a cluster begun with 0.1.0)",
+        description="days to keep the log of changes (0: forever; default: 730, or 0 if begun with release 1 or 2)",
     )
     retention: str = Field(
         POLICY,
