@@ -6,7 +6,7 @@ can itself be undone. A restore is not atomic: it does what it can, returns the 
 
 ``Restoring.run`` takes jobs, each of which puts one *source* of the past at one name. A folder yields a job for each of
 its names, and present files that the source lacks stay. In this file, ``row`` is the source, and ``there`` is what has
-the name now. Unless ``Manner.replaces`` is false, ``put_file`` chooses one of these ways:
+the name now. ``put_file`` chooses one of these ways, but only the first if ``Manner.replaces`` is false:
 
 - The name is free: create the copy. For a further hard link of a source, link to its first copy (the *twin*).
 - The present file has the same contents: leave it, and restore only its attributes.

@@ -13,8 +13,9 @@ After a power cut, the journal can name spilled bytes that never reached the dis
 the local disk covers all earlier records, so no sync has succeeded since a torn one. The file returns to its state
 before that save, and keeps all synced data.
 
-Example: offline, Ann saves report.odt at 10:00 with an fsync, and at 10:05 without one. The power fails, and a record
-of the second save is torn. After the start, report.odt is as it was at 10:00, not a mix of both saves.
+Example: offline, Ann saves report.odt at 10:00 with an fsync. At 10:05 she overwrites a part of it, and closes it
+without an fsync. The power fails, and a record of the second save is torn. After the start, report.odt is as it was at
+10:00, not a mix of both saves.
 """
 
 import stat

@@ -8,8 +8,8 @@ until all current entries are settled, as in an fsync.
   the next one collects entries. While an fsync uploads its bytes, the sender waits longer, so that a save is one batch.
 - Writes to a file with very many extents wait longer. Each commit replaces the whole list of extents, however little
   has changed, so the mount sends such Writes less often.
-- If the metaserver is unavailable, or the lease is lost, the same batch is sent again later. Entries have numbers, so
-  the metaserver skips those that it has applied.
+- If the metaserver is unavailable, or the lease is lost, the batch's entries are sent again later. They have numbers,
+  so the metaserver skips those that it has applied.
 - Batches are also repeated while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
 - ``set_aside`` removes a refused entry with all that depend on it, and the rest is sent. If it cannot save them, the
   entry stays first, and is sent again.

@@ -15,7 +15,8 @@ missing:
 Then the attempt runs again, and reads everything anew. Usually the first attempt succeeds, and nothing suspends.
 
 Example: Ann deletes report.odt, in a folder where Bob has just worked. The first attempt raises NotHeld, and Bob's
-desktop releases the folder. The second raises NotLoaded for the rows that he has changed. The third succeeds.
+desktop releases the folder. If her laptop has never loaded that file's row, the second attempt raises NotLoaded. The
+next one succeeds.
 """
 
 from collections.abc import Awaitable, Callable

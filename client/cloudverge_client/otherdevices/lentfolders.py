@@ -5,8 +5,8 @@ it asks for the folder again. Meanwhile, ``RemoteChanges`` fits the operation to
 releases know no leases of names, so if one of them takes the new name, there is a conflict copy.
 
 Example: Ann saves video.mp4 by writing video.tmp and renaming it. The rename waits for the upload. When Bob wants to
-create a file in the folder, Ann's laptop returns the folder's lease, and keeps only that of the file and of its two
-names.
+create a file in the folder, Ann's laptop returns the folder's lease, and keeps only the leases of the two names, of
+the new file, and of the file that it replaces.
 """
 
 from typing import Final

@@ -10,12 +10,13 @@ three kinds:
 
 For the first two, ``_commit`` uploads and commits for up to COMMIT_WITHIN_S while programs go on. Then it blocks new
 changes in the units, and commits the rest within the same limit. The mount returns these units, and all others that it
-is not using. In three cases it keeps the lease of a single file, but still returns the file's folder:
+is not using. In three cases it keeps the lease of a single file, and normally still returns the file's folder:
 
-- A program has the file open for writing. Other mounts read it as far as it is committed.
-- The file is still dirty. It gets an upload mark, which makes its readers wait, and it is *late*: further answers do
-  not wait for it. Only if a mount asks again to change a unit that was kept from it does the answer wait for slow
-  files, too (it is *patient*), and only until other work arrives.
+- A program has written to the file and not closed it yet, and the other mount has not asked to change this very file.
+  Other mounts read it as far as it is committed.
+- The file is still dirty. If it is closed, it gets an upload mark, which usually makes its readers wait. It is *late*:
+  further answers do not wait for it. Only if a mount asks again to change a unit that was kept from it does the answer
+  wait for late and slow files, too (it is *patient*). That wait has the same limit, and ends when other work arrives.
 - A rename of the file waits for its upload (see ``lentfolders``).
 
 Example: Ann's laptop holds /docs, and has unsent bytes of report.odt and of a large video. Bob's desktop lists /docs,

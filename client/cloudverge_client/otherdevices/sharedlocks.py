@@ -11,7 +11,7 @@ each transaction, so a mount that is alone should need no messages. The mount is
   servers are back, and may then hear that another device has taken one.
 - Failover: the metaserver is away, but another server answers. Requests wait (I31). Programs that have a lock go on,
   and their changes stay on this device. So a lock that they end *lingers*: it stays held until these changes are
-  committed.
+  committed, or until that commit has failed or has taken LINGER_S after the failover.
 
 In each state, ``own`` contains the locks that programs of this mount have.
 

@@ -14,9 +14,10 @@ Possible problems and their consequences:
 - Another device uses the space (SPACE_IN_USE), or the user may no longer change it: ``read_only`` becomes true, and
   ``trouble`` contains the reason. The session tries to open again every few seconds. No operation waits for that.
 
-Example: Ann closes her laptop for an hour, and the metaserver fences its session. When it wakes, the renewal is
-refused, so the session is opened again. Had her device been revoked meanwhile, that would fail, too, auth would confirm
-the refusal, and the mount would stop.
+Example: Ann closes her laptop for an hour, and its lease expires. That alone does no harm: an expired lease can be
+renewed. But Bob needs a folder that the laptop holds, so the metaserver fences its session. When the laptop wakes, the
+renewal is refused, so the session is opened again. Had her device been revoked meanwhile, auth would refuse its next
+ticket, and the mount would answer EACCES from then on (``space/revoked``).
 
 A session for reading only has no lease. It opens while another mount is active.
 

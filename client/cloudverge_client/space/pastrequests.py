@@ -16,7 +16,7 @@ A restore runs in these steps:
 4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
    file itself. If the command has ended before the first change, nothing changes (``abandonment``).
-6. ``_commit`` waits until the result is visible and committed, and raises an error that lists what is left.
+6. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
 
 Example: Ann has deleted /docs/report.odt, and runs ``cv restore docs``. She names no time, so the sources are the files
 that were last deleted from /docs. report.odt comes back, and the other files stay as they are. With ``--at`` and a time

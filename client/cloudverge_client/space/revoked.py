@@ -6,8 +6,9 @@ The user's own unsent work must survive that. The steps are:
 2. The kernel forgets what it has cached, and background work ends.
 3. Unless only the sign-in has ended, unsent changes are saved for their author (``salvage``), and never sent.
 4. If the servers were restored since the last session, pinned and wholly cached files are saved (``lastcopies``).
-5. All that the cache folder has of the space is removed. If only the sign-in has ended, or if ``salvage`` has failed,
-   the journal and the spill stay for the next mount.
+5. All that the cache folder has of the space is removed. But if there are unsent changes that step 3 has not saved, the
+   journal, the spill and the local database stay for the next mount. If step 4 has failed, the pinned and cached files
+   stay, and so does the local database.
 
 The mountpoint stays and answers EACCES, so that nobody writes into the bare folder below it. All this relies on an
 honest mount: what a user has read cannot be taken back.
