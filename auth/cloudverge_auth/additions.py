@@ -7,9 +7,9 @@ phone to share her folder Taxes with himself. ``find`` lists the phone and the s
 The source is the log of rights (``audit``), which names the device of each change and never loses a line. So changes
 that earlier releases have made are found, too. The queries here parse the first words of each line's ``detail``.
 
-The caller's own sign-in is spared. But the caller's device belongs to the lineage if it was added by one of its devices
-and has had another sign-in. The reason: a thief can add a device called "desktop", and when Ann later signs in under
-that name, both have sign-ins on one device.
+The caller's own sign-in is spared, unless the caller names its own device as the stolen one. But the caller's device
+belongs to the lineage if it was added by one of its devices and has had another sign-in. The reason: a thief can add a
+device called "desktop", and when Ann later signs in under that name, both have sign-ins on one device.
 """
 
 from collections import defaultdict

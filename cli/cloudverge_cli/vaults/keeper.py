@@ -8,8 +8,8 @@ Two devices that write to one file of gocryptfs damage it. So the keeper checks 
 - Closed: the lock is lost, or the pause has lasted longer than PAUSE_MAX_S.
 
 For example, Ann's laptop loses the network. After at most 4 s, its keeper pauses gocryptfs. After 12 s, the servers can
-give the lock to Bob's desktop. When the laptop is back, its keeper resumes gocryptfs if nobody has opened the vault for
-writing meanwhile, and closes the vault otherwise.
+give the lock to Bob's desktop. If the laptop is back within a minute, and nobody has opened the vault for writing
+meanwhile, its keeper resumes gocryptfs. Otherwise it closes the vault.
 
 A check can block for a long time, so a thread makes the checks, while the main thread watches their age. That age
 includes the time of a suspend.

@@ -10,7 +10,7 @@ There is a ``Shortage`` only if too few servers are left for the copies of a new
 servers on separate disks, one full disk is no shortage, but two are.
 
 The limits for history are numbers of free bytes, so a large disk that other programs keep at 90 % has enough space.
-Only on a small disk, where these numbers would be most of it, are the limits shares of its size.
+On a small disk, the limits are shares of its size, where that is less: 25 % for *low*, and 15 % for *lacking*.
 """
 
 import math

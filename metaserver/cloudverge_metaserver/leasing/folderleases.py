@@ -15,9 +15,10 @@ and releases /docs, which is now shared. When she saves again, she claims /docs,
 answer, she holds it. If Bob now wants to change /docs, Ann gets GIVE_UP, and her release hands the lease directly to
 him. No claim is needed then, because nobody reads a held unit.
 
-So a unit changes hands only after its holder has committed and released it, and a mount changes nothing that another
-one still reads. Every change of leases and every recall raises ``version``. Mounts use it to ignore messages that were
-overtaken (``heldleases`` in the mount).
+So a unit changes hands only after its holder has committed and released it, or was fenced. And a mount changes nothing
+that another one still reads, except for a single read of the committed state (*once*, see ``spaceleases``). Every new
+lease and every recall raises ``version``. Mounts use it to ignore messages that were overtaken (``heldleases`` in the
+client).
 
 ``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. The
 mount returns it when another mount needs any part, and may go on holding (*keep*) some folders and files then. A

@@ -1,7 +1,7 @@
 """EVENTS, ACQUIRE and RELEASE: mounts wait for news, ask for leases, and return them.
 
-The metaserver cannot send a request to a mount. So each mount always has an EVENTS request open (a long poll), and gets
-its recalls as the answer. ``spaceleases`` describes the states of a recall.
+The metaserver cannot send a request to a mount. So each mount that may write keeps an EVENTS request open (a long
+poll), and gets its recalls as the answer. ``spaceleases`` describes the states of a recall.
 
 Example: Ann's laptop holds /docs, and has saved report.odt. Bob's desktop wants to change /docs, too.
 1. Bob's ACQUIRE makes a recall for Ann, and waits.

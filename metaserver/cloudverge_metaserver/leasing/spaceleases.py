@@ -15,8 +15,8 @@ expired. A writer waits until it gets the lease. A reader waits only while an an
 Example: Ann's laptop holds /docs, where she has saved report.odt and a large video.mp4. Bob's desktop lists /docs, so
 Ann gets a recall. Her laptop commits report.odt and returns /docs, but keeps video.mp4, which gets a lease of its own.
 Bob sees the new report. If he asks to read video.mp4, Ann gets another recall and keeps the file again. She now owes
-it, and Bob gets its committed state, which has an upload mark. If he asks to change the file, his request waits, and
-repeats the recall until she releases it.
+it, and his desktop gets the committed state. That has an upload mark, so his program waits for the rest of the upload
+(I28). If he asks to change the file, his request waits, and repeats the recall until she releases it.
 
 A guest normally asks for the whole space, and would have to wait for all of Ann's upload. So while units are owed, a
 guest gets just the folders, files and names that it needs, called *parts*. The unit of a name is a number from

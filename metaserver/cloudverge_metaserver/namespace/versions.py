@@ -7,7 +7,7 @@ name is derived in three steps:
    last name this is back to their earlier names.
 2. ``_is_version`` keeps the states that can be read: the present one, the last state of a deleted inode, and a state
    that lies in a kept moment and is not in the middle of an upload.
-3. ``_by_state`` joins neighbouring states with equal contents and attributes into one version.
+3. ``_by_state`` joins neighbouring states of one inode with equal contents and attributes into one version.
 
 Example: on Monday, Ann writes draft.odt. On Tuesday, she renames it to report.odt, and on Wednesday Bob saves it by
 rename. If the item is followed, report.odt has two versions: Bob's inode, which is the present one, and Ann's, with the

@@ -14,8 +14,8 @@ A page is *released* when the last row that uses it is deleted, and *freed* when
 disk. Both measuring (``find_exclusive``) and choosing what to delete (``select_oldest``) start from the exclusive
 pages. So a full disk never costs a snapshot or a trash entry that uses none of them.
 
-For a quota (``find_counted``), each page that only the history uses counts once, whatever its copies, the backups and
-``cleaning`` do with it.
+For a quota (``find_counted``), each page that only the trash and automatic snapshots use counts once, whatever its
+copies, the backups and ``cleaning`` do with it.
 
 The pages of a chunk are stored as the bits of an integer. All functions need a connection that sees one state of the
 database.

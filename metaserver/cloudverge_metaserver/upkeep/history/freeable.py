@@ -1,7 +1,7 @@
 """Measures how much disk space could be freed by deleting history, or by ending the backup holds of daily backups.
 
 ``roomplan`` must know this before it deletes anything: history must not be lost if that would not help. Contents that
-no present file uses stay on the disks for one of three reasons, which are measured separately:
+could be freed are still on the disks for one of three reasons, which are measured separately:
 - *history*: the trash or an automatic snapshot has them;
 - *held*: they have left the history, but a daily backup still refers to them (a backup hold);
 - *released*: nothing needs them, but ``deadchunks`` or ``cleaning`` has not freed them yet.
@@ -10,7 +10,8 @@ For example, Ann deletes video.mp4, which has 1 GiB and two copies. It counts as
 trash, it counts as held, because last night's backup has it. When that hold ends, it counts as released, until the
 chunkservers have deleted it.
 
-Bytes do not count if a manual backup keeps them anyway, or if their chunk has no copy on a disk that is low on space.
+Bytes do not count if a present file, a named snapshot or a manual backup keeps them anyway, or if their chunk is
+pinned. Nor do they count if their chunk is neither in a bucket nor on a disk that is low on space.
 History is measured by its ``exclusive`` pages, and holds by the unused pages that ``cleaning`` has found. The other
 sizes are estimates from the counters of the chunks, which can be far too high.
 """

@@ -10,7 +10,7 @@ deleting would not help. Each pass takes at most one *step*, which ends one back
 
 For example, Ann's uploads leave a large disk with less than 10 GiB, and ``cv status`` warns. Below 2 GiB, the daily
 backups lose their holds on deleted contents, the oldest first. If space is still lacking, the oldest trash entries and
-snapshots of the space with the most history go, in steps that grow, until 2 GiB are free again.
+automatic snapshots of the space with the most history go, in steps that grow, until 2 GiB are free again.
 
 The operator can forbid the deletion of history, and a failed step stops it. Backup holds can still end then. Otherwise
 users could not free a full disk by purging files (I23).

@@ -17,8 +17,9 @@ The request names some inodes, the *roots*. There are two kinds of purge (``Reac
 
 Most inodes lose all their history (``Reach.whole``). An inode that has had several items is divided instead
 (``Reach.partly``) if one of its other items *stands*: it keeps the states from its time with that item. In a full
-purge, only inodes of stage 3 are divided, and an item stands if it has contents that the purged items do not have. When
-the trash is emptied, an item stands if it exists, or stays in the trash and was deleted after the inode got it.
+purge, only inodes of stage 3 are divided in this way. An item then stands if the inode still has it, had it as one of
+several hard links, or had contents under it that it never had under the purged items. When the trash is emptied, an
+item stands if it exists, or stays in the trash and was deleted after the inode got it.
 
 Example: Ann saves report.odt (inode 7). Her editor renames inode 7 to report.odt~, which is another item, and writes
 inode 8 as report.odt. Later she deletes report.odt~.
