@@ -58,7 +58,7 @@ async def upgrade(world):
     await world.sql("alter table meta.chunks drop column found_bytes, drop column freed_bytes")
     async with world.database.connection() as connection:
         await connection.execute(
-            (Path(thinning.__file__).parents[1] / "schema/0052_freed_pages.sql").read_text()
+            (Path(thinning.__file__).parents[2] / "schema/0052_freed_pages.sql").read_text()
         )
 
 
