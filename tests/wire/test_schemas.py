@@ -18,7 +18,10 @@ async def test_the_file_creates_the_same_objects_as_the_migrations(postgres, sch
         expected = await migrated(first, schema)
         connection = await asyncpg.connect(second)
         try:
-            await connection.execute(file_of(schema).read_text())
+            sql = file_of(schema).read_text()
+            if connection.get_server_version().major < 15:  # it has only logged sequences
+                sql = sql.replace("create unlogged sequence", "create sequence")
+            await connection.execute(sql)
             found = await statements(connection, schema)
         finally:
             await connection.close()
