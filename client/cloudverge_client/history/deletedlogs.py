@@ -1,8 +1,8 @@
 """Decides which deleted logs (``-wal``, ``-journal``) must be restored together with a sqlite database.
 
-The trash has two kinds of logs. One that a user deleted together with its database has a part of the rows, or the pages
-that roll back half of a transaction, so the database needs it. One that sqlite itself deleted is outdated, but sqlite
-would apply it if it came back, and damage the database.
+The trash has two kinds of logs. One that a user deleted together with its database has the newest rows of its tables,
+or the pages that roll back half of a transaction, so the database needs it. One that sqlite itself deleted is outdated,
+but sqlite would apply it if it came back, and damage the database.
 
 Example: Ann deletes notes.db and notes.db-wal after a crash of their program. That log belongs to the database. If the
 program had ended cleanly, it would have copied the log into notes.db and deleted it, and the log must stay in the
@@ -41,7 +41,8 @@ def belongs(log: Version, database: Version, history: Sequence[Version], *, is_n
         return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
         return True  # the log has newer rows than the database, or has outlived it
-    # Earlier releases do not record ``is_trashed``, so the time of the deletion counts, too.
+    # ``is_trashed`` says that a user has moved the log to the trash. Earlier releases do not record it, so the time of
+    # the deletion counts, too.
     is_by_user = log.is_trashed or _was_left_behind(log, database)
     if not is_by_user or log.ended_seq <= database.inode.version:
         return False
@@ -78,13 +79,16 @@ def _owner(log: Version, history: Sequence[Version]) -> Version:
 
 
 class DeletedLogs:
-    """Finds the logs for one restore. ``root`` is the inode number that members use for this mount's root."""
+    """Finds the logs for one restore.
+
+    ``root`` is the real inode number of this mount's top folder, which a guest sees as inode 1.
+    """
 
     def __init__(self, meta: LogSource, space: SpaceId, root: int) -> None:
         self._meta, self._space, self._root = meta, space, root
 
     async def of(self, database: Inode, name: bytes) -> dict[bytes, Inode]:
-        """The logs of a deleted database that had this name, by the ends of their names."""
+        """The logs of a deleted database that had this name, by their suffixes, such as ``-wal``."""
         folder, found = self._folder_of(database), dict[bytes, Inode]()
         logs = [
             (log_name.removeprefix(name), log)
@@ -127,7 +131,7 @@ class DeletedLogs:
 def _like(inode: Inode, versions: Sequence[Version]) -> list[Version]:
     """The versions with the size and mtime of this inode.
 
-    A restored file is a new inode, but has those of its source.
+    Inode numbers cannot be compared: a restored file has a new one, but keeps the size and mtime of its source.
     """
     return [
         each for each in versions if (each.inode.size, each.inode.mtime_ns) == (inode.size, inode.mtime_ns)

@@ -82,7 +82,7 @@ class OpenDatabases:
 
     async def lock_new(self, parent: int, name: bytes) -> None:
         """Lock a database that the restore has just created, so that no program sees it without its logs."""
-        with suppress(CloudVergeError):  # the job of the log locks again, and reports the error
+        with suppress(CloudVergeError):  # the step that restores the log locks again, and reports an error
             there = await self._runner.retry(self._there, parent, name)
             if there is not None and there.ino in self._made:
                 await self.lock(parent, name)
@@ -92,7 +92,8 @@ class OpenDatabases:
         try:
             logs = await self.present_logs(*database)
         except Refused as error:
-            if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
+            # NOT_FOUND means that the folder is gone. The file can live on under another hard link.
+            if error.code != Code.NOT_FOUND:
                 raise
             logs = {}
         has_log = any(log.ino not in self._made for log in logs.values())
@@ -124,9 +125,10 @@ class OpenDatabases:
         return False
 
     def _check_same(self, database: Place, ino: int) -> None:
-        """Raise Refused if the database was replaced, or if it is a restored copy and has been written since.
+        """Raise Refused if the database was replaced, or if this restore has made it and it was written since.
 
-        Such a copy had no lock until now. If a program has written to it, the logs of its source would damage it.
+        A restored database is not locked between its creation and this check. If a program has written to it, the logs
+        that are restored next would damage it.
         """
         there = self._there(*database)
         if there is None or there.ino != ino:

@@ -11,8 +11,8 @@ from cloudverge_protocol.messages import Version, Versions
 def is_other_file(version: Version, versions: Sequence[Version]) -> bool:
     """Whether ``version`` belongs to another file than the newest one of ``versions``. Pure.
 
-    Only regular files keep their item when they are replaced. So for a symlink, all versions of its name count as its
-    own.
+    Only a regular file keeps its item when a save replaces it, so items tell nothing about a symlink. All versions of a
+    symlink's name therefore count as its own.
     """
     return versions[0].inode.is_file and version.item != versions[0].item
 
@@ -20,15 +20,18 @@ def is_other_file(version: Version, versions: Sequence[Version]) -> bool:
 class OwnVersions:
     """Checks that a restore in place writes only a file's own versions into it.
 
-    The metaserver takes such a restore for an edit, so the file's shares and links would give out the restored
-    contents.
+    A restore in place keeps the inode, so the metaserver takes it for an edit. If it wrote the version of another file,
+    the shares and links of this file would reveal that one's contents.
     """
 
     def __init__(self, meta: LogSource, space: SpaceId) -> None:
         self._meta, self._space = meta, space
 
     async def has(self, parent: int, name: bytes, state: Inode) -> bool:
-        """Whether the file with this name has had this state. ``commit/items`` compares copies in the same way."""
+        """Whether ``state`` is a version of the file that has this name now.
+
+        It compares creation time, mtime and size, as the metaserver's ``commit/items`` does.
+        """
         versions = (
             await self._meta.versions(Versions(self._space, InodeId(parent), name, follows=True))
         ).versions
@@ -37,7 +40,7 @@ class OwnVersions:
         )
 
     async def has_other_item(self, state: Inode) -> bool:
-        """Whether the inode of this earlier state is another file by now, under any of its names."""
+        """Whether the inode of this earlier state belongs to another item by now, under any of its names."""
         return (
             await self._meta.versions(Versions(self._space, ROOT_INODE, b"", state=state.ino))
         ).has_other_item

@@ -65,14 +65,15 @@ class Source(NamedTuple):
     path: tuple[bytes, ...]
     inode: Inode
     at_s: float = 0.0  # the time of this version; 0: it is from the trash
-    # Its name at that time, by which its logs are found. Empty if that is the last name of ``path``.
+    # Its name at that time, by which the logs of a sqlite database are found. Empty if that is the last name of
+    # ``path``.
     name: bytes = b""
 
 
 class _Found(NamedTuple):
     versions: tuple[Version, ...]
     moved: set[InodeId]  # see ``own_versions``
-    items: set[int]  # the items whose versions under earlier names are included
+    items: set[int]  # the items for which ``versions`` also covers earlier names
 
 
 class PastFiles:
@@ -86,7 +87,10 @@ class PastFiles:
         self._space = self._ledger.rights.space
 
     async def holding(self, action: Callable[[], Awaitable[T]]) -> T:
-        """The result of ``action``. Meanwhile, the servers remove no state of the space, even if it has expired."""
+        """Run ``action`` and return its result, while asking the servers to pause thinning in this space.
+
+        Thinning waits only for a limited time, and a purge does not wait at all.
+        """
         announcement = Versions(self._space, ROOT_INODE, b"", restoring=True)
 
         async def renew() -> None:
@@ -106,7 +110,10 @@ class PastFiles:
         raise failure
 
     async def listed(self, item: int) -> Inode:
-        """An inode from an earlier list of versions or of the trash."""
+        """The inode with this number, which a list of versions or of the trash has shown.
+
+        Raises Refused if it is gone.
+        """
         try:
             return await self._runner.retry(self._view.row, item)
         except Refused as error:
@@ -128,7 +135,9 @@ class PastFiles:
         return None if path and is_snapshots(inode.ino) else inode
 
     async def at(self, path: Sequence[bytes], at_s: float) -> Source:
-        """What was at this path at a time, or the version that a list shows with this time. Raises Refused(NOT_FOUND).
+        """What was at this path at ``at_s``, or the version that ``cv history`` shows with this time.
+
+        Raises Refused(NOT_FOUND).
 
         If nothing had the path then, the result is the version that the file had under its earlier name.
         """
@@ -173,9 +182,9 @@ class PastFiles:
     async def in_moment(self, path: Sequence[bytes], moment: Moment) -> Source:
         """What this path was in a snapshot. Raises Refused(NOT_FOUND).
 
-        The path is resolved from each of its present folders, as that folder's ``.snapshots`` would show it: first from
-        the snapshot's own folder, then from the root, then from the others, which may have had another path at that
-        time.
+        Folders may have been moved since the snapshot. So each present folder on the path is looked up in the snapshot
+        by its inode, and the rest of the path is resolved from there. The snapshot's own folder is tried first, then
+        the root, and then the others.
         """
         own, number = present(moment.inode.ino), moment_of(moment.inode.ino)
         for depth, folder in sorted(enumerate(await self._way(path)), key=lambda each: each[1] != own):
@@ -185,7 +194,7 @@ class PastFiles:
         raise Refused(Code.NOT_FOUND, f"{shown(path)} did not exist at that time: see cv history")
 
     async def recorded(self, current: Source) -> Source:
-        """The current version as the last snapshot has it, because only the past can be copied.
+        """The current version as the last snapshot has it, because a restore can copy only inodes of the past.
 
         Raises Refused(NOT_FOUND).
         """
@@ -267,18 +276,18 @@ class PastFiles:
         return (await self._walk(path, is_strict=True))[:2]
 
     async def items(self, path: Sequence[bytes]) -> set[int]:
-        """The items whose earlier names ``versions`` includes."""
+        """The items of the files at this path for which ``versions`` also lists versions under earlier names."""
         return (await self._walk(path, is_strict=True, follows=True)).items
 
     async def name_then(self, path: Sequence[bytes], version: Inode) -> bytes:
-        """See ``Source.name``, for one of ``versions``."""
+        """The name that the file at this path had in this version; see ``Source.name``."""
         versions = await self._versions_or_none(path, follows=True)
         return next((each.name for each in versions if each.inode.ino == version.ino), b"")
 
     async def periods(self, path: Sequence[bytes]) -> dict[InodeId, Period | None]:
-        """The inodes among ``versions``.
+        """The inodes of the versions of this path.
 
-        Each whose folder has moved comes with the period in which it had this path.
+        If an inode has lost the path because its folder was moved, its value is the period in which it had the path.
         """
         return {present(each.inode.ino): each.period for each in await self._versions_or_none(path)}
 
@@ -315,7 +324,7 @@ class PastFiles:
         return _Found(versions, moved, items)
 
     async def _moved_among(self, versions: Sequence[Version]) -> set[InodeId]:
-        """The folders that once had the path of these versions, and now have another one, also in the trash."""
+        """The folders among these versions that have moved to another path, even if they were deleted there later."""
         own = {present(each.inode.ino) for each in versions if each.ended_s or not moment_of(each.inode.ino)}
         others = {present(each.inode.ino) for each in versions if each.inode.is_dir} - own
         return {
@@ -339,10 +348,10 @@ class PastFiles:
     async def _versions_in(
         self, folders: dict[InodeId, Period | None], name: bytes, *, follows: bool
     ) -> tuple[list[Version], set[int]]:
-        """The versions of a name in these folders, which may be deleted, and the items whose earlier names were
-        followed.
+        """The versions of a name in these folders, and the items whose earlier names were followed.
 
-        If deleting a folder took a while, its last kept state may lack files. So this looks at all states.
+        The folders may be deleted. This asks for all versions of the name instead of looking into the folder in the
+        trash, which may lack files if its deletion took a while.
         """
         replies = [
             (
@@ -466,10 +475,10 @@ class PastFiles:
         return listed if pages.reply.is_complete else ScratchList()
 
     async def _last_deletion(self, folder: InodeId, deleted: Iterable[Deleted]) -> float:
-        """The time of the last deletion in a folder, not counting the logs of existing databases if there is another
-        one.
+        """The time of the last deletion in a folder.
 
-        Programs delete these logs all the time, which must not hide what the user has deleted.
+        The logs (``-wal``, ``-journal``) of existing sqlite databases count only if nothing else was deleted. Programs
+        delete these logs all the time, which must not hide what the user has deleted.
         """
         by_user = by_anyone = 0.0
         async for each in paced(deleted):
@@ -523,7 +532,10 @@ def _of_this_file(
 
 
 def _is_earlier_state(version: Version, current: Version) -> bool:
-    """Whether ``version`` is of the current item, and is neither half saved nor just an earlier name of it."""
+    """Whether ``version`` is of the same item as ``current``, and worth restoring.
+
+    It is not if the file was only renamed since, or if the version is the empty file in the middle of a save.
+    """
     then, now = version.inode, current.inode
     is_renamed = bool(version.earlier_path) and (then.size, then.mtime_ns) == (now.size, now.mtime_ns)
     return version.item == current.item and not is_renamed and not _is_half_saved(then, now)

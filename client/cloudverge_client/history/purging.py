@@ -1,7 +1,8 @@
 """Turns the purge of a path into requests to the metaserver. A preview sends the same requests.
 
-The metaserver takes a large folder in steps, so one purge can be many requests. All of them name the seq at which the
-user confirmed: a file that is deleted while the purge runs stays in the trash.
+The metaserver takes a large folder in steps, so one purge can be many requests. The caller can give them all one seq
+(``Purge.until``), so that a file that is deleted while the purge runs stays in the trash. ``cv purge`` takes the
+space's seq just after the mount has committed its unsent changes.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -30,7 +31,7 @@ class PurgeSource(Protocol):
 
 
 async def purge_in_steps(meta: PurgeSource, request: Purge, on_step: Callable[[PurgeStep], None]) -> None:
-    """Purge all that one request names."""
+    """Purge all that ``request`` names, by repeating it until the metaserver has done the last step."""
     after: Cursor | None = START
     while after is not None:
         try:
@@ -50,7 +51,7 @@ class PurgePlan:
 
     path: Sequence[bytes]
     found: set[InodeId]
-    items: tuple[int, ...] = ()  # the items of the files whose last name this is
+    items: tuple[int, ...] = ()  # the items whose versions under earlier names are purged, too
     # Inodes that lost the path when their folder was moved, each with the period in which it had the path.
     elsewhere: dict[InodeId, Period | None] = field(default_factory=dict)
     # The number of further such inodes, which the purge does not reach because their moved folder still exists.
@@ -74,7 +75,7 @@ class PurgePlan:
         return plan
 
     async def run(self, send: Send, form: Purge) -> tuple[int, int]:
-        """Send the requests. Returns how many inodes were purged, and how many keep their past.
+        """Send the requests. Returns how many inodes were purged, and how many were spared because they have moved.
 
         ``form`` is the template of each request, without inodes.
         """
@@ -88,7 +89,8 @@ class PurgePlan:
                 if error.code not in (Code.NOT_EMPTY, Code.BAD_REQUEST):
                     raise
                 spared += len(inos)
-        # Send these first, because only the path leads to the earlier names.
+        # Purge the items first. They are found through the versions at this path, so a purge that was interrupted after
+        # removing these could not find them again.
         for start in range(0, len(self.items), AT_ONCE):
             await send(replace(form, items=self.items[start : start + AT_ONCE]))
         await _send_all(send, form, list(self.found))

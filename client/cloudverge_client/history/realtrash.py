@@ -1,7 +1,8 @@
 """Keeps file managers from using a real folder as their trash, where all who can read the space would see the files.
 
-The specification has two places in the root: ``.Trash-UID``, and ``.Trash/UID`` if ``.Trash`` is sticky. No user can
-make such a folder for their own UID. One that exists stays as it is, but what is moved there goes to the space's trash.
+File managers follow the trash specification of freedesktop.org. It names two places in the root of a mount:
+``.Trash-UID``, and ``.Trash/UID`` if ``.Trash`` has the sticky bit. This module refuses to create such a folder for the
+caller's own UID. If one exists already, it stays, but what a file manager moves there goes to the space's trash.
 """
 
 import stat
@@ -65,7 +66,7 @@ class RealTrash(Layer):
         self, parent: int, name: bytes, mode: int, flags: int, ctx: Caller
     ) -> tuple[int, Inode]:
         if name.endswith(INFO_SUFFIX) and parent < PRESENT_END:
-            with suppress(Refused):  # the folders around this file are no complete trash
+            with suppress(Refused):  # a folder of the trash layout is missing, so this is an ordinary file
                 await self._note(parent, name.removesuffix(INFO_SUFFIX), ctx.uid)
         return await self._files.create(parent, name, mode, flags, ctx)
 

@@ -1,12 +1,14 @@
 """Brings files and folders back from snapshots or from the trash, without moving their bytes.
 
-Each restored file is one ordinary operation: a ``Create`` that is ``like`` an inode of the past, and shares its chunks.
-So other devices, quotas and the journal see nothing special. The history keeps all that is replaced (I11), so a restore
-can itself be undone. A restore is not atomic: it does what it can, returns the rest, and can be run again.
+A restore consists of ordinary operations. The main one is a ``Create`` that is ``like`` an inode of the past, and
+shares its chunks. So other devices, quotas and the journal see nothing special. The history keeps all that is replaced
+(I11), so a restore can itself be undone. A restore is not atomic: it does what it can, returns the rest, and can be run
+again.
 
 ``Restoring.run`` takes jobs, each of which puts one *source* of the past at one name. A folder yields a job for each of
-its names, and present files that the source lacks stay. In this file, ``row`` is the source, and ``there`` is what has
-the name now. ``put_file`` chooses one of these ways, but only the first if ``Manner.replaces`` is false:
+its names, and present files that the source lacks stay, except for the logs of a restored database and the contents of
+a folder that a file replaces. In this file, ``row`` is the source, and ``there`` is what has the name now. ``put_file``
+chooses one of these ways, but only the first if ``Manner.replaces`` is false:
 
 - The name is free: create the copy. For a further hard link of a source, link to its first copy (the *twin*).
 - The present file has the same contents: leave it, and restore only its attributes.
@@ -89,7 +91,7 @@ MANY_LINKS: Final = (
 
 
 class LacksFiles(Refused):
-    """A deleted folder has lost files before it expired."""
+    """A folder in the trash is incomplete, because the servers have deleted some of its files early to free space."""
 
     def __init__(self, count: int) -> None:
         files = count_in_words(count, "file")
@@ -105,7 +107,8 @@ class Manner(NamedTuple):
     relinks: bool = False  # a restored name that was a hard link of an existing file becomes one again
     in_place: bool = False  # existing files keep their inode numbers, by which apps know them
     is_announced: bool = True  # tell programs that watch files; False if the kernel does that
-    # For an undo of one deletion: restore only the names that it deleted. The others stay in the trash.
+    # Set when the user takes back the deletion of a folder. Only the names that this deletion removed are restored;
+    # files that were deleted from the folder before stay in the trash.
     only: Deletion | None = None
 
 
@@ -115,7 +118,7 @@ PLAIN: Final = Manner()
 class Restoring:
     """One restore. ``count`` is the number of restored files and folders, and ``stayed`` has the paths not replaced.
 
-    For ``on_begin``, see ``Notices``.
+    ``on_begin`` is called just before the first change, and can prevent it by raising an error.
     """
 
     def __init__(
@@ -171,7 +174,7 @@ class Restoring:
 
     @property
     def whole(self) -> int:
-        """``count`` without the files of which only a part is back."""
+        """``count`` without the files whose upload never ended, and of which only a part is back."""
         return self.count - len(self._parts)
 
     def note(self, parent: int, name: bytes) -> None:
@@ -182,7 +185,7 @@ class Restoring:
         self.notices.inode(ino, is_new=ino in self.made)
 
     async def make_room(self, folder: int | None = None) -> None:
-        """Wait until the quota counts what was freed, everywhere or in one folder."""
+        """Commit the removals so far, everywhere or in one folder, and ask for a reservation of the freed quota."""
         await (self._barriers.sync() if folder is None else self._barriers.fsync_folder(folder))
         await self._ledger.rights.ask_promise()
 
@@ -245,7 +248,10 @@ class Restoring:
         return incomplete
 
     async def _look_ahead(self, job: Job, logs: Collection[Job]) -> Refused | None:
-        """Learn what other jobs depend on. Returns the reason if a deleted folder cannot come back whole."""
+        """Note unfinished uploads, and the hard links in a deleted folder, before any job runs.
+
+        Returns the reason if a deleted folder cannot come back whole.
+        """
         try:
             row = await self._runner.retry(self._view.row, job.source)
         except Refused:
@@ -341,9 +347,9 @@ class Restoring:
         await self.put_file(row, job.parent, job.name)
 
     async def _check_change(self, job: Job, row: Inode) -> bool:
-        """Returns whether a database or log must change, and if so locks the database.
+        """Returns whether the database or log of this job must change, and if so locks the database.
 
-        Raises Refused if that is in use.
+        Raises Refused if a program uses the database.
         """
         there = await self._runner.retry(self._there, job.parent, job.name)
         is_same = there is not None and await self._runner.retry(
@@ -377,7 +383,7 @@ class Restoring:
         links = self._links.get(source, {})
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
-                continue  # a file that the trash has lost; ``_load_links`` has counted it
+                continue  # it stands for a file that was deleted early; ``_load_links`` has counted it
             if each not in links and self._is_wanted(source, each, inode.ino):
                 below.append((each, inode.ino))
             if inode.upload:
@@ -409,10 +415,10 @@ class Restoring:
         return only is None or only.brings_back(present(folder), name, present(ino))
 
     async def _put_part(self, row: Inode, job: Job) -> None:
-        """Restore a file whose upload never ended, or another file of its database, but only if that replaces nothing.
+        """Restore a file whose upload never ended, but only if that replaces nothing.
 
-        The part may be all that is left of the file, but it must not replace a whole one. So for a database, neither
-        the database nor any of its logs may exist.
+        The uploaded part may be all that is left of the file, but it must not replace a whole one. A database and its
+        logs are treated together: if the upload of one never ended, they are restored only if none of them exists.
         """
         refuse_placeholder(row)
         database = database_of((job.parent, job.name))
@@ -461,7 +467,9 @@ class Restoring:
         self.count += len(logs.keys() - self.logs.places)
 
     async def _prepare_replacement(self, job: Job, row: Inode, ino: int) -> bool:
-        """Do all that can take long or fail before the logs are removed. A database that stays must keep its logs.
+        """Get the leases and check the quota for replacing a database, before its present logs are removed.
+
+        If that failed afterwards, the present database would stay without its logs.
 
         Returns whether ``row`` fits the quota only after the logs are removed.
         """
@@ -686,7 +694,8 @@ class Restoring:
         differs = row.is_file and not await self._runner.retry(
             same_contents, self._ledger, self._content, row, now
         )
-        # Do all that can fail before the first change, so that the file is not left half rewritten.
+        # Load the extents and check the quota before the first change, so that a failure of these does not leave the
+        # file half rewritten. The steps below are not atomic, and can still fail.
         if differs:
             await self._runner.retry(_load_extents, self._ledger, row)
             await self.check_rewrite(row, now)

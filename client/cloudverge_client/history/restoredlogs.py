@@ -1,4 +1,8 @@
-"""Chooses the logs that a restore brings back with a database, and those that it leaves out. It changes no file."""
+"""Chooses the logs (``-wal``, ``-journal``) that a restore brings back with a sqlite database. It changes no file.
+
+A log is *outdated* if it belongs to another state of the database. Such a log is left out, because it would damage the
+database. A ``Job`` puts one file of the past at one name.
+"""
 
 import itertools
 import os
@@ -25,7 +29,8 @@ def logs_last(jobs: Iterable[Job], logs: Iterable[Job]) -> Iterator[Job]:
 class RestoredLogs:
     """The logs of one restore.
 
-    ``there`` is an attempt that returns the present file of a name. ``replaces`` is ``Manner.replaces``.
+    ``there`` is an attempt that returns the present file of a name. ``replaces`` says whether the restore may replace
+    existing files.
     """
 
     def __init__(
@@ -43,7 +48,10 @@ class RestoredLogs:
         self.outdated: list[Job] = []  # logs that stay in the trash
 
     async def jobs_for(self, job: Job, old_name: bytes) -> list[Job]:
-        """The jobs for the logs of an item of the trash, if it is a database. They can hold a part of its rows."""
+        """The jobs for the logs of an item of the trash, if it is a database.
+
+        A log can have the newest rows of the database's tables.
+        """
         try:
             row = await self._runner.retry(self._view.row, job.source)
         except Refused:
@@ -63,9 +71,9 @@ class RestoredLogs:
         ]
 
     async def has_stayed(self, log: Inode, name: bytes, database: Inode) -> bool:
-        """Whether a present log goes with a database from the trash.
+        """Whether an existing log belongs to a database in the trash, because only the database was deleted.
 
-        It may instead be an outdated log that was restored.
+        False for an outdated log that somebody has restored.
         """
         return not await self._deleted_logs.is_outdated(log, name, database)
 

@@ -1,4 +1,7 @@
-"""Tells the kernel and the programs that watch files what a restore or an undo has changed without them."""
+"""Tells the kernel and the programs that watch files what a restore or an undo has changed.
+
+These changes do not pass through the kernel, so it would otherwise keep outdated names and pages.
+"""
 
 from collections.abc import Callable
 from typing import Final
@@ -54,7 +57,10 @@ class Notices:
             self._subscribers.announce(touched)
 
     async def keep_short(self) -> None:
-        """Call it between two steps. The changes of a large restore are told in parts, which bounds the memory."""
+        """Report the changes so far if there are more than UNTOLD_MAX, to bound the memory.
+
+        Call it between two files.
+        """
         if len(self.inodes) + len(self._names) > UNTOLD_MAX:
             if self._is_announced:
                 self.finish()

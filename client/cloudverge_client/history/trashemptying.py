@@ -1,7 +1,8 @@
-"""Deletes items of ``.Trash-UID/files``, for programs that use unlink and rmdir.
+"""Deletes entries of the desktop's trash, ``.Trash-UID/files``, for programs that use unlink and rmdir.
 
-An item is purged only as a whole. What a program deletes inside a folder is merely hidden in this mount, and the rmdir
-of the item then purges it all. A purge of each file would be slow, and would take its hard links out of other items.
+A folder in the trash is purged only as a whole. What a program deletes inside it is merely hidden in this mount, and
+the rmdir of the top folder then purges it all. A purge of each file would be slow, and would also remove the file's
+hard links from other folders in the trash.
 """
 
 from collections.abc import Awaitable, Callable, Sequence
@@ -21,7 +22,10 @@ from cloudverge_protocol.moments import DELETED, PRESENT_END, moment_of
 
 
 class TrashEmptying(Layer):
-    """The layer that handles these calls. ``erase`` is ``TrashFolder.erase``."""
+    """The layer that handles these calls.
+
+    ``erase`` takes an entry off the list of the trash, and purges it if this device may (``TrashFolder.erase``).
+    """
 
     def __init__(
         self,

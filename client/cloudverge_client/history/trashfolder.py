@@ -1,10 +1,11 @@
 """The trash of the desktop: changes in the folder ``.Trash-UID`` (see ``metadata/virtualfolders``).
 
 File managers follow the specification of freedesktop.org. To delete a file, they write a description to ``info``, and
-move the file to ``files``. Here the file is deleted like by ``rm``, and stays in the history of the space. So both
-ways share one trash. To restore a file, they move it from ``files`` to another folder. To delete it for good, they
-unlink it or move it to ``expunged``. That takes it off the list of this device, and erases it only if this device has
-deleted it: desktops empty their trash without showing it, for example at an eject.
+move the file to ``files``. Here the file is deleted like by ``rm``, and stays in the history of the space. So ``rm``
+and file managers share one trash. To restore a file, they move it from ``files`` to another folder. To delete it for
+good, they unlink it or move it to ``expunged``. That hides it in this device's ``.Trash-UID``, but purges it only if
+this device has deleted it. Other people's files must be safe, because desktops empty their trash without showing it,
+for example at an eject.
 """
 
 import stat
@@ -124,7 +125,8 @@ class TrashFolder(Layer):
             await self._files.forget([(deleted, 1)])
 
     async def _item(self, name: bytes) -> Deleted:
-        # MORE stands for the unlisted entries; emptying only the listed ones must not look complete.
+        # A very long trash is listed in part, with an entry MORE for the rest. Refuse to delete that one, or emptying
+        # the trash would seem to have removed everything.
         if name == MORE and name not in self._folders.items:
             raise Denied(Code.FORBIDDEN, MORE_TEXT)
         if name not in self._folders.items:  # the kernel may know newer names than the last list has

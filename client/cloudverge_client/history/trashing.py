@@ -1,7 +1,8 @@
 """Deletes a file or folder so that the trash has all of it, or refuses.
 
-The trash has only committed contents. A deletion drops the unsent ones, and reconciling makes no conflict copy of a
-file without a name. So while the servers are away, a file with unsent contents is refused, and so is a folder with one.
+The trash has only committed contents. Deleting a file drops its unsent bytes, and reconciling does not save them in a
+conflict copy either. So while the servers are away, a file with unsent contents is refused, and so is a folder with
+one.
 """
 
 import contextlib
@@ -54,7 +55,8 @@ class Trashing:
         if contact.is_away:
             await self._check_tree(inode)
         deletion = self._returns.trashed(inode.ino)
-        # Reconciling can drop unsent renames and delete other names instead, so the recorded names may be incomplete.
+        # ``deletion`` records the deleted names for an undo. With unsent renames, the servers may see other names
+        # deleted: reconciling can turn "rename a to b, delete b" into "delete a", while only b is recorded.
         deletion.may_lack_names |= contact.is_away and any(isinstance(op, Rename) for op in self._unsent())
         with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
             await Removal(
@@ -88,7 +90,10 @@ class Trashing:
             )
 
     async def _uploads_outside(self, folder: int) -> set[int]:
-        """The dirty files that nothing at or below this folder needs, so that its deletion need not wait (I29)."""
+        """The dirty files that no change at or below this folder depends on.
+
+        The deletion of the folder does not wait for their uploads (I29).
+        """
         files, folders, pace = set(self._ledger.pendings), [folder], Pace()
         while folders:
             if files.isdisjoint(self._ledger.pendings):

@@ -32,8 +32,9 @@ from cloudverge_protocol.retention import retention_of
 
 # This empty file in the cache folder tells a start without servers that the space keeps no trash.
 NOTE: Final = "keeps-no-trash"
-LISTED_MAX: Final = cap(30_000, tiny=2_100)  # entries in memory; a note says if there are more
-FORGET_AFTER_S: Final = 1.0  # wait this long before forgetting, because a file manager purges file by file
+LISTED_MAX: Final = cap(30_000, tiny=2_100)  # the most entries to list; the listing says if there are more
+# The cached past is dropped this long after a purge, because a file manager purges file by file.
+FORGET_AFTER_S: Final = 1.0
 
 
 class TrashSource(PurgeSource, Protocol):
@@ -114,7 +115,7 @@ class TrashPolicy:
         return TrashReply(tuple(deleted), pages.reply.is_complete, tuple(folders.items()))
 
     async def purge_if_own(self, entry: Deleted) -> None:
-        """Delete an item for good, if the user owns the space, and this device has deleted all that would go."""
+        """Purge an entry of the trash, if the user owns the space, and this device has deleted all that is in it."""
         if self._rights.read_only:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
         request = entries_named(Purge(self._rights.space, self._rights.session, (), snapshots=False), [entry])

@@ -17,7 +17,8 @@ from cloudverge_protocol.moments import present
 async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
     """Purge each entry that was deleted up to the seq ``form.until``. ``form`` is a template without inodes."""
     before = None
-    while True:  # the trash lists one item for each name, so a purge can bring an older one to light
+    # Repeat, because the trash lists only the last deletion of each name, and a purge can uncover an earlier one.
+    while True:
         listed, refusal = (0, 0), None
         async for page in TrashPages(meta, Trash(form.space, until=form.until)):
             entries = [each.deleted for each in page]
@@ -52,7 +53,8 @@ async def chosen_items(
 ) -> tuple[int, ...]:
     """The items of the entries that a user chose by inode and path, perhaps from an old list.
 
-    Raises Refused(NOT_FOUND) for an entry that is gone, because its inode would lead to another hard link.
+    Raises Refused(NOT_FOUND) for an entry that has left the trash. Purging it by its inode alone could remove another
+    hard link of the same file.
     """
     inos, listed = {present(number) for number, _ in chosen}, dict[tuple[InodeId, str], int]()
     async for page in TrashPages(meta, Trash(space)):

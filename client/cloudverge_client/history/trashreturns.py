@@ -1,7 +1,8 @@
-"""Tells an undo in a file manager from other restores out of ``.Trash-UID``, because only an undo keeps shares.
+"""Distinguishes a file manager's "undo" of a move to the trash from other restores out of ``.Trash-UID``.
 
-An undo brings an item back to its own place, through the mount that moved it to the trash, within ``UNDO_S``. It covers
-only the names that this move deleted: what was deleted in a folder shortly before stays in the trash.
+Deleting a file or folder ends its shares, and only an undo revives them. An undo brings an item back to its own place,
+through the mount that moved it to the trash, within ``UNDO_S``. It covers only the names that this move deleted: what
+was deleted in a folder shortly before stays in the trash.
 """
 
 from collections.abc import Callable, Iterator
@@ -19,7 +20,11 @@ UNDO_S: Final = 600.0
 
 
 class Return(NamedTuple):
-    """One restore. ``made``: the source of each new inode. ``undone``: what it undoes, if anything."""
+    """One restore.
+
+    ``made`` maps each new inode to the deleted one that it copies. For an undo, ``undone`` has the names that the move
+    to the trash had deleted.
+    """
 
     made: ScratchMap[int, Inode]
     undone: Deletion | None
@@ -54,7 +59,8 @@ class TrashReturns:
     def trashed(self, item: int) -> Deletion:
         """Note that a move to the trash begins. Returns the ``Deletion`` to which the caller adds each deleted name.
 
-        It lacks the names of an earlier move that stopped halfway, because the folder may have been shared since.
+        If an earlier move of this folder stopped halfway, its names are left out. The folder may have been shared
+        since, and an undo must not show these files to the receivers.
         """
         self._expire()
         deletion = self._wanted.get(item) or Deletion()
@@ -69,7 +75,7 @@ class TrashReturns:
         return any(ino in deleted for _, deleted in self._moves.values())
 
     def undone_by(self, item: int) -> Deletion | None:
-        """What a restore of this item to its own place undoes, if it begins now."""
+        """The names that a recent move of this item to the trash has deleted, or None if there is no move to undo."""
         self._expire()
         return self._moves[item][1] if item in self._moves else None
 

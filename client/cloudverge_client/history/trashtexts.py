@@ -1,7 +1,8 @@
 """The small files that programs write in ``.Trash-UID``: descriptions, ``directorysizes``, and their temporary files.
 
-The trash describes its items itself, so nothing needs these texts. They stay in memory for a minute, in which programs
-can find, rename and delete them. They are never listed.
+A *description* is the file ``info/NAME.trashinfo``, which has the original path of a deleted item. The mount generates
+these itself, so nothing needs what programs write. They stay in memory for a minute, in which programs can find, rename
+and delete them. They are never listed.
 """
 
 import itertools

@@ -55,8 +55,8 @@ MISMATCH: Final = (
 class Summary:
     """What an undo will do: ``count`` steps, while ``theirs`` files stay because other devices have changed them.
 
-    ``steps`` and ``staying`` list the first ones of each. ``names_top`` says whether the last name of the user's path
-    is among the changed names.
+    ``steps`` lists the first steps, and ``staying`` the first paths that stay. ``names_top`` says whether the path that
+    the user gave was itself created, replaced or removed.
     """
 
     count: int = 0
@@ -99,7 +99,7 @@ class Undo:
         )
 
     async def plan(self, parts: UndoParts, scope: Scope) -> Summary:
-        """Plan the steps that lead back."""
+        """Plan the steps of the undo, without changing anything."""
         planner, frame = partial(self._planner, parts.places, parts.doubtful, scope), await parts.part(FRAME)
         own = Folders(needed=parts.groups.undone_in if parts.others else ())
         folders = await planner(frame, own).folders() if parts.others else Folders()
@@ -198,7 +198,8 @@ class Undo:
     async def _move_aside(self, numbers: list[int], progress: Progress) -> bool:
         """Rename files that occupy names for which steps of any part wait. Returns whether a file was renamed.
 
-        Parts can wait for each other's names if a folder takes the contents of a deleted folder with the same name.
+        The files of a deleted folder may return into an existing folder with the same path. Steps of different parts
+        can then need each other's names.
         """
         needed, has_moved = set[Place](), False
         async for number in paced(numbers):
@@ -228,7 +229,10 @@ class Undo:
                 await self._restoring.notices.keep_short()
 
     async def impossible(self) -> ScratchList[str]:
-        """What cannot be returned, because its earlier state is not kept. The paths are those of the present."""
+        """A message for each file that cannot be undone, with its present path.
+
+        Either its earlier state is not kept, or it is a sqlite database that would not match its logs.
+        """
         self._rows.forget_names()
         told = ScratchList[str]()
         async for plan in paced(self._plans()):

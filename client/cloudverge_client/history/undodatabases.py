@@ -1,7 +1,8 @@
-"""Finds the steps of an undo that would put a database beside logs of another time. It changes no file.
+"""Finds the steps of an undo that would put a sqlite database beside logs (``-wal``, ``-journal``) of another time.
 
 An undo returns only what one device has changed, or what lies below one path. But sqlite applies any log that it finds.
-So the states of a database and its logs after the undo must once have existed together. Times are seqs of the oplog.
+So the states of a database and its logs after the undo must once have existed together. Times are seqs of the oplog,
+and a *span* is the pair of seqs between which a state existed. This module changes no file.
 """
 
 import math
@@ -125,7 +126,10 @@ class Mismatches:
         return max((row.version for row in committed.inodes), default=math.inf)
 
     async def _absent_since(self, place: Place) -> float:
-        """The seq since which this name has had no log with contents that must stay. 0 if it never had one."""
+        """The seq since which this name has had no log, or only an empty one.
+
+        0 if no log with contents was removed from it.
+        """
         ino, seq = self._ended_logs.get(place, (0, 0))
         then = await self._earlier(ino) if ino else None
         return self._spans[ino][0] if then is not None and not then.size else seq

@@ -1,14 +1,14 @@
 """Divides the changes that an undo looks at into parts that fit the memory, and that can be planned one by one.
 
-A program encrypts a million files, and renames each. What happened to ``a.txt`` has no bearing on ``b.txt``, unless
-an operation has met both, as ``mv a.txt b.txt`` does. So the names and inodes that operations meet together form a
-*group*, and a part has some thousand groups. A database and its logs count as one name.
+Suppose that ransomware has encrypted and renamed a million files. What happened to ``a.txt`` has no bearing on
+``b.txt``, unless an operation has met both, as ``mv a.txt b.txt`` does. So the names and inodes that operations meet
+together form a *group*, and a part has some thousand groups. A sqlite database and its logs count as one name.
 
 Only folders matter to all parts: a file can return only if its folder does. So the first part, the *frame*, has the
 groups of all folders in which a name has changed. A small undo has only the frame.
 
-A temporary name would tie all files together that were saved through it. But when a name is free again, and was free
-before, there is nothing to undo about it, and its next use begins a new group.
+If an editor saves each file by renaming ``save.tmp``, that name would join all these files into one group. But when a
+name is free again, and was free before, there is nothing to undo about it, and its next use begins a new group.
 """
 
 from collections import defaultdict
@@ -57,7 +57,7 @@ class Groups:
 
     def __init__(self) -> None:
         self.count = 0
-        self.folders: set[InodeId] = set()  # in which any operation has changed a name
+        self.folders: set[InodeId] = set()  # the folders in which any operation has changed a name
         # The folders in which an operation to be undone has changed a name.
         self.undone_in: set[InodeId] = set()
         # the group of each inode and name, and whether a name was free before the operations to undo
@@ -118,14 +118,15 @@ class Groups:
 class UndoParts:
     """The changes of one undo. After ``read``, ``part`` gives those of the frame and of each part in ``others``.
 
-    ``head`` has the fields of a reply that are about the whole undo. Each call of ``part`` adds to ``doubtful`` the
-    inodes of ``_Replay.doubtful``, each with whether it is in ``_Replay.edited_elsewhere``.
+    ``head`` is the metaserver's first reply without its operations. Each call of ``part`` adds to ``doubtful`` the
+    edited inodes that may have become another item, each with whether it was edited under another name (see
+    ``_Replay``).
     """
 
     def __init__(self, meta: ChangeSource, request: ChangedBy) -> None:
         self._meta, self._request = meta, replace(request, exact=True)
         self.head = ChangedByReply(0, 0.0, (), (), ())
-        # The numbers of the parts but the frame, in the order of their first changes.
+        # The numbers of all parts except the frame, in the order of their first changes.
         self.others: list[int] = []
         self.groups = Groups()
         self.doubtful: dict[int, bool] = {}
@@ -166,7 +167,7 @@ class UndoParts:
     async def _distribute(self, number: int, page: list[Logged]) -> set[int]:
         """Hand the operations of a page to their parts.
 
-        Returns the parts, but the frame, that got an operation to undo.
+        Returns the parts other than the frame that got an operation to undo.
         """
         blocks = defaultdict[int, list[Logged]](list)
         async for each in paced(page):

@@ -1,7 +1,8 @@
 """Decides which names an undo changes, and how. Pure.
 
-Each name should get the inode that it had. The plan begins with all of these changes, and drops those that would do
-harm, and those that depend on them. Above all, only an inode that the device has created may lose its last name.
+Each name should get the inode that it had before the changes that are undone. The plan begins with all of these
+changes, and drops those that would do harm, and those that depend on them. Above all, an inode may lose its last name
+only if it was created by the changes that are undone.
 """
 
 from collections import Counter, defaultdict
@@ -143,7 +144,7 @@ class NamePlan:
 
 
 def as_links(steps: Sequence[Step], inos: Container[int]) -> Iterator[Step]:
-    """Each rename of these files becomes a removal and a link, as long as another name keeps the file alive."""
+    """Replace each rename of ``inos`` by a removal and a link, if another hard link keeps the file alive meanwhile."""
     removed = Counter(step.now.ino for step in steps if step.kind == "remove" and step.now)
     for step in steps:
         now = step.now

@@ -1,4 +1,6 @@
-"""Compares one part of the changes (``undoparts``) with the present, and plans the steps that lead back.
+"""Plans the steps of ``cv undo`` for one part of a device's changes, by comparing them with the present.
+
+A large undo is divided into parts (``undoparts``). The first part, the *frame*, has the changes of folders.
 
 What others have changed later is left alone. So is an edited file whose earlier state is not kept: it does not even get
 its old name back, under which its damaged contents would pass for the good ones. ``undoplan`` decides about the names.
@@ -30,7 +32,8 @@ Compare = Callable[[Inode, Inode], Awaitable[bool]]
 class Scope(NamedTuple):
     """The path that the user wants undone.
 
-    ``is_below`` tells whether an inode is at or below the path, and ``top`` is the path's last name.
+    ``is_below`` tells whether an inode is at or below the path, and ``top`` is the folder and name at which the path
+    ends.
     """
 
     is_below: Callable[[int], Awaitable[bool]]
@@ -58,7 +61,7 @@ class Failure(NamedTuple):
 
 @dataclass(slots=True)
 class Plan:
-    """One part of an undo. It holds only values, so that it can wait on the disk."""
+    """One part of an undo. It has only plain values, so that a large undo can store it on the disk."""
 
     # The steps that are not done, in the order in which they are tried, each with its last failure.
     waiting: dict[Step, Failure | None] = field(default_factory=dict)
@@ -68,9 +71,10 @@ class Plan:
     mtimes: dict[int, int] = field(default_factory=dict)  # the mtime that each folder gets in the end
     # Files that must be rewritten before they get their names back.
     to_rewrite: set[int] = field(default_factory=set)
-    # The earlier states of the files that may have become another item. They are rewritten only if they have not (I39).
+    # The earlier states of the *doubtful* files: edited files whose inode may belong to another item by now. Such a
+    # file gets its old contents back in place only if it is still the same item (I39).
     doubtful: dict[int, Inode] = field(default_factory=dict)
-    # A part of ``doubtful``; see ``undoparts._Replay``.
+    # The doubtful files that got new contents while they lacked one of their original names.
     edited_elsewhere: set[int] = field(default_factory=set)
     # The doubtful files whose earlier names have got a copy instead.
     copied: set[int] = field(default_factory=set)
@@ -93,7 +97,8 @@ class Plan:
 class Planner:
     """Plans one part. ``places`` asks the metaserver for paths.
 
-    For ``emptied``, see ``NamePlan``, and for ``doubtful``, see ``UndoParts``.
+    ``emptied`` counts the names that the other parts remove from each folder. ``doubtful`` has the inodes of
+    ``Plan.doubtful``, each with whether it is in ``Plan.edited_elsewhere``.
     """
 
     def __init__(
@@ -148,8 +153,10 @@ class Planner:
         return plan, names
 
     def _in_order(self, rewrites: list[Step], names: list[Step]) -> list[Step]:
-        """Order the steps. Rewrites come first: after a rename, the history would need another snapshot to keep the
-        file.
+        """Order the steps.
+
+        Rewrites, which restore contents in place, come first. Each makes the history keep the present file, and that
+        would need another snapshot after a rename.
 
         But a doubtful file must get its name, and so its item, back first. Otherwise the links of another file would
         give out its old contents. Its rewrite follows at once, before other steps use the quota. If the file was edited
@@ -177,7 +184,7 @@ class Planner:
         return [*steps, *late.values()]
 
     async def _with_whole_databases(self, steps: list[Step]) -> list[Step]:
-        """Drop the steps that would mismatch a database and its logs.
+        """Drop the steps that would put a sqlite database beside logs of another time.
 
         The steps for logs move to the end, because a log must stay as it is if the step for its database fails.
         """
@@ -225,7 +232,7 @@ class Planner:
     async def _linked_below(self, meant: set[int]) -> set[int]:
         """The edited files outside ``meant`` that have a hard link below the user's path.
 
-        A row names only one folder.
+        ``Scope.is_below`` misses them, because it follows the one folder that a file's row names.
         """
         top, others = (
             self._scope.top,

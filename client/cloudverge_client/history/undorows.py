@@ -69,7 +69,7 @@ class UndoRows:
     async def path_now(self, ino: int) -> str:
         """The present path of an inode, or "" if it is not known.
 
-        The paths from the metaserver cannot be used, because they are outdated once a folder was renamed.
+        The paths that were fetched for planning cannot be used, because the undo may have renamed folders since.
         """
         names: list[bytes] = []
         with suppress(CloudVergeError, KeyError):

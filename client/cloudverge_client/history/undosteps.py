@@ -1,7 +1,8 @@
 """Does the steps of one part of an undo, as ordinary changes.
 
 The order of the steps depends on what is in which folder, and on the quota. So those that are refused are tried again
-after the others. If names wait for each other, one of them moves aside.
+after the others. If two files need each other's names, one of them is *moved aside*: it gets a temporary name. The rest
+of a large undo is in other parts (``undoparts``).
 """
 
 import stat
@@ -128,7 +129,10 @@ class Stepping:
         }
 
     async def move_aside(self, needed: Container[Place]) -> bool:
-        """Free these names, if steps of this part will take their inodes away. Returns whether any was freed."""
+        """Move aside the files with these names, if this part will rename or remove them anyway.
+
+        Returns whether any was freed.
+        """
         count, waiting = len(self._plan.aside), self._plan.waiting
         for step, error in waiting.items():
             if step.kind in ("rename", "remove") and step.now and error and error.code not in STAYS:
@@ -149,7 +153,7 @@ class Stepping:
                 return await self._copy_of_removed(step, now, place)
             await self._runner.change(self._check, now)
         if await self._lock_database(step) and now is not None:
-            await self._runner.change(self._check, now)  # a transaction may have ended just before the lock
+            await self._runner.change(self._check, now)  # sqlite may have written just before we got the lock
         if then is None:
             assert now is not None
             if now.ino in self._plan.to_rewrite and now.ino not in self._plan.rewritten and kind != "remove":
@@ -200,7 +204,7 @@ class Stepping:
         self._plan.copied.add(now.ino)
 
     async def _copy_of_removed(self, step: Step, now: Inode, place: Place) -> None:
-        """Do a step for a file that was removed in favour of a copy. The step's name receives a copy instead."""
+        """Do a step whose file ``_replace_by_copy`` has removed. The step's name gets a copy of the earlier state."""
         if step.kind == "rename":
             self._plan.aside.pop(step.place, None)
         if step.kind in ("link", "rename"):
@@ -245,7 +249,7 @@ class Stepping:
         raise Refused(Code.STALE, OTHER_FILE)
 
     async def _lock_database(self, step: Step) -> bool:
-        """Lock the database that a step may change. Returns whether there may be one.
+        """Lock the sqlite database that a step may change. Returns whether there may be one.
 
         Raises Refused if it is in use, so that it stays as it is, and so do its logs.
         """
@@ -261,7 +265,8 @@ class Stepping:
         except Refused as error:
             if error.code == Code.BUSY:  # BUSY would stop the whole undo, while STALE fails only this step
                 raise Refused(Code.STALE, error.message) from None
-            if error.code != Code.NOT_FOUND:  # a file with hard links can outlast its folder
+            # NOT_FOUND means that the folder is gone. The file can live on under another hard link.
+            if error.code != Code.NOT_FOUND:
                 raise
         return True
 

@@ -14,9 +14,9 @@ class ChangedOpenFiles(Subscriber):
         self._before_gap: dict[int, tuple[int, int] | None] = {}
 
     def missed(self, known: Touched) -> None:
-        """Remember the ctime and size of the open files.
+        """Remember the ctime and size of the open files, because a part of the oplog could not be read.
 
-        After a gap in the oplog, all rows are reported as changed. Only a comparison tells which files really have.
+        After such a gap, all rows are reported as changed. Only a comparison tells which files really have.
         """
         self._before_gap = {ino: self._stamp(ino) for ino in self._handles.open_files()} | self._before_gap
 

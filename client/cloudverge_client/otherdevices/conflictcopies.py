@@ -105,7 +105,10 @@ class ConflictCopies:
         self._files = files
 
     async def restore(self, others: Others) -> set[int]:
-        """The files whose bytes this mount needs as they were before others changed them."""
+        """The files that others have changed, and whose earlier bytes this mount's uncommitted operations need.
+
+        A start keeps the rows of these files. This method restores nothing itself.
+        """
         met = {ino for op in uncommitted(self._ledger, others) for ino in contents_met(op)}
         return self._overlaid(others) | (met & others.contents)
 
@@ -137,7 +140,7 @@ class ConflictCopies:
                 await self._files.release(copy.fh)
 
     def _names(self, inos: Collection[int], others: Others) -> tuple[dict[int, list[Place]], set[int]]:
-        """The names of these files, and all files with uncommitted bytes."""
+        """Returns the names of each of ``inos``, and the set of all files with uncommitted bytes."""
         mine = Outcome(uncommitted(self._ledger, others), self._ledger.pendings)
         view = OwnView(self._ledger.rows, self._ledger.pendings, mine, others)
         view.learn(inos)
@@ -148,7 +151,10 @@ class ConflictCopies:
         return names, mine.written
 
     async def unpack(self, refs: Collection[PackedRef]) -> None:
-        """Give these branches, which ``git gc`` has packed, their files again (``journal/merging/packedrefs``)."""
+        """Write a file for each of these git branches, which ``git gc`` has moved into the one file ``packed-refs``.
+
+        Reconciling would otherwise hide the branches from git (``journal/merging/packedrefs``).
+        """
         for packed in {InodeId(ref.packed) for ref in refs}:
             size = self._view.shown(await self._runner.retry(self._view.row, packed)).size
             texts = loose_refs(await self._read(packed, 0, min(size, PACKED_BYTES_MAX), []))
@@ -194,7 +200,10 @@ class ConflictCopies:
         return source if is_gone or ino not in others.written else None
 
     async def _copy(self, ino: InodeId, source: InodeId, is_written: bool, copies: list[Copy]) -> None:
-        """Add a copy, unless none of its bytes can be read and none is new."""
+        """Copy ``source`` and add the copy to ``copies``.
+
+        The copy is dropped if no byte can be read, and this mount has written none.
+        """
         lacking = list[int]()
         await self._ledger.rights.ensure_ids(IDS_AT_ONCE)
         row, new, dentry = await self._runner.change(self._begin, source)

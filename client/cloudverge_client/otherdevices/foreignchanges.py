@@ -46,10 +46,12 @@ from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import CloneRange, Operation
 from cloudverge_protocol.touched import Touched, inodes_met, names_met
 
-TOUCHED_MAX: Final = 50_000  # rows; more changes than this mean a long absence, and programs are told nothing
+# If one report of changes has more rows, the mount was away for long, and programs are told nothing.
+TOUCHED_MAX: Final = 50_000
 PER_FOLDER_MAX: Final = 500
 CHANGES_MAX: Final = 1000
-ELSEWHERE_MAX: Final = 100  # names in other folders, to which watched files may have been moved
+# The most names in unwatched folders that are checked, because a watched file may have been moved there.
+ELSEWHERE_MAX: Final = 100
 FOLDERS_MAX: Final = 2000
 PAGE: Final = 1000
 SEARCHED_MAX: Final = 20_000  # the most names of a folder that a search for a file reads
@@ -71,8 +73,8 @@ class ForeignChanges(Subscriber):
         # The former state that ``events`` is comparing.
         self._compared: tuple[dict[Place, Inode | None], dict[int, Inode]] = {}, {}
         self._own = OwnChanges()
-        # A restore on this device has begun. Watchers must hear of its operations, so they are not skipped as own
-        # changes.
+        # Whether a restore on this device has begun. Watchers must hear of its operations, so they are not skipped as
+        # own changes.
         self._has_restored = False
         self._counts: Counter[int] = Counter()  # changes by folder
         self._crowded: set[int] = set()
@@ -219,8 +221,8 @@ class ForeignChanges(Subscriber):
     def concern(self, watched: set[int]) -> bool:
         """Whether a noted change is of a watched file, or in a watched folder.
 
-        False if names in other folders have changed, too. A file may have been moved to one of them, and the caller
-        must first find out whether a program has begun to watch that folder.
+        Also False if names have changed both in watched and in unwatched folders. A file may have been moved to an
+        unwatched one, and the caller must first find out whether a program has begun to watch that folder.
         """
         folders = {place.folder for place in self._names}
         if not watched.isdisjoint(folders) and not folders <= watched:
@@ -234,8 +236,9 @@ class ForeignChanges(Subscriber):
     async def events(self, watched: set[int], *, is_all: bool) -> list[Event]:
         """What has happened to watched files, and in watched folders. Raises CloudVergeError.
 
-        Other changes stay noted, because a watcher of them may still be found. ``is_all`` says that ``watched`` is
-        complete for the changes from before ``looking``, so these are dropped.
+        Other changes stay noted, because a watcher of them may still be found. ``is_all`` says that the search for
+        watchers, which began at the call of ``looking``, is complete. Unwatched changes from before that call are then
+        dropped.
         """
         with trio.move_on_after(SETTLED_WITHIN_S):
             while self._are_rows_old:
@@ -285,14 +288,15 @@ class ForeignChanges(Subscriber):
                 elif self._view.row(folder).mtime_ns != listings.folders[folder].mtime_ns:
                     unknown.add(folder)
             del listings.folders[folder]
-        listings.keep_only(listings.folders)  # forgets the own names in these folders
+        listings.keep_only(listings.folders)  # forgets this device's own changes in the folders just handled
         return unknown
 
     async def _compare(
         self, watched: set[int], before: State, inodes: Mapping[int, Inode], crowded: set[int]
     ) -> list[Event]:
         self._skip_own_changes()
-        # Known rows are read right now, so later own changes must not alter this copy.
+        # Copy the former state. The present rows are read now, so a change that this device makes during the waits
+        # below must not be applied to the former state alone.
         before = dict(before)
         changed = [was for ino, was in inodes.items() if not (it := self._known(ino)) or difference(was, it)]
         elsewhere = [place for place in before if place.folder not in watched]
@@ -401,7 +405,7 @@ class ForeignChanges(Subscriber):
         return way[::-1]
 
     def _find_folders(self, watched: set[int], *, may_search: bool) -> None:
-        """Give each changed file without a known folder a watched folder in which it was seen.
+        """For each changed file whose row names no folder, fill in a folder in which this mount has seen the file.
 
         This is for guests, whom the metaserver does not tell the folder of a file.
         """

@@ -24,7 +24,7 @@ class Kind(StrEnum):
     CREATED = "created"
     REMOVED = "removed"
     MOVED = "moved"
-    REPLACED = "replaced"  # by a file from a place that is not known
+    REPLACED = "replaced"  # another file has the name now, and its earlier name is not known
     WRITTEN = "written"
     CHANGED = "changed"  # mode, owner or extended attributes
 
@@ -40,7 +40,7 @@ class Event(NamedTuple):
     inode: Inode
     to: Place | None = None
     target: Inode | None = None
-    successor: int = 0  # the inode that has a removed name now
+    successor: int = 0  # for a removal: the inode that has this name now, or 0
 
 
 State = Mapping[Place, Inode | None]  # None: no such name
@@ -66,7 +66,8 @@ def events_between(before: State, now: State) -> list[Event]:
         if _number(was) != _number(inode):
             events += _changed_name(place, was, inode)
     for move in moves:
-        was = before[move.place]  # this inode has no times if its attributes were not known
+        # Its ctime is 0 if the earlier attributes were not known, and then nothing can be compared.
+        was = before[move.place]
         if move.to and was and was.ctime_ns and difference(was, move.inode) == Kind.WRITTEN:
             events.append(Event(Kind.WRITTEN, move.to, move.inode))
     return events

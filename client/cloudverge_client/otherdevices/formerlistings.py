@@ -18,7 +18,10 @@ class FormerListing(NamedTuple):
 
 
 class FormerListings:
-    """The folders as they were, until their new names have been told or nobody turns out to watch them."""
+    """The earlier listings of folders, for programs that watch these folders with inotify.
+
+    A listing is kept until the folder's new names have been reported, or no program turns out to watch it.
+    """
 
     def __init__(self) -> None:
         self.folders: dict[int, FormerListing] = {}

@@ -1,4 +1,8 @@
-"""The file system that a kernel calls, with the kernel's numbers for folders (see ``successors``)."""
+"""The file system that a kernel calls, with the kernel's numbers for folders.
+
+Reconciling can replace a folder by one with another inode number, its *successor*. The kernel goes on using the old
+number (see ``successors``).
+"""
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
 from typing import Any, ParamSpec, TypeVar, cast
@@ -17,7 +21,7 @@ class KernelFiles(Layer):
     """Translates the numbers of folders in each call. Until a folder has a successor, calls are passed on unchanged.
 
     ``present`` is a shortcut: ``files`` without the layers that matter only for inodes of snapshots and of the trash.
-    For ``make_real``, see ``RealSnapshots``.
+    ``make_real`` replaces the virtual folder ``.snapshots`` by an ordinary one (see ``RealSnapshots``).
     """
 
     def __init__(
@@ -61,7 +65,11 @@ class KernelFiles(Layer):
         return call
 
     def _by_age(self, present: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
-        """A call that takes the shortcut if its first argument is a present inode, and no folder has a successor."""
+        """Build a call that goes to ``present`` if possible, and otherwise to ``translated``.
+
+        It is possible if no folder has a successor, and the first argument is an inode of the present: not a virtual
+        one, and not one of a snapshot or of the trash.
+        """
 
         def call(*arguments: P.args, **options: P.kwargs) -> T:
             ino: Any = arguments[0]

@@ -60,7 +60,7 @@ class LentFolders:
             held.locked = tuple({row.ino for row in rows if row and row.parent in held.overlap.folders})
 
     def units_met(self, held: Held) -> set[int]:
-        """All units that a waiting operation changes."""
+        """All units that a waiting operation changes, and those of the locked files that ``_keep_locked`` has added."""
         units = {unit for ino in (*held.met, *held.locked) for unit in self._guard.unit_known(ino)}
         return units.union(self._guard.name_unit(*place) for place in names_met(held.op))
 
@@ -78,7 +78,8 @@ class LentFolders:
     def _may_lend(self, held: Held) -> bool:
         """Whether the folders of this operation can be lent.
 
-        Not if it moves or removes a folder, because its checks then read more than its own names.
+        Not if it moves or removes a folder, because the checks of such an operation also read rows other than its own
+        names.
         """
         if held.is_lent or len(self._ledger.holding) > WAITING_MAX:
             return held.is_lent
@@ -92,7 +93,7 @@ class LentFolders:
         return False
 
     async def run(self) -> None:
-        """Get folders back for the operations that wait for nothing else; runs until cancelled."""
+        """Ask for the lease of a lent folder when its operation waits for nothing else; runs until cancelled."""
         while True:
             await self._lacks_lease.wait()
             self._lacks_lease = trio.Event()

@@ -1,6 +1,8 @@
-"""Answers the questions of a plan (``journal/merging``) that need the servers: contents, and new ids.
+"""Gives reconciling the facts that need the servers: what files contain, and new ids.
 
-A plan cannot wait. So it gets a cautious answer at first, and is made again when the true one is known.
+The *plan* (``journal/merging``) decides how this device's unsent changes are combined with those of others. It does no
+I/O. So each question about contents is answered with False at first, and the plan is made again when the true answer is
+known.
 """
 
 from typing import Final
@@ -94,7 +96,10 @@ class MergeFacts:
         return bool(self._asked)
 
     async def find_out(self) -> None:
-        """Answer the open questions by reading the files. If one cannot be read, the answer keeps both versions."""
+        """Answer the open questions by reading the files.
+
+        If a file cannot be read, it gets the answer with which the plan keeps both devices' versions.
+        """
         others = {other for other, _, _ in self._asked}
         # Drop the local rows of these files, which may be of an earlier version.
         await self._writer.drop(others - self._ledger.pendings.keys(), set())

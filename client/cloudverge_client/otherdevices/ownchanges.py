@@ -1,7 +1,7 @@
 """Keeps the changes of this device out of the comparison that finds those of other devices. Pure.
 
-The kernel has told watchers of this device's changes already. So they are applied to the *former state*, which is the
-state from before the foreign changes, and the comparison finds no difference for them.
+The kernel has told the programs that watch files (*watchers*) of this device's changes already. So they are applied to
+the *former state*, which is the state from before the foreign changes, and the comparison finds no difference for them.
 """
 
 from collections.abc import Iterable
@@ -13,7 +13,8 @@ from cloudverge_client.otherdevices.foreignevents import Place
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.operations import CloneRange, Operation, PunchHole, Setattr, Truncate, Write
 
-OWN_MAX: Final = 10_000  # further changes of this device may be told a second time
+# Beyond this many names or inodes, watchers may hear of a change of this device a second time.
+OWN_MAX: Final = 10_000
 WRITTEN: Final = ("size", "mtime_ns", "ctime_ns")
 
 

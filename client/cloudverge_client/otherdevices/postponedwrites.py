@@ -1,6 +1,7 @@
-"""Postpones the event of a closed file until its upload has ended, because programs cannot open it earlier. Pure.
+"""Postpones the inotify event for a file that another device has written, until its upload has ended. Pure.
 
-Otherwise a watcher would hear of one save twice: the upload mark changes the size, and the bytes then change the mtime.
+Programs usually cannot open the file earlier. And a watcher would hear of one save twice: the upload mark changes the
+size, and the bytes then change the mtime.
 """
 
 from collections.abc import Iterable, Mapping
@@ -9,11 +10,11 @@ from typing import Final
 from cloudverge_client.otherdevices.foreignevents import Event, Kind
 from cloudverge_protocol.inodes import Inode, Upload
 
-POSTPONED_MAX: Final = 20_000  # further files are told at once
+POSTPONED_MAX: Final = 20_000  # with more postponed events, further ones are reported at once
 
 
 class PostponedWrites:
-    """The postponed events. Each keeps the name of its file, because a later change of the inode does not tell it."""
+    """The postponed events. Each has the name of its file, because the end of an upload reports only the inode."""
 
     def __init__(self) -> None:
         self._events: dict[int, Event] = {}
@@ -57,7 +58,7 @@ class PostponedWrites:
         if not inode.upload or len(self._events) >= POSTPONED_MAX:
             return True
         self._events[inode.ino] = event
-        # A busy log may never lose its upload mark, so report each further append.
+        # A log file that is written all the time may never lose its upload mark, so report each further append.
         return (
             earlier is not None and earlier.inode.size != inode.size and Upload.unpack(inode.upload).is_usable
         )

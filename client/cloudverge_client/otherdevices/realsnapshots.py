@@ -1,7 +1,8 @@
-"""Turns a mount's folder ``.snapshots`` into a real one when a program writes into it.
+"""Turns the virtual folder ``.snapshots``, which shows earlier states, into a real one when a program writes to it.
 
-git and rsync create only the folders that they do not find. They find the folder of earlier states, and write their
-files into it. The real folder becomes its successor (see ``successors``), because programs may have it open.
+git or rsync may copy a tree that has a folder of that name. They create only the folders that they do not find, so they
+write their files into the virtual one. Programs may have it open, so its inode number then leads to the real folder
+(see ``successors``).
 """
 
 from cloudverge_client.journal.accept import Ledger
@@ -12,7 +13,7 @@ from cloudverge_protocol.errors import Code, Refused
 
 
 class RealSnapshots:
-    """Serves only the calls of a kernel. The page, WebDAV and the API do this in ``Files.folder_for_changes``."""
+    """Serves only the calls of a kernel. The web page, WebDAV and the API do this in ``Files.folder_for_changes``."""
 
     def __init__(self, ledger: Ledger, names: Names, view: InodeView) -> None:
         self._ledger, self._names, self._view = ledger, names, view
@@ -20,7 +21,8 @@ class RealSnapshots:
     async def make(self, virtual: int) -> None:
         """Replace the virtual folder by a real one.
 
-        Raises Denied if a real one exists already: the program has then reached the virtual folder by its other name.
+        Raises Denied if a real one exists already: the program has then reached the virtual folder by its other name,
+        ``.cv-snapshots``.
         """
         try:
             real = await self._names.make_real_snapshots(virtual)

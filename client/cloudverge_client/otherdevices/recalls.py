@@ -9,8 +9,9 @@ three kinds:
 - STOP_READING: the other mount is about to change a unit that nobody holds, and this mount must stop trusting its copy.
 
 For the first two, ``_commit`` uploads and commits for up to COMMIT_WITHIN_S while programs go on. Then it blocks new
-changes in the units, and commits the rest within the same limit. The mount returns these units, and all others that it
-is not using. In three cases it keeps the lease of a single file, and normally still returns the file's folder:
+changes in the units, and uploads the rest for up to COMMIT_WITHIN_S more. If the final commit fails, the mount keeps
+the requested units. Otherwise it returns them, and also the others in which it has no recent uncommitted changes
+(``_used``). In three cases it keeps the lease of a single file, and normally still returns the file's folder:
 
 - A program has written to the file and not closed it yet, and the other mount has not asked to change this very file.
   Other mounts read it as far as it is committed.
@@ -23,9 +24,10 @@ Example: Ann's laptop holds /docs, and has unsent bytes of report.odt and of a l
 so the laptop gets a LET_READ. It commits report.odt, gives the video an upload mark, and returns /docs without the
 video. Bob can read report.odt at once. If he opens the video, he waits for its upload.
 
-Two rules prevent deadlocks. An answer waits only for servers and for time, never for a request of the kernel or for a
-lease of another mount. And after a time offline, changes may lack leases (they are *doubtful*): if the mount cannot get
-these leases soon, it returns the units without committing, and ``RemoteChanges`` reconciles the changes later.
+Two rules prevent deadlocks. An answer never waits for a program's system call to end, or for a lease of another mount,
+without a time limit. And after a time offline, changes may lack leases (they are *doubtful*): if the mount cannot get
+these leases within COMMIT_WITHIN_S, it returns the units without committing, and ``RemoteChanges`` reconciles the
+changes later.
 """
 
 from collections import defaultdict
@@ -64,7 +66,8 @@ TURN_S: Final = 0.05  # a recall waits this long, so that programs can use a lea
 IDLE_S: Final = 0.002  # that wait ends early if no program has used a lease for this long
 # A recall waits this long for an operation that is loading rows in order to use a new lease.
 PREPARE_S: Final = 0.5
-RECONCILE_S: Final = 3.0  # replaces PREPARE_S while a folder is lent, which takes more round trips
+# Replaces PREPARE_S while a folder is lent, because taking it back needs more round trips.
+RECONCILE_S: Final = 3.0
 # If other devices use the space, a mount that is idle for this long returns all leases.
 REST_AFTER_S: Final = 60.0
 # After this time without a recall, the mount tries to get the whole space.
@@ -76,12 +79,13 @@ KEPT_MAX: Final = UNITS_MAX * 8 // 10
 RECENT: Final = 200  # this many of the newest dirty files and entries count as being in use
 COPY_FILES: Final = 3  # a large copy has more files than this in one folder, not counting tiny ones
 COPY_BYTES: Final = 512 << 10  # those files also have more dirty bytes than this, in total
-TINY_BYTES: Final = 32 << 10  # so few dirty bytes are worth a wait even on a full network
+TINY_BYTES: Final = 32 << 10  # an answer waits for a file with so few dirty bytes, even during a large copy
 # The most dirty bytes of waiting renames that a recall moves to the front of the uploads.
 QUICK_BYTES: Final = 256 << 10
-# A late file counts as a log once this many answers have found it changed. One change can be just another save.
+# A late file counts as a log file, which programs keep appending to, once this many answers have found it changed. One
+# change can be just another save.
 LOG_CHANGES: Final = 2
-UPLOADS_MAX: Final = 500  # files at a time; with more, all dirty files are uploaded
+UPLOADS_MAX: Final = 500  # if a recall needs more files uploaded, all dirty files are uploaded together
 
 # Gives the names that this mount knows in a folder: see ``Vfs.names_in``.
 KnownNames = Callable[[int], Iterable[Collection[bytes]]]
@@ -181,7 +185,10 @@ class Recalls:
         return trio.current_time() > self._asked_at + ALONE_AFTER_S
 
     async def rest(self) -> None:
-        """Return all rights now. Then no other device waits for this process, even if it is killed."""
+        """Return all leases and rights to read now.
+
+        Then no other device waits for this process, even if it is killed.
+        """
         leases = self._leases
         if leases.known.held and not leases.has_all:
             # Units that this mount has created or kept have newer lease versions than it knows, and a release with an
@@ -268,7 +275,9 @@ class Recalls:
         await leases.report(recall.number, {*asked, *unused, WHOLE_SPACE}, kept=held)
 
     def _may_share_folder(self, unit: int) -> bool:
-        """Whether this unit is a file whose folder the mount knows, and would take for the file's unit.
+        """Whether this unit is a file whose folder the mount knows.
+
+        The mount would assume that the folder's lease covers such a file.
 
         A guest knows the folder only for the files that it has created.
         """
@@ -313,7 +322,7 @@ class Recalls:
         return not is_held and self._guard.folder_moves <= self._committed_moves
 
     async def _store_all(self, leaving: Leaving) -> None:
-        """Commit all changes of units that no operation can change any more."""
+        """Commit all changes of these units, retrying until that succeeds. New changes must be blocked already."""
         while True:
             await self._store(leaving, set(), set())
             is_left = self._dirty(leaving) or self._waiting(leaving)
@@ -378,7 +387,7 @@ class Recalls:
     # --- what is in use ----------------------------------------------------------------------------------
 
     def _used(self) -> set[int]:
-        """The units with changes that are not committed."""
+        """The units of the RECENT newest dirty files and uncommitted entries, and those of ``_kept_before``."""
         inos = list(self._ledger.pendings)[-RECENT:]
         for item in self._ledger.outbox.last(RECENT):
             op = entry_of(item).op
@@ -411,7 +420,7 @@ class Recalls:
     async def _commit(self, leaving: Leaving, asked: set[int], *, lets_read: bool = False) -> set[int] | None:
         """Commit the changes of these units; afterwards, no new ones can begin.
 
-        Returns the parts of them that the mount must keep, or None if nothing could be committed.
+        Returns the units that the mount must keep, or None if the final request to the metaserver has failed.
         """
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))
@@ -466,9 +475,9 @@ class Recalls:
     def _advance(self, asked: set[int], wanted: set[int]) -> None:
         """Move the uploads that another mount needs to the front.
 
-        A reader of an existing name may ask only for its folder, so renames that replace a file there go first. A
-        rename to a new name goes first only if that name is asked for, or a walk through a tree would put all uploads
-        first.
+        A reader of an existing file may ask only for its folder, so the uploads of renames that replace a file there go
+        first. The upload of a rename to a new name goes first only if that very name is asked for. Otherwise a program
+        that lists a whole tree would move all uploads to the front.
         """
         listed = self._quick_saves(lambda op: bool(op.target) and op.new_parent in asked)
         named = self._quick_saves(lambda op: self._guard.name_unit(op.new_parent, op.new_name) in asked)

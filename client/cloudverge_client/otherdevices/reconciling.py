@@ -103,7 +103,7 @@ class Reconciling:
         return view
 
     def databases(self) -> set[int]:
-        """The committed files whose logs have uncommitted changes."""
+        """The sqlite databases whose logs (``-wal``, ``-journal``) have uncommitted changes, as committed inodes."""
         nobody = Others(0)
         mine = self._outcome(nobody)
         view = OwnView(self._ledger.rows, self._ledger.pendings, mine, nobody)
@@ -117,7 +117,10 @@ class Reconciling:
     async def restore_view(
         self, others: Others, doubtful: Touched, unsaved: Sequence[Operation] = ()
     ) -> None:
-        """Rebuild the ``doubtful`` rows and those of uncommitted operations, as this device's programs saw them last.
+        """Rebuild rows as this device's programs saw them last.
+
+        These are the rows of uncommitted operations, and the ``doubtful`` ones, which may be wrong in the local
+        database.
 
         ``unsaved`` is ``Replay.unsaved``: committed changes of contents that the local database lacks. If others have
         changed such a file since, its row cannot be loaded from the servers either, so these operations are applied to
@@ -164,7 +167,7 @@ class Reconciling:
         Returns whether the rows were rebuilt, which is not needed if the two sides' changes are unrelated.
         """
         facts = self._new_facts()
-        # The files that were given to ``fork``, which cannot copy one whose bytes are gone.
+        # The files that were given to ``fork``. It skips a file whose bytes are gone, which must not be tried for ever.
         tried: set[int] = set()
         unpacked: set[PackedRef] = set()
         for _ in range(ROUNDS_MAX):
@@ -235,7 +238,7 @@ class Reconciling:
                 plan = Plan(survey, facts)
                 for step, _ in enumerate(plan.decide(), 1):
                     if not step % STEPS_AT_ONCE:
-                        await trio.lowlevel.checkpoint()  # the session must be renewed meanwhile
+                        await trio.lowlevel.checkpoint()  # let the task run that renews the session
                 # Called only to record the rows that the paths of the conflicts need.
                 self._listed(plan, survey)
             except Refused as error:
@@ -266,7 +269,8 @@ class Reconciling:
         """Make further writes and locks fail for programs that cannot safely go on with their open files.
 
         A database finds its logs by name and trusts its cache, so it cannot continue with a conflict copy. Nor may a
-        program continue whose lock another device has ignored, if that device has changed the file.
+        program continue that held a lock while this device was offline, if another device has changed the file
+        meanwhile.
         """
         handles = self._handles
         handles.fence(survey.database_files())
@@ -294,7 +298,8 @@ class Reconciling:
             self._ledger.writes.forget_content(InodeId(ino))
         if is_revised:
             self._guard.doubt()
-            # Delay the end of earlier incarnations, because the new operations may refer to their orphans.
+            # Close this session's earlier incarnations only after the new operations are sent. Closing deletes their
+            # orphans, to which these operations may refer.
             self._shipper.retire((), self._shipper.old_orphans)
         successors = placing.revived | placing.united
         self._handles.move_folders(successors)

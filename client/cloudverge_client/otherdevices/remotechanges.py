@@ -7,8 +7,9 @@ changed since. A read-only mount, and one that has missed a message, read the op
   changed rows, and loads again those that the mount knew.
 - After a time without the servers, or in a lent folder (``lentfolders``), both sides may have changed a row. Sending
   pauses, ``reconciling`` combines the changes, and all uncommitted operations are applied again (``journal/rebuild``).
-- If the oplog has a gap, all rows count as changed. Very many changed rows are ``StaleRows``, and are forgotten in
-  parts. That begins only when the oplog has been read to its end, and ``Ledger.seq`` advances only after the last part.
+- If the oplog has a gap, so that it cannot tell all changes, all rows count as changed. Very many changed rows are
+  ``StaleRows``, and are forgotten in parts. That begins only when the oplog has been read to its end, and
+  ``Ledger.seq`` advances only after the last part.
 
 Example: Bob's desktop appends to report.odt and commits. Ann's laptop is told the file's inode, replaces its row, and
 makes the kernel drop the file's pages. Until the kernel has done so, ``InodeView.fresh_row`` delays requests for the
@@ -72,7 +73,7 @@ _log = structlog.get_logger()
 class RemoteChanges(Subscriber):
     """Takes in the changes of other devices, and advances ``Ledger.seq``.
 
-    For ``expose_locks``, see ``Locking.expose``.
+    ``expose_locks`` notes that other devices may not have seen this mount's file locks (``Locking.expose``).
     """
 
     def __init__(
@@ -110,7 +111,8 @@ class RemoteChanges(Subscriber):
         self._stale: StaleRows | None = None
         # False after a gap in the oplog, when it is not known which names have changed.
         self._has_all_names = True
-        self.is_outdated = False  # the session was opened again, and changes by others are not read yet
+        # True after the session was opened, until the changes that others have made meanwhile are read.
+        self.is_outdated = False
         self._in_use: set[int] = set()  # see ``spare_databases``
         self._expose_locks = expose_locks
 
@@ -207,8 +209,8 @@ class RemoteChanges(Subscriber):
         async with self._shipper.paused():
             others = await self._read_oplog()
             if not others.is_complete:
-                # The oplog says nothing about the time before the gap. A batch after that may have lost its reply, so
-                # do not skip further.
+                # The next read of the oplog must begin after the gap, but not after the opening of the session: a later
+                # batch of this mount may have been committed without a reply, which only the oplog shows.
                 self._acknowledged = min(others.seq, self._ledger.rights.seq_now)
             others.written |= self._in_use
             others.touched.inodes.update(self._in_use)
@@ -227,13 +229,12 @@ class RemoteChanges(Subscriber):
         return not all(map(touched.inodes.isdisjoint, lent)) or self._meets_locks(touched)
 
     def _meets_locks(self, touched: Touched) -> bool:
-        """Whether these rows include a file whose lock others may have ignored, or the folder with its logs."""
+        """Whether these rows include a file whose lock others may have ignored, or the folder with its sqlite logs."""
         exposed = self._handles.exposed() if self._handles.is_exposed else ()
         return any(not touched.inodes.isdisjoint((ino, *self._guard.unit_known(ino))) for ino in exposed)
 
     async def spare_databases(self, is_used_elsewhere: Callable[[int], Awaitable[bool]]) -> None:
-        """Treat a database as changed elsewhere if another device has it open, and this one has unsent changes of its
-        logs.
+        """Treat a sqlite database as changed elsewhere if another device uses it, and its logs have unsent changes.
 
         Sending these changes would damage the database under the other device's program.
         """
@@ -301,7 +302,8 @@ class RemoteChanges(Subscriber):
     ) -> None:
         """Rebuild rows, except those of ``kept`` inodes, and adapt the uncommitted operations of this mount to them.
 
-        ``copies`` is the argument ``again`` of ``Reconciler``.
+        ``label`` goes into the names of conflict copies. ``copies`` maps the conflict copies of deleted files to the
+        names that they should get.
         """
         own = list(uncommitted(self._ledger, others))
         reconciler = Reconciler(others, own, label, self._above(own), copies)
@@ -393,15 +395,18 @@ class RemoteChanges(Subscriber):
         # Discard the replies that are in flight, which may be older than the changes.
         self._loader.generation += 1
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
-        # Advance to the latest seq, or each round would find the same gap again. But a jump that comes from a restore
-        # of the servers must stay a gap until the session has been reopened.
+        # Advance to the latest seq, or each round would find the same gap again. But a restore of the servers raises
+        # the seq by RESTORE_JUMP, and that must stay a gap until the session has been reopened.
         if not await self._compare(others) and others.seq < latest < others.seq + RESTORE_JUMP:
             others.seq = latest
         await self._touch_all(others)
         return others
 
     async def _compare(self, others: Others) -> bool:
-        """Find out which files of this mount others have changed. Returns False if its leases rule that out."""
+        """Compare with the servers, to find which of the files that this mount works on others have changed.
+
+        Returns False, without comparing, if this mount's leases rule out such changes.
+        """
         if self._ledger.cover.is_doubtful or self._handles.is_exposed or not self._leases.is_valid():
             await self._catch_up.compare(others, self._ledger, self._ledger.seq)
             return True
@@ -464,7 +469,8 @@ class RemoteChanges(Subscriber):
             wanted, listed = set(filter(self._handles.must_reap, known)), set()
             put = await self._loader.fetch_again(wanted, ())
         self._ledger.subscribers.note(touched)
-        # A folder that has been loaded meanwhile would count as complete without the dropped names.
+        # Also drop the folders of the changed names. One may have been listed during the fetch above, and would count
+        # as completely listed although these names are dropped.
         await self._writer.drop(known | changed.keys(), names, lambda: self._check(touched))
         self._loader.generation += 1
         # Usually a recall has made the kernel forget these names already. But a read-only mount gets no recalls, nor

@@ -29,7 +29,8 @@ class Securing:
             units = self._guard.units_uncommitted()
             if not all(map(self._leases.may_change, units)):
                 await self._leases.acquire(units)
-                # Reconciling with the changes of others can have added units.
+                # Getting a lease takes in the changes of others, and reconciling with them can add operations in
+                # further units.
                 units = self._guard.units_uncommitted()
             if self._locks is not None and units:
                 await self._changes.spare_databases(self._locks.is_used_elsewhere)

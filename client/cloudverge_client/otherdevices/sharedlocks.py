@@ -103,8 +103,8 @@ class SharedLocks:
         self._changed, self._reported = trio.Event(), trio.Event()
         self._slots = trio.CapacityLimiter(WAITING_MAX)
         self._number = self._asking = 0
-        # The file and owner of each open request, by its number. A report about that owner removes the request, because
-        # the report ends a lock that the metaserver has granted meanwhile.
+        # The file and owner of each open request, by its number. A report about that owner removes the request from
+        # here. The report lists only the locks in ``own``, so it ends a lock that the metaserver has granted meanwhile.
         self._asked: dict[int, tuple[Key, int]] = {}
         self._lingering: list[tuple[Key, int, int, int]] = []
         self._must_linger = False
@@ -314,7 +314,7 @@ class SharedLocks:
         except Refused as error:
             if error.code != Code.NOT_FOUND:
                 raise
-        # The mount of a granted folder can lock only files that the metaserver knows. This one may be new.
+        # A guest can lock only files that the metaserver knows. This file may be new, so commit it and ask again.
         await self._barriers.entered(self._ledger.holding.before(request.owner.ino))
         await self._shipper.barrier()
         return await self._source.lock(request)
@@ -372,7 +372,7 @@ class SharedLocks:
         return not (self._unreported or self._is_sending)
 
     async def restore(self) -> None:
-        """Report all locks again, because the metaserver has lost those of the space."""
+        """Report all locks again, because the metaserver has begun a new term, and so has forgotten them."""
         if not self._decides_alone():
             await self.report()
 
@@ -425,7 +425,7 @@ class SharedLocks:
             _log.info("locks could not be reported", reason=error.message)
             if isinstance(error, Denied):
                 self._leases.session.doubt()
-            # One of the parts has caused the refusal, so send them one by one.
+            # One of the ranges has caused the refusal, so send them one by one.
             if isinstance(error, Refused) and len(part) > 1:
                 return all([await self._send((one,)) for one in part])
             # A refusal means that there are too many locks. Do not retry: these locks then hold on this device only.

@@ -1,8 +1,8 @@
 """Keeps a folder usable for the kernel after reconciling has given it another inode.
 
-That happens if two devices have made the same folder, or if one exists again after others have deleted it. Programs
-can have the old inode as their working directory. So the kernel goes on to use the old number for the new folder, for
-as long as it is mounted, or until a restore of the servers brings the old folder back.
+That happens if two devices have made the same folder, or if one exists again after others have deleted it. Programs can
+have the old inode as their working directory. So the kernel goes on to use the old number for the new folder (the
+*successor*), for as long as it is mounted, or until a restore of the servers brings the old folder back.
 """
 
 from collections.abc import Callable, Collection, Iterable, Iterator, Mapping
@@ -56,7 +56,10 @@ class Successors(Subscriber):
         return replace(inode, ino=InodeId(self._old[inode.ino])) if inode.ino in self._old else inode
 
     def found(self, inode: Inode) -> Inode:
-        """Like ``shown``, for an inode that exists in the space. If it had a successor, it is back, so drop that."""
+        """Like ``shown``, for an inode that exists in the space.
+
+        If its number was being translated to another folder, the old folder is back, so that translation ends.
+        """
         if inode.ino in self._new:
             self._translate({old: new for old, new in self._new.items() if old != inode.ino})
         return self.shown(inode)

@@ -1,7 +1,8 @@
 """Keeps a request from beginning its changes after its command has ended.
 
-A request can wait for uploads for hours. If the user has pressed Ctrl-C and worked on, it must not replace that work.
-Cancelling it would be simpler, but could stop a restore between a database and its log.
+A request to the mount, such as that of ``cv restore``, can wait for uploads for hours. If the user has pressed Ctrl-C
+and worked on, it must not replace that work. Cancelling it would be simpler, but could stop a restore after a sqlite
+database and before its log, which would damage the database.
 """
 
 from collections.abc import Callable, Iterator

@@ -1,10 +1,10 @@
 """The cache folder: all files that a mount stores on this machine. Only one process uses it at a time.
 
-It has the only copy of unsent changes. So without --cache-dir it is in the user's state folder, and only its
-``blocks`` are in the user's cache (``statefolders``).
+It has the only copy of unsent changes. So without --cache-dir it is in the user's state folder, and only ``blocks``,
+the downloaded contents, is in the user's cache folder, which may be deleted (``statefolders``).
 
-``cache-id`` names the session to the metaserver, so that a new mount with the same folder takes over its own lease.
-The lock is a flock, which ends with the process in any case. ``home`` ties the folder to one user and one space or
+``cache-id`` names the session to the metaserver, so that a new mount with the same folder takes over its own lease. The
+lock is a flock, which ends with the process in any case. The file ``home`` ties the folder to one user and one space or
 grant of one cluster: a journal must never be sent to another space, or under another user's name.
 """
 
@@ -23,7 +23,10 @@ CACHE_ID_BYTES: Final = 16
 
 
 class Home(NamedTuple):
-    """The owner of a cache folder: one user with one space, or with one grant. ``user`` is ``TicketKeeper.account``."""
+    """The owner of a cache folder: one user with one space, or with one grant.
+
+    ``user`` is the user's name. It has a suffix with "~" if a deleted user had that name before.
+    """
 
     cluster: str
     space: int
@@ -37,7 +40,7 @@ class Home(NamedTuple):
     def is_later_account(self) -> bool:
         """Whether a deleted user had this name before.
 
-        A folder that names no user may then belong to the deleted one.
+        Cache folders of earlier releases do not record their user, so such a folder may then belong to the deleted one.
         """
         return "~" in self.user
 

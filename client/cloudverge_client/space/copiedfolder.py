@@ -101,7 +101,8 @@ def begin_anew(folder: Path, *, keeps_rows: bool = False) -> None:
     """
     (folder / LAST_SESSION).unlink(missing_ok=True)
     with contextlib.suppress(FileNotFoundError):
-        # Delete the oldest segment first. After a crash, no entry must be left without its acknowledgement.
+        # Delete the journal's oldest file first. The record that an entry is committed follows that entry, so a crash
+        # in between leaves no committed entry that looks unsent.
         for segment in sorted((folder / "journal").iterdir()):
             segment.unlink()
     for name in ("journal", "spill"):
@@ -127,7 +128,8 @@ def _note(path: Path, data: bytes) -> None:
 def was_continued(last: int, high_water: Mapping[int, int]) -> bool:
     """Whether another folder has used the session since incarnation ``last``. Pure.
 
-    A later incarnation without entries proves nothing: the reply to an own request may have been lost.
+    ``high_water`` has the highest committed entry number of each incarnation that is not closed. A later incarnation
+    without entries proves nothing: this folder may have opened it, and lost the reply.
     """
     return last not in high_water or any(number for each, number in high_water.items() if each > last)
 
@@ -139,7 +141,7 @@ class Lineage:
         self._path = folder / "incarnation"
 
     def follow(self, reply: SessionReply, history: str, last: LastSession | None = None) -> bool:
-        """Record the incarnation that ``reply`` has opened. ``last`` describes the opening before.
+        """Record the incarnation that ``reply`` has opened. ``last`` is what was stored at the previous opening.
 
         Returns False if a copy of the folder has used the session meanwhile.
         """

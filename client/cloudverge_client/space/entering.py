@@ -15,7 +15,10 @@ from cloudverge_protocol.errors import CloudVergeError, Denied, Unavailable
 
 
 class Entry(NamedTuple):
-    """What ``OpenSpace`` and the choice of a cache folder need. ``names`` is for ``SpaceUse.names``."""
+    """What ``OpenSpace`` and the choice of a cache folder need.
+
+    ``names`` are hashes of the ways in which a user can name this space, by which an offline start finds its folder.
+    """
 
     identity: TicketKeeper
     ticket: Ticket

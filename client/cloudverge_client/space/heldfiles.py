@@ -1,6 +1,7 @@
 """Lists and reads what this device has of a space, without the servers: rows, pinned, cached and unsent bytes.
 
-The rows must not change meanwhile. Methods raise CloudVergeError if the database of pinned bytes cannot be read.
+The rows must not change meanwhile. Methods raise CloudVergeError if the SQLite database with the contents of pins
+cannot be read.
 """
 
 import heapq
@@ -52,7 +53,8 @@ class HeldFile(NamedTuple):
 class HeldFiles:
     """The files of which this device has contents.
 
-    ``content`` and ``pendings`` give the unsent bytes. If they are missing, ``unread`` names the files with such bytes.
+    ``content`` and ``pendings`` give the unsent bytes of a running mount. For a cache folder that is not open they are
+    left out, and ``unread`` names the files whose unsent bytes therefore cannot be read.
     """
 
     rows: Rows
@@ -214,7 +216,8 @@ class HeldFiles:
             start, start + extent.length
         ):
             run = await self.cache.range(extent.chunk, low, high)
-            if run is not None:  # unlike ``pieces``, it also reads blocks in which cleaning has freed pages
+            # Unlike ``cache.pieces``, ``cache.range`` also reads blocks in which cleaning has freed pages.
+            if run is not None:
                 used = Ranges(run.unused).gaps(low, run.end)
                 found += [(at, run.data[at - low : end - low]) for at, end in used]
             found += self.cache.pieces(extent.chunk, low if run is None else run.end, high)

@@ -1,9 +1,9 @@
 """Saves as plain files what restored servers lack, because this device may have the last copies (I34).
 
-Only equal extents, size and mtime prove that the servers have a file. If they have another state, it is not known
-whether that is older, because seqs repeat after a rollback. So the file is saved in that case, too. A pin is saved as a
-whole, so that a repository or a database in it is usable by itself. The folder with the copies gets its final name only
-when all of it is durable, so a crash leaves no folder that looks complete and is not.
+Only equal extents, size and mtime prove that the servers have a file. If their file differs, it is not known whether it
+is older, because servers that were rolled back use the same seqs again for other changes. So the file is saved in that
+case, too. A pin is saved as a whole, so that a repository or a database in it is usable by itself. The folder with the
+copies gets its final name only when all of it is durable, so a crash leaves no folder that looks complete and is not.
 
 ``restoreguard`` has an example.
 """
@@ -60,8 +60,11 @@ async def lacking_on_servers(held: HeldFiles, ask: Ask, space: SpaceId) -> list[
         except CloudVergeError as error:
             if error.code != Code.NOT_FOUND:
                 raise
-            return files  # the backup is older than the first mount of the space
-    # Do not save a pin's earlier version of a file if the servers have the version that this device shows.
+            # The metaserver creates a space at its first mount. The backup is older than that, so it has none of the
+            # files.
+            return files
+    # If the current version of a pinned file is not wholly here, ``listed`` also gives the last one that was downloaded
+    # whole (``file.version``). Do not save that older one if the servers have the current one.
     current = {file.place for file in files if not file.version and file not in differing}
     differing = {file for file in differing if not (file.version and file.place in current)}
     pins = {file.pin for file in differing} - {None}
@@ -134,7 +137,10 @@ def _is_alike(ours: Inode, theirs: Inode | None) -> bool:
 
 
 async def write_copies(held: HeldFiles, files: Sequence[HeldFile], recovery: Path) -> None:
-    """The first step of saving, which needs the rows. ``publish`` must follow. Raises OSError or CloudVergeError."""
+    """Write the copies to the folder UNFINISHED. Raises OSError or CloudVergeError.
+
+    The mount's rows must not change meanwhile. ``publish`` must follow.
+    """
     make_folder(recovery)
     await discard_unfinished(recovery)
     needed, counted = ROOM_BYTES, set[tuple[InodeId, int]]()
@@ -179,8 +185,8 @@ async def _write_tree(held: HeldFiles, files: Sequence[HeldFile], copies: Copies
                 parents=True, exist_ok=True
             )
     whole = dict[tuple[InodeId, int], Path]()
-    # Write earlier versions second. A partial current version is renamed to *.partial, which frees its name for the
-    # earlier one.
+    # A pinned file can be listed twice: its incomplete current version, and the last complete one. Write the current
+    # one first. It is renamed to *.partial, which frees its name for the complete one.
     for is_earlier in (False, True):
         for file in files:
             if file.row.is_file and bool(file.version) == is_earlier:

@@ -30,8 +30,8 @@ NAMES_MAX: Final = 16
 class LastSession(msgspec.Struct, frozen=True):
     """The contents of the file.
 
-    ``names`` has ``name_of`` for each target that has led to this folder. ``is_barred`` says that the right or the
-    sign-in has ended.
+    ``names`` has the hash (``name_of``) of each combination of server, user and space that was mounted with this
+    folder. ``is_barred`` says that the right to the space or the sign-in has ended, which forbids offline starts.
     """
 
     names: tuple[str, ...]
@@ -61,7 +61,7 @@ class LastSession(msgspec.Struct, frozen=True):
 
 
 def name_of(target: Target) -> str:
-    """What the user asked for, in a form that needs no server and reveals no token."""
+    """A hash of the server, user and space that the user asked to mount. It needs no server, and reveals no token."""
     place = same_form(target.server_url) if target.server_url else str(target.cluster_folder)
     parts = (
         place,

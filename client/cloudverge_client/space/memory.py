@@ -20,7 +20,7 @@ TRIM_THRESHOLD_BYTES: Final = 32 * 1024 * 1024
 MMAP_THRESHOLD_BYTES: Final = 8 * 1024 * 1024
 TRIM_EVERY_S: Final = 20.0
 BUSY_CPU_S: Final = 0.1  # a process that has used more CPU time between two trims counts as busy
-# New objects before a collection; the collector does not track most of our values.
+# The garbage collector runs after this many new objects. It does not track most of this program's values.
 YOUNG_OBJECTS: Final = 20_000
 
 

@@ -16,7 +16,11 @@ from cloudverge_protocol.messages import SessionReply
 
 
 class OfflineNotes:
-    """Reads and writes ``offline.json``. Without ``names``, it stores nothing, and nothing can be resumed."""
+    """Reads and writes ``offline.json``.
+
+    ``names`` identify what the user has mounted (``lastsession.name_of``). If it is empty, nothing is stored, and no
+    offline start is possible.
+    """
 
     def __init__(self, folder: Path, names: tuple[str, ...]) -> None:
         self._folder, self._names = folder, names
@@ -25,7 +29,8 @@ class OfflineNotes:
     def opened(self, reply: SessionReply, session: Session, ticket: Ticket, account: str) -> None:
         """Store a session that was just opened. Call this before its new incarnation is used.
 
-        Raises if the file may still have the previous spare, which must not be used again.
+        Raises if the file can be neither replaced nor deleted. It would still name the previous spare incarnation,
+        which a later offline start must not use again.
         """
         if not self._names:
             return
@@ -84,7 +89,10 @@ class OfflineNotes:
         return replace(last.reply, read_only=True, alone=True, spare=None) if reads else last.reply
 
     def resume(self, session: Session, reply: SessionReply, why: Unavailable) -> range:
-        """Resume with the result of ``reply_to_resume``. Returns the ids of its spare."""
+        """Start the session offline, with the result of ``reply_to_resume``.
+
+        Returns the ids that the spare incarnation may give to new inodes and names.
+        """
         last, spare = self.last, reply.spare
         assert last is not None
         if spare is not None and not last.is_spare_used:

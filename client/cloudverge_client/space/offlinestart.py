@@ -1,7 +1,8 @@
 """Brings the rows up to date at a start without the servers.
 
-``Rebase`` cannot be used, because it loads the rows that it forgets. The local database has all operations up to its
-position, so only the later ones are applied, in the order in which they were accepted.
+A normal start forgets rows and loads them again from the servers (``Rebase``), which is impossible here. The local
+database has all operations up to a *position* in the journal, so only the later ones are applied, in the order in which
+they were accepted.
 
 That can fail: an operation needs a row that was loaded just before the crash, or the crash came while rows were being
 rebuilt. Such rows are *hidden* until the servers answer. They are unknown, so programs get EIO, and never an older
@@ -32,7 +33,7 @@ from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 
 def stored_form(unbuilt: Touched | None, hidden: Touched | None) -> str:
-    """``Ledger.unbuilt`` as it is stored in the local database.
+    """The text that the local database stores for ``Ledger.unbuilt``, the rows that lack uncommitted changes.
 
     It lists inodes only if they are the hidden ones. Otherwise any row that this mount has changed may be wrong
     (ALL_OWN).
@@ -59,7 +60,7 @@ def _accepted(ledger: Ledger, position: int) -> Iterator[tuple[Operation, int]]:
 
 
 def skip_used_ids(ledger: Ledger, spare_ids: range) -> None:
-    """Skip the ids that earlier starts took from the spare.
+    """Skip the ids of inodes and names that earlier offline starts have used from ``spare_ids``.
 
     Ids in records that the journal has lost may be used again, because nobody else has seen them.
     """
@@ -115,7 +116,10 @@ def _all_own(ledger: Ledger, replay: Replay, position: int) -> Touched:
 
 
 def _apply_later(ledger: Ledger, position: int, doomed: dict[int, Operation]) -> Touched:
-    """Apply the operations after ``position``, except the ``doomed`` ones. Returns the rows that are still wrong."""
+    """Apply the operations after ``position``. Returns the rows that are still wrong.
+
+    The ``doomed`` operations are skipped, because the bytes for which they wait are lost.
+    """
     wrong = nothing_touched()
     for op, hold in _accepted(ledger, position):
         if doomed.pop(hold, None) is None and not _apply(ledger, op, wrong.inodes):

@@ -1,6 +1,7 @@
 """What a mount keeps on this device: pins, limits, and the requests of ``cv pin``, ``unpin``, ``evict`` and ``limit``.
 
-Requests and answers have the form of ``pastrequests``.
+Requests come through the mount's control socket, as JSON objects (see ``requests``). The limits are those of ``cv
+limit``, such as the size of the cache.
 """
 
 import contextlib

@@ -99,8 +99,8 @@ def sole_error(error: BaseException) -> BaseException:
 class SpaceUse:
     """How a space is used. ``shown_as`` and ``program`` are shown to other devices.
 
-    For ``names``, see ``lastsession.name_of``. If there are any, the folder can start without the servers, and keeps
-    pinned files. ``limits`` override the stored limits of the same names.
+    ``names`` are hashes of what the user asked to mount (``lastsession.name_of``). If there are any, the folder can
+    start without the servers, and keeps pinned files. ``limits`` override the stored limits of the same names.
     """
 
     owners: OwnerPolicy
@@ -123,15 +123,16 @@ class SpaceUse:
 class OpenSpace:
     """One space from its opening to its end: ``await OpenSpace(...).run(work)``.
 
-    ``locate`` gives the current addresses of the servers. ``ticket`` is the first ticket, and names the space. If it is
-    *spent*, it is a stored one because auth was not reached, and the space starts offline at once.
+    ``locate`` gives the current addresses of the servers. ``ticket`` is the first ticket, and names the space. If auth
+    was not reached, it is a stored ticket without its signature (*spent*), and the space starts offline at once.
     """
 
     vfs: Vfs
     content: Content
     session: Session
     meta: MetaClient
-    on_device: OnDevice | None = None  # with ``SpaceUse.names``
+    # None unless ``SpaceUse.names`` is set.
+    on_device: OnDevice | None = None
 
     def __init__(
         self,
@@ -174,7 +175,8 @@ class OpenSpace:
         Raises CloudVergeError if the space cannot be opened.
         """
         try:
-            # Repeat after a failed offline start, and with a new id after a copy took the session.
+            # Repeat after a failed offline start. If a copy of the cache folder has taken over the session, repeat with
+            # a new session.
             while not self._is_serving:
                 async with trio.open_nursery() as nursery:
                     if await self._open(nursery):
@@ -219,10 +221,9 @@ class OpenSpace:
         await self._close(shipped and await self._ship_rest())
 
     async def _await_following(self) -> None:
-        """After a restore of the servers, wait until the mount follows them, so that programs see the new state at
-        once.
+        """After a restore of the servers, wait until the mount has saved its last copies and read the restored state.
 
-        The wait ends after FOLLOW_S.
+        Programs then see that state from the start. The wait ends after FOLLOW_S.
         """
         contact = self.session.contact
         with trio.move_on_after(FOLLOW_S):
@@ -272,9 +273,10 @@ class OpenSpace:
     async def _check_right(self) -> None:
         """Ask auth for a new ticket.
 
-        One from before a restore would open a space that the backup lacks as an empty one.
+        After a restore of the servers, auth may not know the space any more. An older ticket would still be accepted,
+        and the metaserver would create the space anew, empty.
         """
-        # This raises while auth is away. Without it, the old ticket would be used then.
+        # Called only because it raises while auth is away. ``_is_entitled`` would fall back on the old ticket then.
         await self.identity.history()
         await self._is_entitled()
 
@@ -371,7 +373,8 @@ class OpenSpace:
         except Unavailable:
             if spare_ids is None or not self._guard.is_due:
                 raise
-            self._may_resume = False  # the rows do not allow an offline start, but the servers answer
+            # The local database allows no offline start, so use the servers next time.
+            self._may_resume = False
             return False
         if spare_ids is not None:
             # Start the session only now, when all parts exist that must hear of its opening.
@@ -433,7 +436,11 @@ class OpenSpace:
         return None
 
     async def _open_session(self, session: Session) -> range | None:
-        """Open the session, or else resume it offline. Returns the ids of the spare in that case, otherwise None."""
+        """Open the session, or else resume it offline.
+
+        Offline, it returns the ids that the spare incarnation may give to new inodes and names. Otherwise it returns
+        None.
+        """
         reply = None if self._use.is_strict else self._offline.reply_to_resume(reads=self._use.read_only)
         if reply is None and self.eviction.is_lost:
             raise Unavailable(Code.UNAVAILABLE, "this folder cannot be opened without the servers")
@@ -455,7 +462,7 @@ class OpenSpace:
     # --- background --------------------------------------------------------------------------------------
 
     async def _live(self, *, task_status: trio.TaskStatus[None] = trio.TASK_STATUS_IGNORED) -> None:
-        """The background work of names and bytes."""
+        """Run the background tasks for metadata and file contents."""
         with self.eviction.life:
             async with trio.open_nursery() as nursery:
                 await nursery.start(self.keep, Task.CONTENT, self.content.run)

@@ -1,19 +1,21 @@
 """Requests about the past through the control socket: ``cv history``, ``restore``, ``trash``, ``undo``, ``snapshot``
 and ``purge``.
 
-A request has the name of the command in ``do``, and the fields in ``requests``. Each answer is one JSON object.
+A request has the name of the command in its key ``do``. The module ``requests`` defines its other keys. Each answer is
+one JSON object.
 
 Only the servers have the past, and it changes: thinning and purges remove states, and this mount's unsent changes are
-in no snapshot yet. So a request first commits the unsent changes. Most requests do not wait for long uploads that are
+in no snapshot yet. So most requests first commit the unsent changes. Most do not wait for long uploads that are
 unrelated to their paths (I29); the argument ``but`` has these files. Requests that free space go on even if a full disk
-refuses the commit.
+refuses the commit. The exception is a purge of a path that still exists, or whose files have unsent changes.
 
 A restore runs in these steps:
 
 1. ``_holding`` waits for an earlier restore or undo, pauses the servers' thinning, and drops the cached past.
 2. ``_keep_present`` records the present in a snapshot, so that the restore can be undone (I11).
 3. ``_sources`` finds what the user means: a listed item, a named snapshot, a time, or else what was lost last.
-4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of databases.
+4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of sqlite
+   databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
    file itself. If the command has ended before the first change, nothing changes (``abandonment``).
 6. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
@@ -147,7 +149,7 @@ class PastRequests:
         }
 
     def may_use(self, method: str) -> bool:
-        """Whether the servers allow this session the requests of a method."""
+        """Whether the servers let this session make the request with this name, such as "restore"."""
         rights = self._vfs.ledger.rights
         return not rights.confined or (method in FOR_GUESTS and not rights.read_only)
 
@@ -157,7 +159,10 @@ class PastRequests:
     async def _holding(
         self, action: Callable[..., Awaitable[T]], *arguments: object, but: Collection[int] = ()
     ) -> T:
-        """Run a restore or an undo, one at a time, while the servers remove no earlier states."""
+        """Run a restore or an undo, one at a time, while thinning is paused.
+
+        Thinning waits only for a limited time, and a purge does not wait at all.
+        """
 
         async def with_fresh_rows() -> T:
             # The servers would refuse a copy of a cached file that has been purged or has expired since.
@@ -180,7 +185,8 @@ class PastRequests:
                 with suppress(Refused):  # the name is too long
                     if log := await self._files.now((*names[:-1], names[-1] + end)):
                         files.discard(log.ino)
-            # A guest does not know the folders of files, so it waits for all.
+            # A guest is not told the folder of a file, and cannot know which uploads are unrelated. So it waits for
+            # all.
             if folder is None or ledger.rights.confined:
                 return set()
             is_below, depths = self._is_below(root), range(len(names))
@@ -393,7 +399,10 @@ class PastRequests:
         return jobs
 
     async def _logs(self, restoring: Restoring, source: Source, job: Job) -> list[Job]:
-        """The jobs for the logs that a database had at the same time. They can hold a part of its rows."""
+        """The jobs for the logs that a database had at the same time.
+
+        A log can have the newest rows of the database's tables.
+        """
         if not may_be_database(source.inode):
             return []
         name = source.name or source.path[-1]

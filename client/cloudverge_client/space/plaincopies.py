@@ -1,4 +1,6 @@
-"""Writes plain files below ``recovery``, for ``salvage``, ``refusedfiles`` and ``lastcopies``. All raise OSError.
+"""Writes plain files below ``recovery``, for ``salvage``, ``refusedfiles`` and ``lastcopies``.
+
+Its functions can raise OSError.
 
 A copy that lacks bytes has zeroes in their place. Its name ends in ``.partial``, and a ``.missing`` file beside it
 lists these ranges. No copy replaces another one: a file whose path is taken or too long is called ``inode-N``.
@@ -33,14 +35,18 @@ class Copy:
         self._written.add(offset, offset + len(data))
 
     def end(self, size: int, needed: Ranges) -> None:
-        """The file has this size, and holes outside of ``needed``."""
+        """Set the size, and record in ``missing`` the ``needed`` ranges that were not written. The rest are holes."""
         self.file.truncate(size)
         self.file.flush()
         self.missing = [gap for start, end in needed for gap in self._written.gaps(start, min(end, size))]
 
 
 class Copies:
-    """The copies below ``folder``. Call ``mark_partial`` after the last one, so that its new names displace no file."""
+    """The copies below ``folder``.
+
+    Call ``mark_partial`` after the last one, so that a name such as ``a.partial`` is not taken from a file with that
+    name.
+    """
 
     def __init__(self, folder: Path) -> None:
         self.folder = folder

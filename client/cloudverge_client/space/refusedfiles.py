@@ -49,8 +49,9 @@ _log = structlog.get_logger()
 class _Plan(NamedTuple):
     """What to copy of one file. ``ranges`` are the ranges that get bytes. With ``is_whole``, all others are holes.
 
-    ``uploaded`` has the ranges that are downloaded without limits, such as those of uncommitted Writes. ``current`` has
-    the ``spilled`` records that are known to hold the latest bytes, and not those of an earlier save.
+    ``uploaded`` has the ranges that are downloaded without limits, such as those of uncommitted Writes. ``spilled``
+    says which ranges are in the spill file. ``current`` has those of them that are known to hold the latest bytes, and
+    not an earlier save.
     """
 
     ino: InodeId
@@ -102,7 +103,7 @@ async def _save_work(content: Content, ledger: Ledger, work: UnsentWork, folder:
         with copies.new(path, plan.ino) as copy:
             missing = await copier.copy(plan, copy.file)
             copy.missing = [(0, plan.size)] if plan.ino in work.damaged else missing
-        await trio.lowlevel.checkpoint()  # the session must be renewed meanwhile
+        await trio.lowlevel.checkpoint()  # let the task run that renews the session
     links: list[tuple[Path, int, bytes]] = []
     for ino, paths in work.paths.items():
         if (node := ledger.rows.node(ino)) is not None and node.row is not None:
@@ -150,8 +151,8 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
             size = now.size if now else 0
             shown = tuple(each for at in sorted(local.regions(ino)) for each in local.extents(ino, at))
             more = sum(each.length for each in shown) - sum(each.length for each in extents)
-            # The rows lack the operations that conflict with those of other devices. So use their extents only if these
-            # include the last upload.
+            # An operation that conflicts with another device's is not applied to the rows, so their extents may lack
+            # this device's writes. Use them only if they include its last upload.
             has_last = all(clip(shown, each.offset, each.end) == (each,) for each in extents[-1:])
             if size and has_last and more <= left:
                 extents, is_whole, left = shown, True, left - max(0, more)
@@ -167,8 +168,8 @@ def _plans(content: Content, ledger: Ledger, inodes: Iterable[InodeId]) -> Itera
 class _Copier:
     """Writes the copies of one refusal. With ``needs_uploaded``, it fails if a copy would lack uploaded bytes.
 
-    ``is_exact`` says that the servers have lost nothing. It then fails as soon as one of them does not answer a request
-    for uploaded bytes.
+    ``is_exact`` says that the servers have lost nothing. The copy then fails as soon as one server does not answer a
+    request for uploaded bytes.
     """
 
     def __init__(self, content: Content, *, needs_uploaded: bool, is_exact: bool = False) -> None:

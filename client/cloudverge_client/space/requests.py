@@ -26,7 +26,8 @@ class PathRequest(msgspec.Struct, frozen=True):
 class HistoryRequest(PathRequest, frozen=True):
     """Asks for the versions of a file.
 
-    ``keep`` records the current one, so that it can be restored even if short-lived.
+    With ``keep``, the current version is first recorded in a snapshot, so that it can be restored even if the file
+    changes at once.
     """
 
     keep: bool = False
@@ -35,8 +36,8 @@ class HistoryRequest(PathRequest, frozen=True):
 class TrashRequest(PathRequest, frozen=True):
     """Asks for a page of the trash. Each answer but the last has at least ``count`` entries.
 
-    ``before`` is the ``next`` of the previous answer. ``until`` is the ``seq`` of an earlier answer whose entries are
-    wanted.
+    ``before`` is the ``next`` of the previous answer. With ``until``, the ``seq`` of an earlier answer, entries that
+    were deleted after that answer are left out.
     """
 
     before: int = 0
@@ -67,7 +68,11 @@ class ListedStateRequest(StateRequest, frozen=True):
 
 
 class RestoreRequest(StateRequest, frozen=True):
-    """Asks for a restore of the first that applies: ``item``, the snapshot ``name``, the time ``at``, the last loss."""
+    """Asks for a restore of the path, or for a copy at ``to``.
+
+    The source is the first that is given: the version ``item``, the snapshot ``name``, or the time ``at``. Without any,
+    it is what was last deleted or replaced at the path.
+    """
 
     item: int | None = None
     at: float | None = None
@@ -99,7 +104,8 @@ class RetentionRequest(PathRequest, frozen=True):
 class PurgeRequest(PathRequest, frozen=True):
     """Purges these ``items`` of the trash, or else the whole history of the path.
 
-    Hard links have the same number. ``paths`` tells which of them are meant; without it, all listed ones are.
+    The hard links of a file have the same number in ``items``, so ``paths`` gives the path of each chosen entry.
+    Without ``paths``, all of a file's hard links in the trash are purged.
     """
 
     items: tuple[int, ...] | None = None

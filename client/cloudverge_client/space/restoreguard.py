@@ -42,7 +42,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailabl
 from cloudverge_protocol.ids import SpaceId
 
 RETRY: Final = RetryPolicy(1.0)
-# After a failed attempt, pause this many times as long as it took, because programs wait during each attempt.
+# After saving has failed, the pause is REST times as long as the failed try, because programs wait during each try.
 REST: Final = 20
 SAVING: Final = "the servers were restored, and this device first saves the files that they lack"
 
@@ -116,7 +116,8 @@ class RestoreGuard:
 
     async def save(self, held: Held) -> None:
         """Try once to save the copies, and then admit the new database history. Raises CloudVergeError."""
-        await self._check_right()  # without the right, ``Eviction`` saves everything
+        # If the user has lost the space, ``revoked.Eviction`` saves the files instead.
+        await self._check_right()
         failure: CloudVergeError | None = None
         async with trio.open_nursery() as nursery:
             meta = self._connect(nursery)
@@ -188,7 +189,10 @@ async def held_by_mount(vfs: Vfs, content: Content, folder: Path) -> AsyncIterat
 
 @asynccontextmanager
 async def held_in_folder(folder: CacheFolder) -> AsyncIterator[HeldFiles]:
-    """The files of a folder that cannot be opened without the servers. Its unsent bytes stay in the spill."""
+    """The files of a folder that cannot be opened without the servers.
+
+    Its unsent bytes are not read, and stay in the spill file.
+    """
     verdicts = Verdicts({})
     for found in records_in(folder.path / "journal"):
         verdicts.learn(found)
@@ -199,5 +203,6 @@ async def held_in_folder(folder: CacheFolder) -> AsyncIterator[HeldFiles]:
     ):
         await cache.scan()
         unread = verdicts.torn(lambda _: False).keys()
-        pins = () if store.is_empty else PinList(folder.path).pins  # a sign-out leaves pins without bytes
+        # After a sign-out, the list of pins remains without their contents, so ignore it.
+        pins = () if store.is_empty else PinList(folder.path).pins
         yield HeldFiles(Rows(replica), store, cache, pins, unread=unread)

@@ -63,7 +63,7 @@ class Eviction:
         self._was_restored = was_restored
         self.reason = ""
         self.headline = "your right to this space has ended"
-        self.is_signed_out = False  # the user has the right, and can sign in again
+        self.is_signed_out = False  # only the sign-in has ended; the user still has the right to the space
         self._blocks = blocks  # the folder of the disk cache, if that is not in the cache folder
         self.life = trio.CancelScope()  # surrounds the background work that needs the right
         self.life_ended = trio.Event()

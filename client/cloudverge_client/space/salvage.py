@@ -1,12 +1,12 @@
 """Saves changes that were not committed when access to the space was revoked.
 
 They go to a folder below ``recovery``, for the user, and nothing applies them. ``changes.jsonl`` has the operations as
-lines of JSON. ``files`` has the files, with the bytes that were dirty or in the spill file.
-Bytes that were uploaded, but not committed, come from the disk cache, as far as it has them. A file that has other
-bytes, too, is marked as partial (``plaincopies``).
+lines of JSON. ``files`` has the files, with the bytes that were dirty or in the spill file. Bytes that were uploaded,
+but not committed, come from the disk cache, as far as it has them. Nothing is downloaded. A copy that lacks bytes gets
+the ending ``.partial`` (``plaincopies``).
 
-A name that came from a server never leads out of the folder. A file that cannot be written is logged; the others are
-saved.
+File names come from the servers, but one such as ``..`` cannot lead out of this folder. A file that cannot be written
+is logged; the others are saved.
 """
 
 import time

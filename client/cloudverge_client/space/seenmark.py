@@ -55,8 +55,8 @@ class SeenMark:
     async def check_servers(self, endpoints: Endpoints, further: Sequence[Metaserver] = ()) -> None:
         """Raise Unavailable if the servers lack this database mark. Call it after auth has refused a request.
 
-        Servers that were rolled back do not know the sign-ins and spaces of the lost time. Their refusal must not be
-        taken for a revocation.
+        Servers that were rolled back do not know the sign-ins and spaces that were made after the state to which they
+        returned. Their refusal must not be taken for a revocation.
         """
 
         async def hello() -> Hello:

@@ -1,9 +1,9 @@
 """Lets a mount begin on a full disk, and send its unsent changes.
 
 Sending needs new records in the journal, and a start rebuilds rows in the local database. So the file ``reserve``
-occupies some disk space that can be freed for the journal. The database is only a cache: the start works on a copy in
-memory, and leaves the one on the disk as a crash would. When the disk has free space again, the copy replaces the
-database there, and the reserve is filled up.
+occupies some disk space that can be freed for the journal. The database is only a cache: on a full disk, the start
+works on a copy in memory. The file on the disk falls behind, as it can after a crash. When the disk has free space
+again, the copy replaces the database there, and the reserve is filled up.
 """
 
 import os
@@ -133,7 +133,11 @@ class StartingRoom:
 
     @contextmanager
     def database(self) -> Iterator[Path]:
-        """The path at which to open the database. A copy in memory has no name after the block, so a kill frees it."""
+        """The path at which to open the database.
+
+        A copy in memory is unlinked when the block ends, and stays open. So its memory is freed even if the mount is
+        killed.
+        """
         recovery.fall_back(self._files[0])
         for place in (os.environ.get("XDG_RUNTIME_DIR"), "/dev/shm", None) if self.is_short else ():  # noqa: S108
             try:

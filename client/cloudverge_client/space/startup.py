@@ -62,9 +62,9 @@ async def open_vfs(
 ) -> Vfs:
     """Restore the state in the cache folder, and make the file system ready. ``make_content(sink)`` creates Content.
 
-    The session must be open, and ``Content.run`` must start only afterwards, followed by ``vfs.run``.
-    ``save_files`` saves the bytes of changes that are set aside. See ``Behaviour`` for the other options.
-    With ``spare_ids``, the session was resumed with these ids instead, and the start needs no server.
+    The session must be open, and ``Content.run`` must start only afterwards, followed by ``vfs.run``. ``save_files``
+    saves the bytes of changes that are set aside. See ``Behaviour`` for the other options. ``spare_ids`` is given for
+    an offline start, whose session is not open: these are the ids that it may give to new inodes and names.
     """
     behaviour = Behaviour(device_name or socket.gethostname(), is_strict, shows_past, is_resumable)
     setup = Setup(cache_dir, meta, make_content, owners, behaviour, sharing, save_files)
@@ -99,7 +99,7 @@ class _Start:
         self._numbers: dict[int, int] = {}
         self._replica: Replica | None = None
         self._seen = -1  # the mount knew all changes up to this seq; -1: unknown
-        self._hidden: Touched | None = None  # see ``offlinestart``
+        self._hidden: Touched | None = None  # the rows that an offline start could not bring up to date
         self._synced = 0  # the position up to which the journal is durable
 
     def close(self) -> None:
@@ -132,7 +132,8 @@ class _Start:
         vfs.shipper.retire(old - {int(self._rights.incarnation)}, ())
         await self._load_root(vfs)
         with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` tries again
-            # Write the rows now. Otherwise, after a kill, later changes would look like conflicts.
+            # Write the rows and their seq now. After a kill, the next start would otherwise read the same changes of
+            # others again, and take them for conflicts with what programs have done since.
             await vfs.writer.write()
         recovery.drop_fallback(self._path)
         vfs.recovered()
@@ -210,8 +211,8 @@ class _Start:
     def _has_own_versions(self, known: dict[int, int]) -> bool:
         """Whether the local database must be kept despite a gap in the oplog.
 
-        It must if it may have the only rows of files with unsent changes, and if it knows of all entries that were
-        committed.
+        It is kept if the mount may have unsent changes, because it may then have the only rows of their files. But it
+        is not kept if the metaserver has committed entries of this session beyond those in ``known``.
         """
         is_whole = all(number <= known.get(key, 0) for key, number in self._rights.high_water.items())
         return is_whole and self._verdicts.may_have_unsent() and self._seen < self._rights.seq
@@ -271,7 +272,7 @@ class _Start:
                     await ledger.writes.free_covered(disk.sync)
 
     def _state(self, ledger: Ledger) -> dict[str, Any]:
-        """The state of the mount that the local database contains."""
+        """The values that are stored with the rows, and that say how far the local database is up to date."""
         rights, self._seen = self._rights, ledger.seq
         numbers = {**self._known(), int(ledger.entries.incarnation): ledger.entries.number}
         return {
@@ -347,12 +348,18 @@ class _Start:
         )
 
     async def _set_lost_aside(self, vfs: Vfs, ino: InodeId, error: CloudVergeError, since: int = 0) -> None:
-        """Set aside the operations that wait for lost bytes of this file, from spill number ``since`` on."""
+        """Set aside the operations that wait for lost bytes of this file.
+
+        ``since`` is the number of the first record in the spill file that counts as lost.
+        """
         await vfs.aside.held(vfs.ledger.holding.waiting_since(ino, since), error)
         vfs.aside.lost(ino, error)
 
     def _note_high_water(self, vfs: Vfs) -> None:
-        """Record the committed entries of each incarnation, which the metaserver forgets when it is closed."""
+        """Record in the journal which entries are committed.
+
+        The metaserver forgets that when an incarnation is closed.
+        """
         for incarnation, number in self._rights.high_water.items():
             # After a power cut, the journal can end before the last entry that was sent.
             if last := min(number, self._verdicts.last_number.get(incarnation, 0)):

@@ -1,7 +1,7 @@
 """Tells whether a folder of a mount has unsent changes, without the servers and without changing the folder.
 
-A mount that has sent everything notes the end of its journal in ``sent``. Otherwise the journal is read. A change
-counts as unsent until its acknowledgement is there.
+A mount that has sent everything notes the end of its journal in the file ``sent``. Otherwise the journal is read. A
+change counts as unsent until the journal records that it is committed or set aside.
 """
 
 import contextlib
@@ -54,7 +54,8 @@ def _finds_unsent(folder: Path) -> bool:
             waiting.update(each.hold for each in decode(records.AsideRecord, found.payload).added)
         elif found.kind == records.RELEASED:
             waiting.discard(decode(records.ReleasedRecord, found.payload).hold)
-    # With no save counted as safe, ``torn`` returns all files whose bytes are still needed from the spill.
+    # ``torn`` lists the files with damaged bytes in the spill file. Told that all bytes are damaged, it lists each file
+    # whose spilled bytes are still needed.
     if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):
         return True
     return any(

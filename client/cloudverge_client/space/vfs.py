@@ -121,7 +121,10 @@ class Setup(NamedTuple):
 
 
 class Vfs:
-    """The file system. Each call is a method of the class for its family. No part knows this object."""
+    """The file system. Each call, such as ``lookup``, is a method of one of its parts, such as ``Names``.
+
+    The parts do not refer back to this object.
+    """
 
     def __init__(
         self, setup: Setup, ledger: Ledger, writer: ReplicaWriter, disk: LocalDisk, catch_up: CatchUp
@@ -347,7 +350,7 @@ class Vfs:
     def _build_trash(self, setup: Setup) -> None:
         """Build the layers of the trash.
 
-        The API and the web server use only the move to it; the rest is for a kernel.
+        The API and the web server use only the move to the trash. The other layers serve ``.Trash-UID`` to a kernel.
         """
         view, folders = self.view, self.loader.virtual
         policy = self._trash_policy = TrashPolicy(
@@ -495,7 +498,8 @@ class Vfs:
                 self.changes.rebuild()
             elif self.gate.closed is None:
                 for ino in [ino for ino in self.ledger.pendings if self.ledger.rows.node(ino) is None]:
-                    # The network may be gone again; it failed while these rows were being rebuilt.
+                    # These dirty files lack their rows, because the network failed during a rebuild. If it fails again,
+                    # the next round retries.
                     with suppress(CloudVergeError):
                         await self.runner.retry(self.view.row, ino)
                 try:
@@ -510,7 +514,10 @@ class Vfs:
                     await self.incomplete.end_abandoned(self._marks)
 
     def progress(self, call: str) -> int:
-        """A counter that grows while the transfers advance for which this system call may wait (invariant I30)."""
+        """A counter of the progress for which this system call may be waiting.
+
+        The call's time limit counts only time in which the counter does not grow (invariant I30).
+        """
         if call in LOADING_CALLS:
             return self.loader.replies
         if call == "read":
@@ -547,8 +554,8 @@ class Vfs:
         await self.barriers.sync()
 
     def status(self) -> MountStatus:
-        """The keys about names, the journal and leases."""
-        # While the servers are away, that is the cause, and it is reported elsewhere.
+        """The part of ``cv status`` about names, the journal and leases."""
+        # Hide errors of sending while the servers are away, because the outage has its own message.
         shipping = "" if self.ledger.rights.contact.is_away else self.shipper.trouble
         found = [
             *problems(ProblemKind.NOT_SENT, *self.aside.open_reasons()),
@@ -570,7 +577,8 @@ class Vfs:
     async def ship_rest(self) -> bool:
         """After ``run`` has ended: send the rest of the journal. Returns whether nothing is left.
 
-        Background tasks add entries until they end. A ``ChunkDone`` follows when a full chunk has been sealed.
+        Background tasks add entries until they end. For example, they add a ``ChunkDone`` when a full chunk has been
+        sealed.
         """
         while len(self.ledger.outbox):
             await self.shipper.ship_once()
@@ -586,7 +594,7 @@ class Vfs:
     # --- after the right to the space is lost ------------------------------------------------------------
 
     def spilled(self) -> dict[InodeId, list[Spilled]]:
-        """The records of closed bytes that may not be committed, by inode."""
+        """For each inode, the ranges in the spill file, whose bytes may not be committed yet."""
         return self.ledger.writes.spills.records()
 
     def known_paths(self, inos: Iterable[InodeId]) -> KnownPaths:
