@@ -1,7 +1,7 @@
 """The fsspec filesystem for ``cloudverge://SPACE/PATH``, on the blocking API.
 
-It caches nothing: the engine does, and knows when others change something. Where fsspec's defaults take any error for
-"there is no such file", this one raises it, so that a job never works on a part of its data.
+It caches nothing: the client below it does, and learns when other devices change something. Where fsspec's defaults
+take any error for "there is no such file", this one raises it, so that a job never works on a part of its data.
 """
 
 import errno
@@ -83,7 +83,7 @@ def _top(name: str) -> Info:
 
 
 class _CachedFile(AbstractBufferedFile):  # type: ignore[misc]
-    """A file for reading, into which ``blockcache::`` puts its cache."""
+    """A file for reading, of the class that fsspec's ``blockcache::`` needs in order to attach its cache."""
 
     def __init__(self, fs: AbstractFileSystem, path: str, file: IO[bytes], block_size: int | None) -> None:
         self._file = file
@@ -209,7 +209,7 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         return cast("IO[Any]", file if "b" in mode else wrap(file, **text))
 
     def _open(self, path: str, mode: str = "rb", **more: Any) -> IO[Any]:  # noqa: ANN401
-        """For fsspec's caching filesystems."""
+        """Open a file for fsspec's caching filesystems, which call this method instead of ``open``."""
         if mode == "rb" and "cache_type" in more:
             return cast("IO[Any]", _CachedFile(self, path, self.open(path), more.get("block_size")))
         return self.open(path, mode, autocommit=more.get("autocommit", True))
@@ -235,7 +235,8 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         elif space is other:
             self._in_folder(path2, partial(space.copy, source, target))
         elif self._lstat(path2) == found:
-            # Both paths lead to one file, through two names of its space. ``mv`` would then remove the only copy.
+            # Both paths lead to the same file, because they name its space in two ways. After such a copy, ``mv`` would
+            # delete the source, which is the only file.
             raise OSError(errno.EINVAL, "a file cannot be copied onto itself", path1)
         else:
             with self.open(path1) as old, self.open(path2, "wb") as new:
@@ -285,7 +286,11 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
         maxdepth: int | None = None,
         **_: object,
     ) -> None:
-        """One file or folder is renamed in one step. All else goes name by name, to where ``copy`` would put it."""
+        """Move files or folders.
+
+        A single file or folder that stays in its space is renamed in one step. Otherwise, as for lists and patterns,
+        each name is moved separately, to where fsspec's ``copy`` would put it.
+        """
         path1, path2 = _as_text(path1), _as_text(path2)
         if maxdepth is not None and maxdepth < 1:
             raise ValueError("maxdepth must be at least 1")
@@ -310,7 +315,7 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> list[tuple[str, str]]:
         """Each name that moves, with its target, by the rules of fsspec's ``copy``.
 
-        But a name that exists is no pattern.
+        Unlike there, an existing name such as ``a[1].txt`` is never treated as a glob pattern.
         """
         if isinstance(path1, list) and isinstance(path2, list):
             named = list(zip(self._strip_protocol(path1), self._strip_protocol(path2), strict=True))

@@ -1,7 +1,8 @@
 """Makes changes durable on the local disk while the servers are away (the exception of invariant I2).
 
-The journal and the spill consist of append-only segment files. Data written to them survives the end of this process,
-and after ``sync`` also a power cut. Only the newest segment changes, so the older ones are synced once.
+The journal and the spill files are each a series of append-only files, called *segments*. Data written to them survives
+the end of this process, and after ``sync`` also a power cut. Only the newest segment changes, so the older ones are
+synced once.
 
 If a sync fails, also for lack of space, the disk has lost pages, and the kernel reports this only once. From then on,
 no data counts as safe here until the next mount.
@@ -85,7 +86,7 @@ class LocalDisk:
             files = [list(segments()) for segments in self._segments]
             todo = [path for folder in files for path in folder if path not in self._synced]
             folders = {path.parent for path in todo}
-            if not self._done:  # the folders may be new
+            if not self._done:  # at the first sync, the folders above the files may be new, too
                 folders.update(above for path in todo for above in path.parents)
             try:
                 gone = await self._in_thread(_sync_all, todo, sorted(folders, reverse=True))

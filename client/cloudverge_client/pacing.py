@@ -1,6 +1,6 @@
-"""Lets long loops give way to all other work of the event loop, which may serve other users and relay their mounts.
+"""Lets long loops give way to all other work of the event loop, which in a server also serves other users.
 
-A thread would not help: it holds the interpreter's lock, and the loop then waits for it after each system call.
+A thread would not help: it holds the GIL, and the event loop would have to wait for the GIL after each system call.
 Instead, long loops take turns, and each turn begins when nothing else is ready to run.
 """
 
@@ -23,7 +23,7 @@ _QUEUE: Final = trio.lowlevel.RunVar[trio.StrictFIFOLock | None]("the queue of l
 
 
 class Pace:
-    """Paces one loop. ``rest_s`` is a pause after each turn, for a loop that causes more work than it does itself."""
+    """Paces one loop. ``rest_s`` is a pause after each turn, for a loop that gives other tasks much to do."""
 
     def __init__(self, rest_s: float = 0.0) -> None:
         self._rest_s = rest_s

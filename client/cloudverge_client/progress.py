@@ -24,7 +24,7 @@ _WATCHED: Final = ContextVar[Progress | None]("the progress that a command shows
 
 @contextmanager
 def watching_progress() -> Iterator[Progress]:
-    """Surrounds the handling of one request."""
+    """Wrap the handling of one request. Calls of ``begin_work`` inside the block update the yielded object."""
     token = _WATCHED.set(progress := Progress())
     try:
         yield progress

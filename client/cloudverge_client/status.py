@@ -1,6 +1,7 @@
 """What a mount reports about itself. The keys are those of ``cv status --json``.
 
-They are typed dictionaries, because commands print the keys of earlier and later mounts, too. It must import quickly.
+The reports are typed dictionaries, not classes, because a command also prints the keys that a mount of an older or
+newer release sends. This module must import quickly.
 """
 
 from collections.abc import Iterable
@@ -37,19 +38,20 @@ def problems(kind: ProblemKind, *texts: str) -> list[Problem]:
 
 
 def saved_in(text: str, place: object, advice: str) -> str:
-    """An entry of ``not_sent``."""
+    """A text for ``MountStatus.not_sent``: what was not sent, where it is saved, and what the user should do."""
     return f"{text}{_SAVED_IN}{place}: {advice}"
 
 
 def place_of_saved(entry: str) -> str:
-    """The part of an entry of ``not_sent`` that stays the same in the next mount."""
+    """The path and the advice in a text of ``saved_in``. This part stays the same after the mount is restarted."""
     return entry.rpartition(_SAVED_IN)[2]
 
 
 class PinStatus(TypedDict):
     """The state of a mount's pins.
 
-    ``is_downloaded`` is as of the last check of the pins, which a busy mount repeats.
+    ``is_downloaded`` says that all pinned files found by the last check are on this device. ``is_complete`` also
+    requires that this check is up to date.
     """
 
     pins: int
@@ -65,7 +67,8 @@ class PinStatus(TypedDict):
 class MountStatus(TypedDict, total=False):
     """The status of a mount.
 
-    Each part supplies some keys. ``degraded_kinds`` has the kind of each text in ``degraded``.
+    Each component of the mount supplies some keys. ``degraded`` has the texts of the mount's problems, and
+    ``degraded_kinds`` the kind of each.
     """
 
     mountpoint: str
@@ -106,14 +109,14 @@ class MountStatus(TypedDict, total=False):
     backup: dict[str, Any]
     problems: list[str]
     notices: list[str]
-    # The command adds these keys. ``is_silent`` means that the mount does not answer. For the mount of a share,
-    # ``share_of`` is the mountpoint above it.
+    # ``cv status`` adds these keys itself. ``is_silent`` means that the mount does not answer. For the mount of a
+    # share, ``share_of`` is the mountpoint above it.
     is_silent: bool
     share_of: str
 
 
 def listed(found: Iterable[Problem]) -> MountStatus:
-    """The keys for these problems, with each text once."""
+    """The status keys ``degraded`` and ``degraded_kinds`` for these problems, with each text once."""
     kinds = {text: kind for kind, text in found}
     return {"degraded": list(kinds), "degraded_kinds": list(kinds.values())}
 

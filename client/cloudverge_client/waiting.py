@@ -14,8 +14,8 @@ from cloudverge_protocol.errors import CloudVergeError, Unavailable
 
 T = TypeVar("T")
 DOUBLINGS_MAX: Final = 30
-# Idle tasks wake at multiples of this. It is less than a third of the usual lease, so the session's renewals can use
-# the same wake-ups.
+# Idle tasks wake at multiples of this time. It is less than a third of the usual duration of a session lease, so the
+# session's renewals can use the same wake-ups.
 IDLE_TICK_S: Final = 3.0
 IDLE_AFTER_S: Final = 20.0
 
@@ -30,7 +30,7 @@ class RetryPolicy:
     """Which errors lead to another attempt, after which pauses, and for how long.
 
     The pause doubles from ``first_s`` up to ``longest_s``, if that is given. ``within_s`` counts from the beginning of
-    the first attempt, and cancels none.
+    the first attempt, and only prevents further attempts: a running one is not cancelled.
     """
 
     first_s: float
@@ -65,7 +65,10 @@ class RetryPolicy:
 
 
 def tick_within(pause_s: float) -> float:
-    """The end of a periodic pause, rounded down to a second or an idle tick. So a mount wakes once for all tasks."""
+    """The time at which a periodic pause ends, rounded down to a whole second or a multiple of IDLE_TICK_S.
+
+    The rounding lets a mount wake up once for all its periodic tasks.
+    """
     end, step_s = trio.current_time() + pause_s, IDLE_TICK_S if pause_s >= IDLE_TICK_S else 1
     return end // step_s * step_s if 1 <= pause_s < math.inf else end
 

@@ -15,9 +15,9 @@ Every accepted operation changes the rows at once, even if it is held. So the me
 order than the mount did. The results are equal, because the orders differ only in three cases:
 
 - The operations have no row in common.
-- They change different names of one folder. ``entries`` corrects the times of the folder.
-- One of them is a Write, which changes the rows only when its bytes are durable. Until then, ``writes`` has the size
-  and times of the dirty file (see ``unsavedattributes``).
+- They change different names of one folder. The module ``entries`` then sends the folder's times again.
+- One of them is a Write, which changes the rows only when its bytes are durable. Until then, ``Ledger.pendings`` has
+  the size and times of the dirty file (see ``unsavedattributes``).
 """
 
 import itertools
@@ -72,7 +72,8 @@ class Ledger:
         self.quota = self.entries.quota
         self.writes = Writes(self.entries, self.local, journal)
         self.pendings = self.writes.pendings
-        # Rows that lack our uncommitted changes, because ``Rebase`` has not finished.
+        # Rows that were dropped to be loaded again, and to which our uncommitted operations are not applied again yet
+        # (see ``rebuild``).
         self.unbuilt: Touched | None = None
         self.merges = 0  # how often reconciling has added operations
         # The most recent conflict copies: inode of the original file -> inode of its copy.
@@ -141,10 +142,11 @@ class Ledger:
         return held
 
     def _check_cut(self, op: Truncate | PunchHole) -> None:
-        """Refuse a cut in a file for whose dirty bytes a rename waits, unless the cut removes all of these bytes.
+        """Refuse a truncation or hole (a *cut*) in a file for whose dirty bytes a rename waits.
 
-        The cut is held behind the rename, but later Writes of the file overtake the rename. The metaserver would apply
-        the cut after these Writes, and remove bytes that were written after it.
+        The cut would be held behind the rename, but later Writes of the file overtake the rename. The metaserver would
+        apply the cut after these Writes, and remove bytes that were written after it. A cut that removes all dirty
+        bytes is allowed.
         """
         start, end = (
             (op.size, FILE_BYTES_MAX) if isinstance(op, Truncate) else (op.offset, op.offset + op.length)
@@ -160,9 +162,9 @@ class Ledger:
         return met
 
     def _chain(self, op: Rename) -> list[int]:
-        """All folders above the new places of moved folders.
+        """If ``op`` moves a folder: its new parent and all folders above that, except the root.
 
-        The rule against moving a folder into itself reads them.
+        The check that no folder is moved into itself reads their rows.
         """
         chain: list[int] = []
         moves = [(op.ino, op.new_parent)]
@@ -196,7 +198,7 @@ class Ledger:
         return self.holding.waits_for(ino) and not self.rights.contact.is_away
 
     def overtake(self, op: Operation) -> None:
-        """Drop those future attributes of dirty files that the newer operation ``op`` replaces."""
+        """Drop the unsent times and mode of a dirty file (``pendings``) if the newer operation ``op`` replaces them."""
         for ino in (getattr(op, "ino", 0), getattr(op, "target", 0), getattr(op, "dst", 0)):
             pending = self.pendings.get(ino) if isinstance(ino, int) else None
             if pending is not None and type(op) is not Write:
@@ -264,7 +266,10 @@ class Ledger:
         self.entries.release_all(follower for follower in ready if follower.hold not in hopeless)
 
     def drop_dead_spill(self) -> None:
-        """After a replay: drop spill records of clean files, unless an uncommitted entry will replace them."""
+        """After a replay, free the spilled bytes of files that are not dirty any more.
+
+        They stay if an uncommitted operation contains them, because its commit will free them.
+        """
         items = itertools.chain(self.outbox, (held.item for held in self.holding.held.values()))
         awaited = {item.settles[0] for item in items if item.settles is not None}
         writes = self.writes
@@ -277,7 +282,10 @@ class Ledger:
         return [entry_of(item) for item in self.outbox], list(self.holding.held.values())
 
     def needs_old(self) -> bool:
-        """Whether an old incarnation is still needed, for chunks of waiting Writes or orphans of waiting Links."""
+        """Whether earlier incarnations must not be closed yet, because one of their Writes or Links is still held.
+
+        Closing an incarnation releases its chunks and deletes its orphans, which such an operation may name.
+        """
         return any(
             hold <= self.entries.old_hold and isinstance(held.op, Write | Link)
             for hold, held in self.holding.held.items()

@@ -18,7 +18,7 @@ NumberedEntry = tuple[int, int]  # incarnation and number
 
 
 class Added(NamedTuple):
-    """An operation that reconciling adds. It also follows the earlier operations on the inodes in ``after``."""
+    """An operation that reconciling adds. It must also wait for held operations on the inodes in ``after``."""
 
     op: Operation
     after: tuple[int, ...] = ()
@@ -79,7 +79,8 @@ def amend(
     more = tuple(_waiting(ledger, *each) for each in enumerate(added, ledger.entries.last_hold + 1))
     record = AsideRecord(gone, gone_held, tuple(new.values()), tuple(new_held.items()), more)
     segment = ledger.journal.append(ASIDE, encode(record))
-    ledger.journal.sync()  # ``AsideRecord`` explains why the record must be durable first
+    # If a power cut lost this record, the next start would undo the amendment (see ``AsideRecord``).
+    ledger.journal.sync()
     ledger.outbox.replace({key: encode(entry) for key, entry in new.items()})
     ledger.holding.replace(new_held)
     ledger.committed(ledger.outbox.remove({(int(first), int(second)) for first, second in gone}))

@@ -23,7 +23,8 @@ class Conflict(msgspec.Struct, frozen=True):
     """A conflict at ``path`` in the space, and what has become of this device's change.
 
     ``yours`` is the path of this device's version, or empty if there is none. ``missing_bytes`` counts the bytes of
-    that version that could not be read. ``is_unmoved`` says that a move to ``path`` was not done.
+    that version that could not be read. ``is_unmoved`` says that this device's move of a file or folder to ``path`` was
+    dropped, because another device has moved or deleted it.
     """
 
     at: float

@@ -15,8 +15,8 @@ Example: Ann's laptop syncs a new line of notes.txt, and proposes the Write as e
 another program creates a file. So the proposal is withdrawn, and number 8 stays unused. Entry 9 restores the size of
 notes.txt, entry 10 is the Create, and entry 11 is the ordinary Write.
 
-A record of each proposal is in the journal before it is sent. If the proposal has not become an entry, the next start
-loads the row of this one file again (``Verdicts.proposed``).
+A record of each proposal is in the journal before it is sent. If the proposal has not become an entry, the servers may
+still have committed it, so the next start loads the row of this file again (``Verdicts.proposed``).
 """
 
 from collections.abc import Callable
@@ -90,7 +90,7 @@ class EarlyCommits:
         if ledger.holding.meets(ino) or ledger.holding.waits_for(ino):
             return None
         if ino in ledger.writes.spills and not self._content.is_spilled(ino):
-            return None  # after a kill, the older bytes in the spill would be laid over the proposed ones
+            return None  # after a kill, the replay would write the older spilled bytes over the proposed ones
         extents, row = self._content.extents_in_flight(ino), ledger.entries.row(ino)
         pending = ledger.pendings.get(ino)
         if not extents or row is None or pending is None or pending.writers or pending.mode is not None:

@@ -3,8 +3,9 @@
 Every function first writes one journal record, and then changes memory. If it raises, it has changed nothing, except
 that it may have withdrawn a proposal (see ``earlycommit``).
 
-One effect of the order (see ``order``) needs a correction. A Write overtakes the operations that wait for its bytes.
-When the metaserver applies these later, they overwrite the Write's ctime, or its mode and times, with older values.
+One effect of the order (see ``order``) needs a correction. A Write overtakes the held operations that wait for its
+bytes. When the metaserver applies these operations later, they overwrite the Write's ctime, or its mode and times, with
+older values.
 
 Example: Ann renames the dirty file report.tmp to report.odt at 10:00, and appends to it at 10:01. The metaserver gets
 the Write first and the Rename second, so the ctime would end as 10:00.
@@ -112,7 +113,10 @@ class Entries:
         return None if node is None else node.row
 
     def is_known(self, ino: int) -> bool:
-        """Whether the row of an inode is known. It can be unknown if the network failed while rows were rebuilt."""
+        """Whether the mount knows this inode's row, or that it is deleted.
+
+        Even the row of a file in use can be unknown, if the network failed while it was loaded again (``rebuild``).
+        """
         return self._rows.node(ino) is not None
 
     # --- writing ----------------------------------------------------------------------------------------
@@ -149,7 +153,10 @@ class Entries:
         return Entry(self.incarnation, EntryNumber(self.number + 1), op)
 
     def propose(self, op: Write, before: Inode, on_withdrawal: Callable[[Proposal], None]) -> Proposal:
-        """Reserve the next number for ``op``. The caller must call ``withdraw`` before the next batch or rebase."""
+        """Reserve the next number for ``op``. ``before`` is the file's row without it.
+
+        The caller must call ``withdraw`` before the next batch is sent, and before rows are rebuilt.
+        """
         entry = self._next_entry(op)
         segment = self._journal.append(
             PROPOSED, encode(ProposedRecord(entry.incarnation, entry.number, op.ino))
@@ -225,7 +232,7 @@ class Entries:
         return Held(hold, op, met, item, overlap)
 
     def chunk_done(self, chunk: ChunkId) -> None:
-        """Record that the mount has finished with a chunk, behind any held Writes that name it. See ``Sink``."""
+        """Add a ChunkDone, which ends this mount's pin of a chunk. It waits for held Writes that name the chunk."""
         op = ChunkDone(chunk)
         if self.holding.blocks_done(chunk):
             self.holding.add_done(self.hold(op, ()), chunk)
@@ -233,8 +240,9 @@ class Entries:
             self.enter(op)
 
     def ending_chunks(self, chunks: Iterable[ChunkId]) -> set[ChunkId]:
-        """Those of these chunks for which a ChunkDone may still be uncommitted. See ``Sink``."""
-        # Reading the remaining entries back from the journal would take too long.
+        """The chunks among ``chunks`` for which a ChunkDone (see ``chunk_done``) may still be uncommitted."""
+        # Only ITEMS_MAX entries are in memory. Reading the others from the journal would take too long, so all chunks
+        # are returned.
         if len(self.outbox) > ITEMS_MAX:
             return set(chunks)
         ops = [entry_of(item).op for item in self.outbox if not item.ino]
@@ -304,7 +312,7 @@ class Entries:
 
 
 def _replaced(op: Operation, item: Item) -> int:
-    """The highest number of the spill records whose bytes a Write contains. 0 for any other operation."""
+    """The number of the last record of spilled bytes that a Write makes unnecessary. 0 for any other operation."""
     return item.settles[1] if item.settles and isinstance(op, Write) else 0
 
 

@@ -1,10 +1,14 @@
-"""Makes ``Write`` entries from durable bytes. This is most of ``Sink``, through which file contents reach the journal.
+"""Makes ``Write`` entries from durable bytes.
+
+It implements most of ``Sink``, the interface through which the code for file contents reaches the journal.
 
 A Write is made when bytes have become durable. It contains the attributes that programs see: those of the file's row,
-overlaid with its *future attributes*, which are in no entry yet (see ``unsavedattributes``).
+overlaid with its *future attributes*. These are the size, times and mode that are in no entry yet (see
+``unsavedattributes``).
 
-A *spill record* is a numbered journal record that names bytes in the spill file (see ``retention``). The journal record
-of a Write also says up to which number it replaces these, so that a crash cannot separate the two facts.
+A *spill record* is a numbered journal record that names bytes in the spill file (see ``retention``). A Write with the
+same bytes makes it unnecessary. The Write's own journal record says up to which number it does so, so that a crash
+cannot keep one of these facts without the other.
 """
 
 import itertools
@@ -151,10 +155,11 @@ class Writes:
     def _settle(self, ino: InodeId) -> None:
         pending, row = self.pendings.get(ino), self._entries.row(ino)
         if pending is not None and row is None and not self._entries.is_known(ino):
-            return  # ``retry`` settles the file when its row is loaded
+            return  # ``retry`` calls this method again when the row is loaded
         if pending is not None:
             if row is not None and (pending.differs(row) or self.spills.has_fresh(ino)):
-                size = max(row.size, pending.size)  # after a start, another device may have extended it
+                # While this mount was stopped, another device may have extended the file.
+                size = max(row.size, pending.size)
                 self._write(row, pending, (), (), size, self.spills.last(ino))
             if not pending.writers:
                 self._drop_pending(ino)
@@ -220,7 +225,7 @@ class Writes:
         self._entries.restate_due()
 
     def spilled_through(self, ino: InodeId) -> int:
-        """The spill number that covers all current bytes of a dirty file; 0 if some are not in the spill."""
+        """The number of a dirty file's last spill record; 0 if some of its dirty bytes are not in the spill file."""
         return self.spills.last(ino) if self.content.is_spilled(ino) else 0
 
     def unsent_extents(self) -> Iterator[Extent]:

@@ -1,8 +1,9 @@
 """The state of a mount whose batches are refused because the disk of the metaserver's database is full.
 
 The refused entries stay in the outbox. The user can free space by deleting files, but a deletion is sent only after
-these entries. The servers accept entries that precede a deletion only as long as a small reserve lasts (see
-``cloudverge_protocol.fulldisk``). So programs get ENOSPC for new files and attributes, which keeps such entries few.
+these entries. The servers accept such entries on the way to a deletion, but only as long as a small reserve of disk
+space lasts (see ``cloudverge_protocol.fulldisk``). So programs get ENOSPC for new files and attributes, which keeps
+such entries few.
 """
 
 from collections.abc import Set
@@ -26,8 +27,10 @@ class FullDisk:
 
     def __init__(self, outbox: Outbox) -> None:
         self._outbox = outbox
-        self._searched = -1  # the value of ``Outbox.pushed`` at the last search for a deletion
-        self._deleted_at = 0  # the value that ``Outbox.settled`` will have after the last known deletion
+        # How many entries had been added (``Outbox.pushed``) at the last search for a deletion.
+        self._searched = -1
+        # How many entries will have left the outbox (``Outbox.settled``) after the last known deletion.
+        self._deleted_at = 0
         self.is_full = False
         self.refusals = 0  # since the start
 

@@ -34,7 +34,8 @@ class LeaseCover:
     def lose(self) -> None:
         """Become doubtful, and cancel a commit that another mount is waiting for.
 
-        That commit would need leases first, and the two mounts could each wait for the leases of the other.
+        That commit is part of the answer to a recall. Doubtful operations need their leases back before they are sent,
+        so the two mounts could each wait for the leases of the other.
         """
         self.is_doubtful = True
         self._commit.cancel()
@@ -68,6 +69,7 @@ class LeaseCover:
     async def prepared(self, within_s: float) -> None:
         """Wait until no ``preparing`` block runs.
 
-        Otherwise a system call could lose each lease before it can use it.
+        A recall calls this first. Otherwise it could take each lease away while the system call that asked for the
+        lease is still loading rows.
         """
         await self._prepared.until(lambda: not self._preparing, within_s)

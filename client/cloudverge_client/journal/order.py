@@ -11,9 +11,9 @@ operations become entries at once. The exceptions:
 - An operation that touches a row of a held operation waits for that operation (I1). Operations that change different
   names of one folder only *share* the folder, and do not wait for each other (I29).
 - But a file is deleted, replaced or moved out of its folder only after the operations there that were accepted since
-  its creation. It may be the only whole version of a file whose rename waits.
-- A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all that
-  wait for those, but no operation from before the first of them.
+  its creation. It may be the old version of a file whose new version still waits for its rename.
+- A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all
+  operations behind them. It stays behind a held operation on its file that was accepted before the first of these.
 
 Example: Ann's editor writes report.tmp, renames it to report.odt, and deletes the old backup report.bak. The rename
 waits for the upload. The deletion waits for the rename, so a crash cannot lose both versions. A new notes.txt in the
@@ -24,8 +24,8 @@ before the first operation that waits for its file. The functions return operati
 them entries in that order and calls ``release`` for each, which can make others ready.
 
 Rows are identified by their inode (see ``touched``), and an operation *meets* an inode if it touches one of its rows. A
-*spill number* numbers the bytes saved in the spill file (see ``retention``). A ChunkDone waits for the held Writes that
-name its chunk.
+*spill number* numbers the bytes saved in the spill file (see ``retention``). A ChunkDone, by which the mount gives up
+its pin of a chunk, waits for the held Writes that name its chunk.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
@@ -92,7 +92,8 @@ class Held:
         self, hold: int, op: Operation, met: tuple[int, ...], item: Item = PLAIN, overlap: Overlap = EXCLUSIVE
     ) -> None:
         self.overlap, self.keys, self.is_lent = overlap, _keys(op, met, overlap), False
-        # Locked files whose leases the mount keeps while the folder is lent (``LentFolders._keep_locked``).
+        # Files with a file lock, whose leases the mount keeps while their folder is lent
+        # (``LentFolders._keep_locked``).
         self.locked: tuple[int, ...] = ()
         self.hold = hold
         self.op = op
@@ -100,7 +101,8 @@ class Held:
         self.item = item
         self.preds: set[Held] = set()
         self.followers: list[Held] = []
-        self.sources: dict[int, int] = {}  # inode -> spill number of its bytes, or 0
+        # Inode -> spill number of the awaited bytes; 0 if not all are spilled.
+        self.sources: dict[int, int] = {}
 
     @property
     def is_ready(self) -> bool:
@@ -222,7 +224,7 @@ class Holding:
     def waiting_since(self, ino: int, number: int) -> list[Held]:
         """The operations that wait for bytes of this file with the spill number ``number`` or higher.
 
-        With 0, for any bytes.
+        Operations that wait for bytes without a spill number are always included.
         """
         return [
             held for held in self.held.values() if ino in held.sources and not 0 < held.sources[ino] < number
@@ -254,7 +256,8 @@ class Holding:
             self._inside.setdefault(folder, {})[held] = None
         if type(held.op) is Setattr:
             self._setattrs[held.op.ino] = self._setattrs.get(held.op.ino, 0) + 1
-        # Needed for a replayed Write whose predecessors were trimmed from the journal.
+        # After a start, a held Write comes here instead of to ``add_write`` if the operations before it are no longer
+        # in the journal. Its chunks must still be noted.
         self._name_chunks(held)
         self.held[held.hold] = held
 
@@ -313,8 +316,7 @@ class Holding:
         return self._satisfy(ino, None) if ino in self._waiting else []
 
     def _satisfy(self, ino: int, through: int | None) -> list[Held]:
-        """End the waits for this file's bytes up to the spill number ``through``, or for all of its bytes if that is
-        None.
+        """End the waits for this file's bytes up to the spill number ``through``. None means all of its bytes.
 
         If the Write with these bytes is itself held (``_before``), the operations wait for that Write instead. Returns
         the operations that are ready.
@@ -345,10 +347,10 @@ class Holding:
     # --- releasing --------------------------------------------------------------------------------------
 
     def release(self, held: Held) -> list[Held]:
-        """Remove ``held``, which has become an entry or was set aside. Returns the operations that are ready as a
-        result.
+        """Remove ``held``, which has become an entry or was set aside.
 
-        Operations that are set aside must be released in reverse order.
+        Returns the operations that are ready as a result. Operations that are set aside must be released in reverse
+        order.
         """
         del self.held[held.hold]
         self._unregister(held)
@@ -445,7 +447,7 @@ def has_same_rows(new: Operation, old: Operation) -> bool:
 
 
 def _losing(op: Operation) -> tuple[int, ...]:
-    """The folders for which ``Overlap.after`` counts."""
+    """The folders that lose a file by ``op``. There it must wait for the held operations after ``Overlap.after``."""
     if type(op) is Rename and op.target:
         return op.parent, op.new_parent
     return inodes_met(op)[:1]

@@ -26,10 +26,12 @@ BYTES_MAX: Final = 4 * 1024 * 1024
 
 
 class Item(msgspec.Struct, frozen=True, gc=False):
-    """One entry, or a held operation, which has no entry number and no encoding yet.
+    """The bookkeeping of one entry, or of a held operation, which has no entry number and no encoding yet.
 
-    ``settles`` is (inode, spill number): after the commit, the file's spill records up to this number are not needed.
-    ``growth_bytes`` and ``growth_inodes`` are what the operation adds to the used quota.
+    Despite its name, it has nothing to do with the identity of a file. ``raw`` is the encoded entry, and ``segment``
+    the part of the journal that contains it. ``settles`` is (inode, number): after the commit, the file's records of
+    spilled bytes up to this number are not needed. ``growth_bytes`` and ``growth_inodes`` are what the operation adds
+    to the used quota.
     """
 
     incarnation: int = 0
@@ -54,7 +56,8 @@ def entry_of(item: Item) -> Entry:
 def has_bytes(item: Item) -> bool:
     """Whether this entry is a Write with extents.
 
-    Receipts prove that, but a Write that reuses stored bytes has none.
+    An entry with receipts always is. Other entries must be decoded, because a Write that reuses stored bytes has no
+    receipts.
     """
     return bool(item.receipts or (isinstance(op := entry_of(item).op, Write) and op.extents))
 

@@ -5,8 +5,9 @@ here. Overwrites and deletions are never refused.
 
 If several spaces share a quota, another space could use up the rest before this mount commits. So the metaserver gives
 each mount a reservation (a *promise* in the code): a level that the used space may reach. The mount accepts nothing
-above it. With each renewal of its session, the mount *claims* a new level, and stays below that until the answer
-arrives. A reservation ends with the session's lease, so only the quota itself counts while the servers are away.
+above it. With each renewal of its session, the mount *claims* (asks for) a new level, and stays below the claimed level
+until the answer arrives. A reservation ends with the session's lease, so only the quota itself counts while the servers
+are away.
 
 Example: Ann's space uses 900 MB, and her laptop has a reservation up to 916 MB. A write of 20 MB raises ``Spent``. The
 mount claims more, and tries the write again. ``Spent`` is also raised at the limit of the quota while entries are
@@ -58,7 +59,8 @@ class Quota:
     def claims(self, wants: bool) -> tuple[int, int]:
         """The levels of bytes and inodes to claim: slightly above the used ones, or higher if ``wants``."""
         rights, used = self._rights, (self.used_bytes, self.used_inodes)
-        # If all is committed, the answer to this renewal counts all extended attributes.
+        # The caller sends these levels with a renewal of the session. If all is committed, the reply includes all
+        # extended attributes, so their growth need not be counted here any more.
         if self.attribute_bytes and self._is_settled():
             self.attribute_bytes = 0
         if wants:
@@ -81,8 +83,9 @@ class Quota:
             self._check(self.used_bytes + more, limit, promised, "bytes")
 
     def check_attributes(self, before: int, after: int) -> None:
-        """Raise NoRoom or Spent if an inode's extended attributes may not grow from ``before`` to ``after`` counted
-        bytes.
+        """Raise NoRoom or Spent if an inode's extended attributes may not grow from ``before`` to ``after``.
+
+        Both are sizes in bytes, as ``attributelimit.weight_of`` computes them.
         """
         rights = self._rights
         if not rights.quota_bytes or not attributelimit.is_limited(before, after):
@@ -94,7 +97,7 @@ class Quota:
             raise attributelimit.no_room(rights.quota_bytes)
 
     def has_room(self, more: int) -> bool:
-        """Whether another file with this many bytes fits, without what uncommitted operations may free."""
+        """Whether another file with this many bytes fits, without counting on uncommitted deletions."""
         rights = self._rights
         return not (
             0 < rights.quota_bytes < self.used_bytes + more or 0 < rights.quota_inodes <= self.used_inodes

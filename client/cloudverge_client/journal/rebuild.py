@@ -152,7 +152,8 @@ class Rebase:
             self._ledger.subscribers.forgetting(known)
             try:
                 await self._writer.drop(inodes, names)
-            # Also after a cancellation: the next attempt may not find these rows in the database any more.
+            # Tell the kernel even after a cancellation: the next rebuild may not find these rows in the local database
+            # any more, and the kernel would keep its outdated copies.
             finally:
                 self._loader.generation += 1
                 is_blocked = dropped is not None and not dropped.is_set()
@@ -221,9 +222,10 @@ class Rebase:
             return fitting
 
     def _know_orphan(self, ino: int) -> None:
-        """Register a file without a name as our orphan.
+        """Note a file without a name as an orphan of this mount, before an uncommitted Link of it is applied again.
 
-        A new local database does not know that, and would refuse to link it.
+        A newly created local database has no record of our orphans, and the rules refuse to link any other file without
+        a name.
         """
         node = self._ledger.rows.node(ino)
         if node is not None and node.row is not None and not node.row.nlink:

@@ -1,8 +1,8 @@
 """Collects what other devices have done since this mount last knew the space (``Others``); makes conflict names. Pure.
 
-``merging`` decides what becomes of offline work. ``Reconciler`` is the simpler method for a start at which no merge is
-needed. Its ``fit`` takes the uncommitted operations one by one, and returns the operation to do in place of each, or
-None.
+The package ``merging`` decides what becomes of offline work, by comparing the results of both sides. ``Reconciler`` is
+a simpler method, for a start of the mount that needs no such comparison. Its ``fit`` takes the uncommitted operations
+one by one, and returns the operation to do in place of each, or None.
 """
 
 import stat
@@ -58,7 +58,8 @@ class Others:
         self.born: set[int] = set()
         self.folders: set[int] = set()  # folders that others have deleted
         self.named: dict[int, Place] = {}  # inode -> the last name that it got
-        # Set if the oplog is not available: a row with a higher version than this may have any change.
+        # Set if the oplog is not available. It is a seq: an inode whose version is higher may have been changed in any
+        # way.
         self.since: int | None = None
         self.placed: set[Place] = set()  # names that were made or replaced, and still exist
         self.removed: dict[int, Place] = {}  # inode -> a name that was deleted or replaced
@@ -147,7 +148,8 @@ class Reconciler:
     """Fits this mount's uncommitted operations to the changes of others, one by one.
 
     ``label`` is the device and date for conflict names. ``above`` maps each folder to its parent, as this mount knew
-    it. ``again`` maps the conflict copies of deleted files to the names that they should get if these are unused.
+    it. ``again`` maps the inode of a conflict copy, whose original others have deleted, to the name that the copy gets
+    if that name is unused.
     """
 
     def __init__(
@@ -282,11 +284,10 @@ def _is_gone(ino: int, ws: WorkingSet) -> bool:
 
 
 def _staying(own: Iterable[Operation], changed: set[int]) -> tuple[set[int], set[int]]:
-    """Two sets: the files that others have changed and this mount must not move, and all inodes that it moves or
-    deletes.
+    """Two sets of inodes: the files that must keep their names, and all that this mount moves or deletes.
 
-    Some editors save by renaming the old file, and writing a new one with its name. If others have changed the old
-    file, it must keep its name.
+    Some editors save by renaming the old file, and writing a new one with its name. If others have changed the old file
+    (``changed``), it must keep its name.
     """
     staying, moving = set[int](), set[int]()
     left: dict[Place, int] = {}  # name -> the changed file that this mount has moved away from it

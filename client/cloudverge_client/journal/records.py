@@ -4,9 +4,10 @@ A record is a prefix of 9 bytes and a payload (msgpack)::
 
     payload length u32 | CRC-32C of the payload u32 | kind u8        (little-endian)
 
-The CRC starts from the segment's number and the kind, so that bytes of another segment are never accepted. The
-structs below describe the kinds. Together they contain all data that the mount must not lose before it is committed.
-Formats only grow: append fields with defaults, and never reorder or renumber them.
+The journal is a series of numbered files, its *segments*. The CRC is seeded with the segment's number and the kind, so
+that bytes of another segment are never accepted. The structs below describe the kinds. Together they contain all data
+that the mount must not lose before it is committed. Formats only grow: append fields with defaults, and never reorder
+or renumber them.
 """
 
 import struct
@@ -62,7 +63,7 @@ class HeaderRecord(Record, frozen=True):
 class WriteRecord(Record, frozen=True):
     """An entry whose operation is a Write.
 
-    It replaces the file's spill records up to the number ``spilled_through``.
+    It contains the bytes of the file's ``SpillRecord``s, which are numbered, up to the number ``spilled_through``.
     """
 
     entry: msgspec.Raw
@@ -71,10 +72,12 @@ class WriteRecord(Record, frozen=True):
 
 
 class HeldRecord(Record, frozen=True):
-    """An accepted operation that waits before it becomes an entry.
+    """An accepted operation that waits before it becomes an entry. ``hold`` is its number among such operations.
 
-    ``sources``: the inodes whose bytes it waits for, each with the spill number of these bytes (0: none).
-    ``met``: the inodes whose rows it touches. ``shared`` and ``after``: see ``order.Overlap``.
+    ``sources`` has the inodes whose bytes it waits for, each with the number of the last ``SpillRecord`` of these
+    bytes, or 0. ``met`` has the inodes whose rows it touches. ``shared`` has the folders in which it changes only
+    single names; in these, it may still have to wait for the held operations with numbers above ``after`` (see
+    ``order.Overlap``).
     """
 
     hold: int
@@ -97,9 +100,10 @@ class ReleasedRecord(Record, frozen=True):
 
 
 class SpillRecord(Record, frozen=True):
-    """Names dirty bytes in the spill files, with the file's future attributes (see ``unsavedattributes``).
+    """Names dirty bytes in the spill files, with the file's *future attributes*.
 
-    An attribute that is None has the value that the earlier entries gave it.
+    These are the size, times and mode that a dirty file has for programs, but that no entry contains yet (see
+    ``unsavedattributes``). An attribute that is None has the value that the earlier entries gave it.
     """
 
     spilled: Spilled
@@ -126,10 +130,10 @@ class ComingRecord(Record, frozen=True):
 
 
 class ProposedRecord(Record, frozen=True):
-    """A proposal (see ``earlycommit``): the servers may have a Write of ``ino`` with this number, even if no entry has
-    it.
+    """A proposal: the servers may have a Write of ``ino`` with this entry number, even if the journal has none.
 
-    After a withdrawal, the bytes are spilled, and a second record with ``is_spilled`` follows their spill records.
+    If the mount withdraws the proposal (see ``earlycommit``), it saves the bytes in the spill file. A second record,
+    with ``is_spilled``, then follows their ``SpillRecord``s.
     """
 
     incarnation: Incarnation

@@ -5,10 +5,11 @@ work. The local database (``Replica``) is only a cache, and can be behind both t
 
 1. Read the journal: uncommitted entries, held operations and spilled bytes (``replay``).
 2. Open the local database if it matches the servers' database history and the journal. Otherwise create a new one.
-3. Read the oplog since the seq of the local database, and forget the rows that others have changed. Our own entries are
-   in the journal or the local database. If the oplog has expired (RESYNC), or contains entries of ours that neither
-   has, create a new local database.
-4. Rebuild the rows (``rebase``), and verify the dirty bytes. Operations whose bytes are lost are set aside.
+3. Read the oplog since the seq of the local database, and forget the rows that others have changed. Our own entries in
+   the oplog are skipped, because the journal or the local database has them. If the oplog has expired (RESYNC), or
+   contains entries of ours that neither has, create a new local database.
+4. Load the forgotten rows, apply the uncommitted operations to them again (``rebuild``), and verify the dirty bytes.
+   Operations whose bytes are lost are set aside.
 
 Entries that were not sent keep their numbers. The metaserver tells the highest number that it has committed for each
 incarnation (its *high water*).
@@ -66,7 +67,8 @@ def open_replica(path: Path) -> Replica:
             return replica
         replica.close()
     except sqlite3.DatabaseError as error:
-        # On a full disk, do not replace the database: its rows may lead to the last copies of files (I34).
+        # On a full disk, do not replace the database. After a restore of the servers, its rows may be needed to find
+        # the last copies of files in the cache (I34).
         if getattr(error, "sqlite_errorname", "") in NO_ROOM:
             raise NoRoom(
                 Code.NO_SPACE,
@@ -103,7 +105,10 @@ def keep_fallback(replica: Replica) -> None:
 
 
 def move_replica(replica: Replica, path: Path) -> None:
-    """Continue with a copy at ``path``, which replaces any database there. Raises sqlite3.Error and OSError."""
+    """Copy the local database to ``path``, replacing any database there, and use that copy from now on.
+
+    Raises sqlite3.Error and OSError.
+    """
     scratch = path.with_name(path.name + "-copying")
     try:
         scratch.unlink(missing_ok=True)
@@ -129,7 +134,11 @@ def fall_back(path: Path) -> None:
 
 
 def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
-    """Whether a local database belongs to this space and database history, and the journal still has its position."""
+    """Whether a local database can be used: it belongs to this space and database history, and fits the journal.
+
+    The database stores the journal position up to which it includes all records. The journal must still have the
+    records from there on.
+    """
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
         replica.state("history") if any_history else rights.history,
@@ -152,20 +161,21 @@ class CatchUp:
         self._unseen: set[tuple[int, int]] = set()
         self._proposed_files: set[int] = set()
         self._earlier_files: set[int] = set()  # files with proposals from before the newest incarnation
-        # Files whose proposal programs have not seen, and was followed by later entries. The local database may be past
-        # that proposal's seq, so reading the oplog would not reveal it.
+        # Files with a withdrawn proposal whose bytes programs have not seen since a restart, and after which the
+        # journal has later entries. The local database may be past that proposal's seq, so reading the oplog would not
+        # reveal it.
         self._withdrawn_files: set[int] = set()
         self.first_seq: int | None = None  # the seq at which this process began to read the oplog
 
     def note_proposals(self, known: dict[int, int], verdicts: Verdicts, newest: int) -> dict[int, int]:
-        """At each start, note the proposals (see ``earlycommit``) that never became entries, but may have been
-        committed.
+        """At each start, note the proposals that never became entries, but may have been committed.
 
-        If such a proposal is older than the incarnation ``newest``, and its bytes are not in the spill file, programs
-        have since worked on the file without these bytes. So the proposal counts as a change by another device. The
-        files of all other proposals are only loaded again.
+        A proposal is *withdrawn* if another entry comes first (see ``earlycommit``). If it is older than the
+        incarnation ``newest``, and its bytes are not in the spill file, programs have since worked on the file without
+        these bytes. So the proposal counts as a change by another device. The files of all other proposals are only
+        loaded again.
 
-        Returns ``known`` (see ``foreign``), raised to the numbers of the proposals.
+        ``known`` has our highest entry number for each incarnation. Returns it, raised to the numbers of the proposals.
         """
         self._proposed_files = {ino for ino, _ in verdicts.proposed.values()}
         self._earlier_files = {ino for (each, _), (ino, _) in verdicts.proposed.items() if each < newest}
@@ -188,10 +198,10 @@ class CatchUp:
         others.written.update(self._withdrawn_files)
 
     def resume(self, known: dict[int, int]) -> None:
-        """Note that the mount has started without the servers. ``known`` has the last entry of each earlier
-        incarnation.
+        """Note that the mount has started without the servers.
 
-        If a power cut has cost the journal its end, the servers can have later entries, which the rows lack.
+        ``known`` has the number of the journal's last entry for each earlier incarnation. If a power cut has destroyed
+        the end of the journal, the servers can have later entries, which the local rows lack.
         """
         self._resumed = known, self._rights.incarnation
 
@@ -206,7 +216,7 @@ class CatchUp:
         self._withdrawn_files = set()
 
     def _is_lost(self, incarnation: int, number: int) -> bool:
-        """Whether the journal has lost this committed entry of an earlier start, or any that was checked before."""
+        """Whether the journal lacks this committed entry of an earlier incarnation, or one from an earlier call."""
         if self._resumed is not None:
             known, spare = self._resumed
             self._has_lost_entries |= incarnation < spare and number > known.get(incarnation, 0)
@@ -215,14 +225,13 @@ class CatchUp:
     async def foreign(
         self, since: int, known: dict[int, int] | None = None, seen: int = 0, *, may_be_long: bool = True
     ) -> Others | None:
-        """What others have changed after the seq ``since``. Returns None if the oplog cannot tell, so any row may be
-        outdated.
+        """What others have changed after the seq ``since``. None if the oplog cannot tell: any row may be outdated.
 
         ``known`` has the highest entry number in the journal or the local database for each of our incarnations. It is
         None for a running mount, which knows all its entries. Changes by others up to the seq ``seen`` are left out.
 
-        After more than ``FOREIGN_MAX`` changes, the result is not complete: it has only the ``stale`` rows, and the
-        caller must ``compare``. If ``may_be_long`` is False, None is returned instead.
+        After more than ``FOREIGN_MAX`` changes, the result is not complete: it only says which rows are outdated
+        (``Others.stale``), and the caller must call ``compare``. If ``may_be_long`` is False, None is returned instead.
         """
         others, count = Others(since), 0
         if known is not None or self._resumed is not None:
@@ -322,7 +331,7 @@ class CatchUp:
 
 
 def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position: int) -> Replay:
-    """Run the second pass over the journal."""
+    """Restore the ledger and the dirty bytes from the journal. ``verdicts`` is the result of a first reading."""
     replay = Replay(ledger, content, verdicts, position, verdicts.torn(content.is_whole))
     ledger.outbox.recall(verdicts.aside, verdicts.replaced())
     for ino, segment in verdicts.proposed.values():
@@ -333,10 +342,10 @@ def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position:
 
 
 def forget_clean(ledger: Ledger) -> None:
-    """After the replay, drop the future attributes of files that have no dirty bytes.
+    """After the replay, drop the unsent size, times and mode (``Ledger.pendings``) of files without dirty bytes.
 
-    Keep them if the file has a spill record that no entry replaces: a kill may have come between a truncation and the
-    Write with the new size.
+    Keep them if the file has a record of spilled bytes that no entry replaces: a kill may have come between a
+    truncation and the Write with the new size.
     """
     for ino in list(ledger.pendings):
         if not ledger.writes.content.is_dirty(InodeId(ino)) and not ledger.writes.spills.has_fresh(ino):

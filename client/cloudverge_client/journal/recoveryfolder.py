@@ -1,7 +1,7 @@
 """The folder ``recovery``, in which changes that were set aside are saved for the user.
 
-Each refusal gets a ``.jsonl`` list of its changes, and a folder of the same name with copies of its files. If all
-unsent work is set aside, a ``.txt`` file of that name also lists the changes in words.
+Each time that changes are set aside, the folder gets a ``.jsonl`` list of them, and a subfolder of the same name with
+copies of their files. If all unsent work is set aside, a ``.txt`` file of that name also lists the changes in words.
 """
 
 import base64
@@ -27,7 +27,7 @@ from cloudverge_protocol.operations import Entry, Operation
 class UnsentWork(NamedTuple):
     """All unsent work of a mount. ``paths``: the inodes to copy, each with all its relative paths.
 
-    ``written``: the files with unsent bytes. ``damaged``: conflict copies that lack bytes at unknown offsets.
+    ``written``: the files with unsent bytes. ``damaged``: conflict copies for which some bytes could not be read.
     ``lines``: the changes in words.
     """
 
@@ -38,9 +38,10 @@ class UnsentWork(NamedTuple):
 
 
 class RecoveryFolder:
-    """Writes the folder.
+    """Writes the recovery folder.
 
-    Copies get their final name only when they are durable, so a kill leaves no partial copy there.
+    Files are first copied into its subfolder ``unfinished``. That gets its final name only when the copies are durable,
+    so a kill leaves no partial copy under a final name.
     """
 
     def __init__(self, path: Path) -> None:
@@ -95,7 +96,7 @@ class RecoveryFolder:
 
 
 def incomplete_in(path: Path) -> list[int]:
-    """The inodes that the list at ``path`` names as incomplete (see ``refused``).
+    """The files that have lost bytes through the changes in the list at ``path`` (see ``refused``).
 
     Lists of earlier releases name none.
     """

@@ -16,8 +16,8 @@ ends when the user deletes the list. Truncating the file to zero ends it until t
 Example: Ann's editor writes report.tmp, and the metaserver refuses a Write because the quota was lowered. The bytes go
 to the recovery folder. The editor's rename of report.tmp fails, so the old report.odt stays whole.
 
-If reconciling finds no plan, ``Aside.everything`` does the same with all unsent work, including dirty bytes that no
-operation names yet.
+If reconciling finds no way to combine this device's work with that of others, ``Aside.everything`` does the same with
+all unsent work, including dirty bytes that no operation names yet.
 """
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Iterator, Sequence
@@ -54,8 +54,8 @@ from cloudverge_protocol.touched import Touched, inodes_met, nothing_touched
 
 REASONS_MAX: Final = 20  # shown in the status
 FAILED_MAX: Final = 10_000
-# After a failed attempt to save refused changes, the next one waits this many times as long as the attempt took.
-# Attempts close the gate, so they would otherwise block all system calls.
+# After a failure to save refused changes, the next try waits this many times as long as the failed one took. Each try
+# closes the ``Gate``, at which all system calls wait, so constant tries would block the mount.
 REST: Final = 5
 
 ToSave = Collection[InodeId] | UnsentWork
@@ -190,7 +190,7 @@ class Aside:
             await self._take_out([], later, error)
 
     async def held_unapplied(self, held: list[Held], error: CloudVergeError) -> None:
-        """Set aside the result of ``with_dependents``, and leave the rows as they are."""
+        """Like ``held``, but without rebuilding the rows. The list must come from ``with_dependents``."""
         if held:
             await self._record([], held, error)
 
@@ -277,7 +277,7 @@ class Aside:
     async def _record(
         self, entries: list[tuple[Item, Entry]], held: list[Held], error: CloudVergeError
     ) -> Touched:
-        """Save and remove these operations. Returns their rows."""
+        """Save these operations in the recovery folder, and give them up. Returns the rows that they touch."""
         ops = _operations(entries, held)
         is_saving = entries and self._save_files is not None
         incomplete = sorted({InodeId(ino) for op in ops for ino in content_changed(op)}) if is_saving else []
@@ -307,7 +307,8 @@ class Aside:
         except (Exception, trio.Cancelled):  # remove the partial copies; the next attempt makes new ones
             self._folder.discard(path)
             raise
-        self._ledger.journal.sync()  # ``AsideRecord`` explains why the record must be durable first
+        # If a power cut lost this record, the next start could take these entries for committed.
+        self._ledger.journal.sync()
 
     def _tell(self, count: int, first: str, path: Path, error: CloudVergeError) -> WasSetAside:
         """Add a reason to the status. Returns the error for programs."""

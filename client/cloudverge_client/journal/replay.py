@@ -2,20 +2,23 @@
 
 A later record can say that an earlier one was committed, changed or set aside. So there are two passes. The first
 (``Verdicts``) collects these facts. The second (``Replay``) reads the records in order, and restores the ledger, the
-outbox, the held operations and the dirty bytes. The rows are rebuilt afterwards (``rebase``).
+outbox, the held operations and the dirty bytes. The rows are rebuilt afterwards (see ``rebuild``).
 
-``Replay.doubtful`` has the rows that must be loaded again: those of committed entries that the local database lacks,
-and those of changes that were set aside. ``Replay.last`` has the attributes of Writes that have overtaken held
-operations (see ``entries``). The rebuild applies these operations after the Writes, so the attributes must be set
-again.
+``Replay.doubtful`` has the rows that may be wrong, and must be loaded again: those of committed entries that the local
+database lacks, and those of changes that were set aside. ``Replay.last`` has the attributes of Writes that have
+overtaken held operations (see ``entries``). The rebuild applies these operations after the Writes, so the attributes
+must be set again.
 
-After a power cut, the journal can name spilled bytes that never reached the disk. Such a record is *torn*. Each sync of
-the local disk covers all earlier records, so no sync has succeeded since a torn one. The file returns to its state
-before that save, and keeps all synced data.
+After a power cut, the journal can name spilled bytes that never reached the disk. Such a record is *torn*. The file
+then returns to its state before the save that contains this record. That loses no synced data: a sync of the local disk
+covers all earlier records, so none can have succeeded after the torn record.
 
 Example: offline, Ann saves report.odt at 10:00 with an fsync. At 10:05 she overwrites a part of it, and closes it
 without an fsync. The power fails, and a record of the second save is torn. After the start, report.odt is as it was at
 10:00, not a mix of both saves.
+
+A *spill record* names bytes in the spill file, and has a rising *spill number*. *Future attributes* are the size, times
+and mode that a dirty file has for programs, but that no entry contains yet.
 """
 
 import stat
@@ -85,7 +88,7 @@ class Verdicts:
         # The proposals that have not become entries: (incarnation, number) -> (inode, segment of the record)
         self.proposed: dict[tuple[int, int], tuple[int, int]] = {}
         self.spilled_proposals: set[tuple[int, int]] = set()  # those of them whose bytes are in the spill
-        # inode -> the entries that replace its spill records, each with the spill number
+        # Inode -> the entries that contain its spilled bytes, as (incarnation, number, highest spill number).
         self._settles: dict[int, list[tuple[int, int, int]]] = {}
         self._spilled: dict[InodeId, list[SpillRecord]] = {}
 
@@ -241,10 +244,9 @@ class Replay:
             self._ledger.holding.settled(decode(SettledRecord, found.payload).ino)
 
     def _doubt_replaced(self, key: tuple[int, int] | int, op: Operation) -> None:
-        """Have the rows of an operation that was changed later loaded again, if the local database predates that
-        change.
+        """Note the rows of ``op`` for loading if reconciling has amended it after the local database was written.
 
-        The database can contain the names of the earlier form, which the servers never get.
+        The local database can then contain names from the operation's earlier form, which the servers never get.
         """
         if self._verdicts.amended_at[key] >= self._position:
             self.doubtful.add(op)

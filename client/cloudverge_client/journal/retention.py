@@ -8,7 +8,8 @@ have rising *spill numbers*. Until the bytes are committed, the spill file may b
 - A live record is *covered* if later records have overwritten or cut off all its bytes. No replay restores these bytes,
   so their disk space can be freed.
 
-A segment is needed while it has uncommitted entries, held operations or live spill records.
+A segment, which is one file of the journal, is needed while it has uncommitted entries, held operations or live spill
+records.
 
 Example: offline, Ann overwrites report.odt twice, as records 1 and 2. Record 1 is then covered. Both stay live until
 her laptop has committed the Write of the second version.
@@ -64,7 +65,7 @@ class SpillBook:
         self._entered: dict[int, int] = {}  # inode -> highest number that an accepted entry replaces
         # Inode -> the later records that cut off bytes of its live records.
         self._cuts: dict[int, list[Spilled]] = {}
-        # Inode -> an upper limit of the bytes that were covered since the last ``examined``.
+        # Inode -> at most this many of its spilled bytes have become covered since covered bytes were last freed.
         self.covering: dict[int, int] = {}
 
     def __contains__(self, ino: int) -> bool:
@@ -120,7 +121,10 @@ class SpillBook:
             live[:] = [one._replace(size=min(one.size, size)) for one in live]
 
     def superseded(self, ino: int, through: int, size: int) -> int:
-        """The highest record number, at most ``through``, that an entry with this size replaces."""
+        """The number of the last spill record, at most ``through``, that a Write with the file size ``size`` replaces.
+
+        It does not replace a record that was made when the file was larger, nor any after that one.
+        """
         entered = self._entered.get(ino, 0)
         for record, _, had, _ in self._live.get(ino, ()):
             if entered < record.number <= through and had > size:

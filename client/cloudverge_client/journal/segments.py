@@ -1,5 +1,6 @@
-"""The journal file: append-only segments with checksums. Each record takes one write(2), before its system call
-returns.
+"""The journal on disk: a series of append-only files (*segments*), whose records have checksums.
+
+Each record is written with one write(2), before the program's system call returns.
 
 A position is a growing number: segment << 32 | offset. A crash can cut the last record short, which is harmless. Damage
 in the middle is not harmless: the following records depend on the lost ones, so a replay must stop there. To tell the
@@ -135,8 +136,7 @@ class Journal:
         return segment
 
     def sync(self) -> None:
-        """Make all records durable, blocking the event loop. This is for rare decisions that the caller acts on at
-        once.
+        """Make all records durable. This blocks the event loop, so it is only for rare records.
 
         A failure is not raised, only stored in ``sync_fault``: on a failing disk, the changes must still reach the
         servers.

@@ -8,13 +8,14 @@ until all current entries are settled, as in an fsync.
   the next one collects entries. While an fsync uploads its bytes, the sender waits longer, so that a save is one batch.
 - Writes to a file with very many extents wait longer. Each commit replaces the whole list of extents, however little
   has changed, so the mount sends such Writes less often.
-- If the metaserver is unavailable, or the lease is lost, the batch's entries are sent again later. They have numbers,
-  so the metaserver skips those that it has applied.
+- If the metaserver is unavailable, or the session lease is lost, the batch's entries are sent again later. They have
+  numbers, so the metaserver skips those that it has applied.
 - Batches are also repeated while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
 - ``set_aside`` removes a refused entry with all that depend on it, and the rest is sent. If it cannot save them, the
   entry stays first, and is sent again.
-- An incarnation is closed only when the journal file says that all its entries are committed. The metaserver then
-  forgets the numbers of its entries, and refuses new ones.
+- The sender asks the metaserver to *close* earlier incarnations. The metaserver then forgets which of their entries it
+  has committed, and refuses new ones. So this is done only when the journal itself says that all these entries are
+  committed.
 
 Example: Ann's laptop sends entries 1 to 5, and the reply is lost. It sends them again, with the new entries 6 and 7.
 The metaserver skips the first five, and commits the other two.
@@ -110,10 +111,11 @@ class Shipper:
         self._contents_due_at = 0.0
         self._busy = trio.Lock()
         self._close_after: int | None = None
-        # The last acknowledgement, if the journal could not store it.
+        # The last committed entry, if the journal could not store the record of its commit (the *acknowledgement*).
         self._unrecorded: tuple[Incarnation, EntryNumber] | None = None
         self.old: set[int] = set()  # incarnations to close after their entries are sent
-        # The open orphans of the incarnations in ``old``, which are not closed while these exist.
+        # The open orphans of the incarnations in ``old``. Closing an incarnation deletes its orphans, so it waits until
+        # these are gone.
         self.old_orphans: set[int] = set()
         self.barriers_coming = 0  # tasks that will call ``barrier`` when their bytes are uploaded
         self.trouble = ""
@@ -235,7 +237,8 @@ class Shipper:
     def _announce_uploads(self) -> None:
         """Add the entries that carry due upload marks.
 
-        No batch may be on its way. Its entries would be taken for unsent ones that can still carry an upload mark.
+        Call this only while no batch is on its way. A file with an entry in the outbox gets no further one, because its
+        upload mark travels with that entry. For an entry that is already sent, that would be too late.
         """
         if self._marks is not None and self._has_marks_due():
             self._marks.announce()
@@ -371,7 +374,8 @@ class Shipper:
         """Have the incarnations in ``old`` closed later. ``orphans`` are their unlinked inodes that are still open."""
         self.old.update(old)
         self.old_orphans = set(orphans)
-        self._close_after = None  # count again, because the newly ended incarnations have further entries
+        # ``_close_old`` must also wait for the entries of the newly added incarnations.
+        self._close_after = None
 
     async def _close_old(self) -> None:
         if not self.old or self._ledger.needs_old():
@@ -379,7 +383,7 @@ class Shipper:
         if not self.old_orphans.isdisjoint(self._ledger.rows.orphans):
             return
         if self._close_after is None:
-            # The entries so far include the deletion of the old orphans.
+            # Close only after all present entries are settled: they include the Reaps that delete the old orphans.
             self._close_after = self._outbox.pushed
         if self._outbox.settled < self._close_after or not self.has_recorded_all():
             return

@@ -1,4 +1,7 @@
-"""Tells subscribers what changes in a space: the kernel's caches, inotify, and the folder tags of sync apps."""
+"""Tells subscribers what changes in a space.
+
+Among them are the kernel's caches, inotify, and the folder versions that sync apps compare.
+"""
 
 from collections.abc import Callable, Collection, Mapping, Sequence
 
@@ -33,9 +36,9 @@ class Subscriber:
         """Other devices have changed these rows. The local rows still show the old state."""
 
     def announce(self, touched: Touched) -> None:
-        """A restore on this device is about to change these rows, bypassing the kernel.
+        """A restore on this device is about to change these rows.
 
-        Treat it like another device.
+        The change does not pass through the kernel, so by default it is treated like a change by another device.
         """
         self.note(touched)
 
@@ -54,7 +57,10 @@ class Subscriber:
         done()
 
     def recalled(self, names: Collection[tuple[int, bytes]]) -> None:
-        """Others have changed these names. ``outdated`` leaves them out, because a recall usually came first."""
+        """Other devices have changed these names, but ``outdated`` does not report them.
+
+        Usually the recall of their folder has already made the kernel forget them.
+        """
 
     def misplaced(self, ino: int, offset: int, done: Callable[[], None]) -> None:
         """The kernel expected an append at ``offset``, but it was stored at another offset.

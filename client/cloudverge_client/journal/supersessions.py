@@ -1,13 +1,15 @@
 """Tracks the inodes whose changes a power cut could make the next start repeat. Pure.
 
-Spilled bytes and held operations have no entry number, so the metaserver cannot recognise them a second time. Only a
-later record of the journal, which *supersedes* theirs, tells that they were sent. If a power cut loses that record, the
-next start sends them again, over newer contents. So an fsync of such an inode also syncs the local journal (I2).
+The metaserver recognises a repeated entry by its number. Spilled bytes and held operations have no such number yet, so
+if they are sent twice, they are applied twice. Only a later record of the journal, which *supersedes* theirs, tells
+that they were sent. If a power cut loses that record, the next start sends them again, over newer contents. So an fsync
+of such an inode also syncs the local journal (I2).
 
 Example: Ann saves report.odt, and the bytes are spilled, uploaded and committed. She overwrites them and calls fsync.
 If the journal lost its end now, the next start would upload the first version over the synced one.
 
-Files that are synced before they are closed or renamed never need this.
+A file that is synced before it is closed or renamed needs no such sync of the journal: its bytes are not spilled, and
+its rename is not held.
 """
 
 from collections.abc import Iterable

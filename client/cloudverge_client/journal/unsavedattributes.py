@@ -36,8 +36,8 @@ class Pending:
         self.mode: int | None = None
         self.growth = 0
         self.closed_size = 0  # the size of the file when its last writer closed it
-        # Whether the row still has the whole contents from before the writer opened the file. None until the first
-        # write.
+        # Whether the file's row and extents still describe the whole version from before the writer opened it, so that
+        # other devices may read that version during the upload. None until the first write.
         self.is_stored_whole: bool | None = None
         self.is_log = False  # the last writer had opened the file with O_APPEND
         # The dirty bytes equal the stored ones, because ``defragment`` only rewrites them.

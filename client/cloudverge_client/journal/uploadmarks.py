@@ -25,7 +25,8 @@ from cloudverge_protocol.operations import Setattr, Write
 # always lacks some lines. If more is missing, the file is probably a resumed download.
 LOG_END_BYTES: Final = 1 << 20
 
-# An upload mark: inode, final size (0 clears it), and whether the file is usable meanwhile.
+# An upload mark: the inode, the final size (0 clears the upload mark), and whether other devices may read the file
+# during the upload.
 Mark = tuple[int, int, bool]
 
 
@@ -114,11 +115,10 @@ class UploadMarks:
         return tuple((ino, sizes.get(ino, 0), self._is_usable(ino, unsent)) for ino in inos & self._marked)
 
     def _is_usable(self, ino: int, unsent: Sequence[Item]) -> bool:
-        """Whether other devices may read what the servers have of this file, although it has an upload mark (see
-        ``Upload``).
+        """Whether other devices may read what the servers have of this file, although it has an upload mark.
 
-        They may if the servers have the whole earlier version, or a log that lacks only its last lines. The local row
-        includes the ``unsent`` Writes, which the servers still lack after this batch.
+        They may if the servers have the whole earlier version, or an appended file (a *log*) that lacks only its last
+        lines. The local row includes the ``unsent`` Writes, which the servers still lack after this batch.
         """
         pending = self._ledger.pendings.get(ino)
         if pending is None:
@@ -137,7 +137,8 @@ class UploadMarks:
     def committed(self, stated: Sequence[Mark], items: Sequence[Item], seqs: Sequence[int]) -> None:
         """Process the reply to a batch with the upload marks ``stated``.
 
-        The servers skip entries that they have already, and ignore their upload marks. These must be sent again.
+        The servers skip entries that they have already, and ignore their upload marks. So these upload marks become due
+        again.
         """
         applied = {item.ino for item, seq in zip(items, seqs, strict=False) if seq}
         self._marked -= applied & {ino for ino, size, _ in stated if not size}

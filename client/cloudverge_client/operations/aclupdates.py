@@ -1,14 +1,14 @@
 """Stores access control lists (acl(5)) as extended attributes, keeps them consistent with modes, and passes them on.
 
 If the kernel has agreed to check permissions by these lists (FUSE_POSIX_ACL), ``is_enforced`` is set, and the kernel
-leaves umasks to us (FUSE_DONT_MASK). Other mounts neither show nor accept lists (see ``xattrs``). A chmod there still
-updates the stored list. Otherwise it would take no permission away on the mounts that enforce lists.
+leaves umasks to us (FUSE_DONT_MASK). Mounts without this agreement neither show nor accept lists (see ``xattrs``). A
+chmod there still updates the stored list. Otherwise it would take no permission away on the mounts that enforce lists.
 
 No operation sets the list and the mode together. So after a crash, or after a chmod on a device that was offline, they
-can disagree. Then the mode counts (``shown_list``). The order of the operations guarantees that no user but the owner
-ever has a permission that this user has neither before nor after the change. For the owner, the kernel uses the mode.
-For all others it uses the list, if there is one and the group bits of the mode are not 0, and otherwise the mode.
-Therefore:
+can disagree. Then the mode counts (``shown_list``). The steps of one change are ordered so that no state in between
+gives a user other than the owner a permission that this user has neither before nor after the change. For the owner,
+the kernel uses the mode. For all others it uses the list, if there is one and the group bits of the mode are not 0, and
+otherwise the mode. Therefore:
 
 - If a list is set or removed together with a change of the mode, only the owner has permissions in between.
 - A new file with a list has only the owner's permissions until the list is set. This takes three operations instead of
@@ -19,7 +19,7 @@ list's mask. Without the list, that mode would let the whole group write. So the
 and then 660.
 
 A folder without a default list must not slow down the creation of files. Its attributes are read only if its row says
-that it may have some. This is known without a request for all listed folders.
+that it may have some. For a folder that has appeared in a listing, the mount knows that without asking the metaserver.
 """
 
 import stat
@@ -141,7 +141,8 @@ class AccessLists:
     def remove_list(self, ino: int, name: bytes) -> None:
         """Remove a list, if there is one. The mode stays the same, so the group gets the permissions of the mask.
 
-        ``setfacl -b`` does not come here. It sets a list without named users and groups instead.
+        ``setfacl -b`` does not remove the access list in this way. It calls ``set_list`` with a list without named
+        users and groups.
         """
         if name in self._ledger.local.xattrs(InodeId(ino)):
             self._ledger.accept(Removexattr(InodeId(ino), name, self._ledger.clock_ns()))

@@ -4,8 +4,8 @@ The kernel ends a request at the end of a page that it has not cached, and at th
 say that more will follow. If another device got the file's lease between two such requests, its line would land inside
 ours. So after a request that looks like the beginning of a longer append, a recall of the file waits a moment.
 
-A busy log always has dirty bytes, so the mount could never hand it to another device. To hand it over, the mount can
-pause its writers.
+A mount hands a file's lease to another device only after uploading its dirty bytes, but a busy log file always has
+some. So the mount can pause the file's writers until the handover.
 """
 
 import mmap
@@ -24,7 +24,7 @@ SMALLEST_LIMIT_BYTES: Final = 128 << 10
 
 
 def may_continue(offset: int, length: int) -> bool:
-    """Whether the kernel may have cut this request from a longer write. ``offset`` is the kernel's. Pure."""
+    """Whether the kernel may have cut this request from a longer write. ``offset`` is as the kernel sent it."""
     if (offset + length) % mmap.PAGESIZE:
         return False
     return bool(offset % mmap.PAGESIZE) or length >= SMALLEST_LIMIT_BYTES

@@ -122,7 +122,8 @@ class Attributes:
         if changes.fh:
             handle = self._handles.file(changes.fh)
             handle.check_unfenced()
-            ino = handle.ino  # it may be a conflict copy
+            # Reconciling may have moved the open file to a conflict copy, which has another inode.
+            ino = handle.ino
         self.truncate(ino, changes.size, self._mode_after(ino, changes, ctx))
 
     def _chown(self, ino: int, changes: SetattrRequest, ctx: Caller) -> Inode:
@@ -170,7 +171,8 @@ class Attributes:
     def truncate(self, ino: int, size: int, mode: int | None) -> None:
         """Set the size. This is an attempt (see ``runner``).
 
-        Raises NotStored if it would cut off bytes that a held rename or link needs: see ``Ledger.wants_stored``.
+        Raises NotStored, so that the runner first uploads the file, if it would cut off dirty bytes for which a held
+        rename or link waits (see ``Ledger.wants_stored``).
         """
         self._guard.check_writable(ino)
         row, pending = self._view.row(ino), self._ledger.pendings.get(ino)

@@ -58,8 +58,8 @@ class Barriers:
         """
         copy, lost = self._ledger.copies.get(ino), self._aside.lost_all
         await self._through_merges(self._fsync, ino)
-        # If all unsent work was set aside meanwhile, fail here. The error of an inode reaches only its first caller,
-        # but several callers can wait for changes in one folder.
+        # If all unsent work was set aside meanwhile, fail here. The error that is stored for an inode reaches only the
+        # first fsync of it, but several programs can be syncing the same folder.
         if (failure := self._aside.lost_all) is not None and failure is not lost:
             raise failure.with_traceback(None)
         if self._ledger.copies.get(ino, copy) != copy:  # reconciling has moved the changes to a conflict copy
@@ -73,7 +73,10 @@ class Barriers:
         self._raise_failure(ino)
 
     async def _through_merges(self, store: Callable[[T], Awaitable[None]], what: T) -> None:
-        """Run ``store``, and again if reconciling has added operations that its changes may need."""
+        """Run ``store(what)``, and repeat it if reconciling has meanwhile added operations.
+
+        The changes that ``store`` waits for may have been replaced by these operations, which must be stored, too.
+        """
         merges = None
         while merges != self._ledger.merges:
             merges = self._ledger.merges

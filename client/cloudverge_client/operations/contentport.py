@@ -26,7 +26,8 @@ Fragments = dict[tuple[InodeId, int], float]  # regions with many extents, and w
 class ContentPort:
     """The ``Sink`` of the file contents, built on the ledger.
 
-    While rows are being rebuilt, no Write can be made: the bytes stay dirty and are offered again.
+    While rows are being loaded again (``journal/rebuild``), no Write can be made: the bytes stay dirty, and
+    ``filedata`` tries again later.
     """
 
     def __init__(self, ledger: Ledger, runner: Runner, gate: Gate, fragments: Fragments) -> None:

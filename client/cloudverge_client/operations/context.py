@@ -31,7 +31,7 @@ class Behaviour(NamedTuple):
     device_name: str = ""  # in the names of conflict copies; the host name by default
     is_strict: bool = False  # an fsync fails while the servers are away, instead of syncing the local disk
     shows_past: bool = False  # each folder has a folder .snapshots
-    # Keep the cache folder fit for a start without servers, even after a power cut.
+    # Whether the cache folder is maintained so that the mount can start without servers, even after a power cut.
     is_resumable: bool = False
 
 

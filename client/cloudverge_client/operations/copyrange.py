@@ -5,8 +5,8 @@ place in the order, and the Writes of all earlier bytes must be in the journal b
 
 - Dirty bytes of both ranges are uploaded first. The clone cannot be held for them like a rename, because later Writes
   overtake held operations. It would then copy bytes that were written after it, or overwrite them.
-- If a rename or link waits for bytes of either file, Writes overtake it, and would also overtake a clone behind it. So
-  these bytes are uploaded first, too.
+- If a rename or link waits for bytes of either file, the clone would be held behind it, and later Writes would overtake
+  both. So these bytes are uploaded first, too.
 - A clone that extends its target comes after all dirty bytes of the target, because a committed size must never include
   a byte that is not durable.
 
@@ -60,7 +60,9 @@ class Copying:
     ) -> int:
         """Copy a range of one file to another file, or within a file. Returns the number of copied bytes."""
         source, target = self._handles.file(fh_in), self._handles.file(fh_out)
-        if not target.writable:  # the kernel checks O_APPEND, which fcntl(2) can change
+        # O_APPEND forbids a copy, too, but it is not checked here. The kernel does that, and knows the current flag,
+        # which fcntl(2) can change after the open.
+        if not target.writable:
             raise Refused(Code.BAD_HANDLE, "the file is not open for writing")
         if min(offset_in, offset_out, length) < 0:
             raise Refused(

@@ -122,8 +122,8 @@ class Files:
     async def tmpfile(self, parent: int, mode: int, flags: int, ctx: Caller) -> tuple[int, Inode]:
         """Create a file without a name and open it (O_TMPFILE). Without O_EXCL, ``link`` can give it a name.
 
-        It is an orphan from the start (see ``operations.Create``). If it is closed without a name, it is deleted, and
-        also if this process is killed, because its incarnation ends then.
+        It is an orphan from the start (see ``Create`` in the protocol). If it is closed without a name, it is deleted,
+        and also if this process is killed, because its incarnation ends then.
         """
         row = await self._names.make(parent, b"", stat.S_IFREG | stat.S_IMODE(mode), ctx)
         fh = self._handle(row, flags, ctx)
@@ -174,7 +174,10 @@ class Files:
         await self._runner.retry(self._row_to_open, ino)
 
     async def _prepare_writes(self, ino: int) -> None:
-        """Load the extents at open, because the servers may be away at the first write. That write reports errors."""
+        """Load the file's extents when it is opened, because the servers may be away at the first write.
+
+        A failure to load them is ignored here: the first write then reports it.
+        """
         if (node := self._ledger.rows.node(ino)) is not None and not node.known & EXTENTS:
             with self._ledger.rights.contact.limited(0), suppress(CloudVergeError):
                 await self._loader.load(NotLoaded(extents=ino))
@@ -196,12 +199,12 @@ class Files:
         if ino:
             self._appends.closed(ino)
             self._orphans.reap(ino)
-            # Bytes can come through a memory map after the last close(2).
+            # ``flush`` has saved the dirty bytes, but more can arrive through a memory map after the last close(2).
             if not self._content.is_spilled(ino):
                 self._content.save_locally(ino)
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
-        """close(2) of a descriptor. Save the written bytes (``upload/crashcopy``), and end the program's locks."""
+        """Handle close(2): save the dirty bytes locally, so that they outlast a crash, and end the program's locks."""
         handle = self._handles.file(fh)
         handle.is_written, ino = False, InodeId(handle.ino)
         try:
@@ -254,8 +257,8 @@ class Files:
                 handle = self._handles.file(fh)
                 if not (handle.is_fenced and handle.is_wal_index):
                     raise
-                # Return zeroes, because a read error in sqlite's memory map would kill the program. Its next lock fails
-                # instead.
+                # Another device has taken over this -shm file of sqlite. Return zeroes, because a read error in a
+                # memory map would kill the program. Its next attempt to lock the file fails instead.
                 return (bytes(size),)
         length = min(size, end - offset)
         if length <= 0:
@@ -331,7 +334,8 @@ class Files:
         """Make these bytes dirty. Returns their offset.
 
         After each wait, the file may have another size, and the mount may need the lease again. If another device has
-        changed the file, the handle may be fenced (see ``Handles.fence``), or may have moved to a conflict copy.
+        changed the file, the handle may have lost its right to write (``Handles.fence``), or may now refer to a
+        conflict copy.
         """
         while True:
             pending = self._ledger.pendings.get(handle.ino)
@@ -367,8 +371,8 @@ class Files:
     def _begin_writing(self, handle: FileHandle) -> Pending:
         handle.check_unfenced()
         pending = self._guard.begin_dirty(handle.ino)
-        # Once all changes of other devices are known, a lock that they could not see is safe again if we hold the
-        # lease of its file.
+        # A handle is *exposed* if it has a lock that other devices could not see, because this one was offline. That
+        # ends once all their changes are known, if this mount holds the lease of the file.
         if self._handles.is_exposed and not self._ledger.cover.is_doubtful:
             self._handles.cover(
                 lambda fh, ino: all(map(self._leases.may_change, self._guard.unit_known(ino)))

@@ -160,7 +160,8 @@ class Holes:
         ino = row.ino
         if self._ledger.wants_stored(ino):
             raise NotStored(ino)
-        # If the range has only dirty bytes, for which a held rename or link waits, cut them without a PunchHole.
+        # A held rename or link waits for this file, and the range lies beyond the size in its row, so it has only dirty
+        # bytes. Dropping these is enough: no PunchHole is needed.
         if self._ledger.holding.waits_for(ino) and offset >= self._view.row(ino).size:
             pending, now_ns = self._guard.begin_dirty(ino), self._ledger.clock_ns()
             mode = pending.mode if permissions is None else permissions

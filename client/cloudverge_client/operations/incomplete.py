@@ -118,7 +118,7 @@ class IncompleteFiles(Subscriber):
         )
 
     async def wait_for_name(self, lookup: Callable[[int, bytes], Inode], folder: int, name: bytes) -> Inode:
-        """Repeat a lookup that has raised NameComing, because another device's rename waits for an upload.
+        """Repeat the lookup of a name that another device is changing by a rename that waits for an upload.
 
         Raises Refused(BUSY) if the rename is not committed soon.
         """

@@ -1,6 +1,7 @@
 """The attributes that a new file takes over from the file that it replaces: owner, mode, extended attributes, ACL.
 
-They are the stored ones, whichever owner this mount shows, and whether or not it enforces access control lists.
+The stored attributes are copied, even if this mount shows the same owner for all files, or does not enforce access
+control lists.
 """
 
 import stat
@@ -38,7 +39,7 @@ def traits_of(ledger: Ledger, view: InodeView, ino: int) -> Traits:
 
 
 def changes_to(ino: InodeId, had: Traits, wanted: Traits, now_ns: int) -> Iterator[Operation]:
-    """The operations that give an inode the ``wanted`` attributes. Pure. ``aclupdates`` explains their order."""
+    """The operations that give an inode the ``wanted`` attributes. Pure. The mode is set after the ACL."""
     for name in had.xattrs.keys() - wanted.xattrs.keys():
         yield Removexattr(ino, name, now_ns)
     for name, value in wanted.xattrs.items():

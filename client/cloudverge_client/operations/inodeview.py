@@ -44,8 +44,8 @@ class InodeView:
     def above(self, row: Inode) -> Inode:
         """The row of ".." in a folder. For a folder in the trash, it is the folder itself.
 
-        The parent of a deleted folder may still exist. Asking for it in the trash would then find nothing, and the
-        cache would remember it as absent there.
+        Deleted inodes have their own numbers in the trash, and the row names its parent by such a number. If the parent
+        was not deleted, loading that number would find nothing, and the cache would remember it as absent.
         """
         return row if not row.parent or moment_of(row.parent) == DELETED else self.row(row.parent)
 

@@ -40,7 +40,7 @@ NAMES_MAX: Final = 10_000
 
 
 class Preserver:
-    """Gets states into the history, and the last save of a file into the trash if the file is deleted soon after it.
+    """Makes the history keep files before they are replaced, and the trash keep a save just before a deletion.
 
     A database's log that the user deletes also goes to the trash, however young: the database can be damaged without
     it.
@@ -121,7 +121,8 @@ class Preserver:
     async def store_last_save(self, parent: int, name: bytes) -> bool:
         """Before a deletion, upload the file's last save. Returns whether the deletion must be flagged for the trash.
 
-        Deleting must work on full disks and slow networks, so after one failed upload, none is awaited for a while.
+        Deleting must work on full disks and slow networks, so after one failed upload, deletions do not wait for
+        uploads for ``SKIP_FOR_S``.
         """
         is_log = name.endswith(LOGS) and not name.endswith(INDEX)
         by_program = self._is_by_program(parent, name) if is_log else None

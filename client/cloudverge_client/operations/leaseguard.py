@@ -6,8 +6,8 @@ and the runner gets them and repeats the attempt. While ``is_free()`` is true, n
 
 The unit of a file is normally its home folder. But a mount can release a folder while a rename in it waits for an
 upload. It then keeps the leases of single files and names (``otherdevices/lentfolders``). Members learn of these as
-*foreign* units. Guests are not told, so once others may hold such parts, a guest works *by parts*: it asks for each
-file and name that it changes, besides the folder.
+*foreign* units. Guests are not told of them, so once other mounts may hold such single files and names, a guest works
+*by parts*: it asks for each file and name that it changes, besides the folder.
 
 Example: Ann's laptop holds docs/, where her rename of report.tmp to report.odt waits for an upload. Bob creates
 docs/notes.txt, so the folder is recalled and he gets it. If he renames another file to report.odt, he must wait,
@@ -82,7 +82,8 @@ class LeaseGuard:
             if not all(map(self._leases.may_read, units)):
                 raise NotHeld(read=units)
         elif self._ledger.rights.contact.is_failing_over and self._leases.has_new_lock():
-            # The previous owner of the lock that a program has just got may have changed this inode.
+            # During a failover, a program here has just got a file lock. Its previous owner, on another device, may
+            # have changed this inode, so the leases are checked after all.
             units = self.units_to_read(ino)
             if not all(self._leases.known.may_read(InodeId(unit)) for unit in units):
                 raise NotHeld(read=units)
@@ -90,7 +91,8 @@ class LeaseGuard:
     def check_unmoved(self, folder: int) -> None:
         """Raise NotHeld if another mount may be moving this folder.
 
-        A guest that works by parts can read a folder without its lease. So it must ask for the right to change it.
+        For most mounts, the right to read the folder rules that out. But a guest that works by parts can read a folder
+        without its lease, so it must ask for the right to change the folder.
         """
         (self.check_writable if self._leases.known.is_by_parts else self.check_readable)(folder)
 
@@ -115,7 +117,7 @@ class LeaseGuard:
                 raise NotHeld(read=(unit,))
 
     def _may_miss_rename(self) -> bool:
-        """Whether this is a guest that has just got a lock, and could miss a rename by the lock's previous owner.
+        """Whether this is a guest that has just got a file lock, and could miss a rename by the lock's previous owner.
 
         Guests are not told which names other mounts keep, so they must claim each name that they look up then.
         """
@@ -191,7 +193,7 @@ class LeaseGuard:
             return set()
 
     def units_uncommitted(self) -> set[int]:
-        """The units that uncommitted operations and dirty files meet."""
+        """The units that uncommitted operations and dirty files touch. If there are too many, the whole space."""
         inos = set(self._ledger.pendings)
         for item in self._ledger.outbox:
             inos.update(inodes_met(entry_of(item).op))

@@ -123,7 +123,7 @@ class Listing:
         while len(found) < budget:
             names = self._pages.names(ino, after, end)[: budget - len(found)]
             if not names:
-                after = end  # so that the next request finds the end of the listing
+                after = end  # the last cookie then says ``end``, so the next request need not search again
                 break
             found += self._there(ino, names)
             after = names[-1][0]

@@ -6,7 +6,8 @@ ways:
 - ``flush`` comes with each close(2). The owner of POSIX locks then loses all its locks of the file, whichever
   descriptor was closed. Its other threads keep waiting, as on Linux.
 - ``release`` comes when the last descriptor of a handle is gone. Only this ends the locks of an open file description
-  (flock(2) and F_OFD_SETLK). POSIX owners have flushed by then, so all remaining owners of the handle end.
+  (flock(2) and F_OFD_SETLK). The POSIX locks have ended at a ``flush`` by then, so ``release`` ends all locks that
+  remain on the handle.
 
 Locks can also be lost. A handle is *exposed* if other devices may not have seen its locks, and *fenced* if one has
 taken its file over (see ``openfiles``). Example: Ann's sqlite has locked data.db when her laptop goes offline, and Bob
@@ -68,8 +69,9 @@ class Locking:
     async def lock_database(self, ino: int, owner: int, *, has_log: bool) -> bool:
         """Lock sqlite out of a file, on all devices. Returns False if a program is using the file as a database.
 
-        If no log lies beside the file, a lock from byte 0 on does not count as such use: many programs lock whole
-        files.
+        ``has_log`` says that a file like data.db-wal lies beside it. Without one, another program's lock from byte 0 on
+        does not count as such use, because many programs lock whole files. True is then returned without taking the
+        lock.
         """
         key, claim = (
             Key(ino, is_flock=False),

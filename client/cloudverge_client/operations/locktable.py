@@ -6,7 +6,7 @@
   that knows of it.
 - Waiting has no time limit. It ends with the lock, with a cancellation, or with the end of the owner.
 
-Releasing a lock must never wait. That would be a deadlock.
+Releasing a lock must never wait, or it could deadlock with a request that waits for this lock.
 """
 
 from typing import Final, Protocol
@@ -104,7 +104,11 @@ class MountLocks:
             raise Refused(*_REFUSALS[waiter.outcome])
 
     async def _decision(self, waiter: Waiter) -> None:
-        """Wait for the outcome of a request. No await may follow a grant, or a cancellation could lose the lock."""
+        """Wait for the outcome of a request.
+
+        No await may follow once the lock is granted: a cancellation there would leave a lock of which its owner does
+        not know.
+        """
         if waiter.polite:
             with trio.move_on_after(POLITE_S):
                 await self._park(waiter)

@@ -14,7 +14,10 @@ from cloudverge_protocol.operations import Reap
 
 
 class Orphans:
-    """Keeps and reaps orphans. ``kernel_forgets`` is set if a kernel sends FORGET for every inode that it was shown."""
+    """Keeps and reaps orphans.
+
+    ``kernel_forgets`` is set if a kernel uses this client, and reports by FUSE's FORGET when it drops an inode.
+    """
 
     def __init__(self, ledger: Ledger, handles: Handles) -> None:
         self._ledger, self._handles = ledger, handles

@@ -97,7 +97,8 @@ class Names:
             if row.parent != parent or (foreign and (entry.ino in foreign or self._ledger.rights.confined)):
                 self._check_apart(row)
                 if self._leases.has_new_lock() and self._guard.is_reserved(parent, name):
-                    # A program has just got a lock, whose previous owner may have replaced or deleted this file.
+                    # A program has just got a file lock, and another mount has a rename of this name that waits for an
+                    # upload. The lock's previous owner may have replaced or deleted the file, so the lookup waits.
                     raise NameComing
             return self._view.shown(row)
         if name == b"." or name == b"..":
@@ -133,10 +134,11 @@ class Names:
         return found
 
     def _check_apart(self, row: Inode) -> None:
-        """Check the lease of a file that the lease of the looked-up folder may not cover.
+        """Check the lease of a looked-up file that the lease of its folder may not cover, as with a hard link.
 
-        A sub-folder is not checked: its lease is needed only for what is in it. A file that another device is uploading
-        is shown as it is committed. Otherwise ``ls -l`` would cause a recall for each of thousands of files.
+        A subfolder is not checked: its lease is needed only for what is in it. Nor is a file that another device is
+        uploading, unless a program here has just got a file lock. Its committed attributes are shown, or ``ls -l``
+        would cause a recall for each of thousands of files.
         """
         if not row.is_dir and (self._leases.has_new_lock() or not self._view.upload_of(row)):
             self._guard.check_readable(row.ino)
@@ -227,7 +229,7 @@ class Names:
             return mode & ~umask, None
 
     async def link(self, ino: int, new_parent: int, new_name: bytes, *, by_user: bool = False) -> Inode:
-        """Give a file another name. ``by_user`` is explained at ``Rename`` in ``cloudverge_protocol.operations``."""
+        """Give a file another name. ``by_user`` tells the metaserver that this is no step of an editor's save."""
         return await self._runner.change(self._link, ino, new_parent, new_name, by_user)
 
     def _link(self, ino: int, parent: int, name: bytes, by_user: bool = False) -> Inode:
@@ -340,17 +342,22 @@ class Names:
         return await self._runner.change(self._rename, parent, name, new_parent, new_name, flags, trashed)
 
     async def move_back(self, parent: int, name: bytes, new_parent: int, new_name: bytes) -> None:
-        """Rename to an unused name for an undo. A flag tells the metaserver that this is no step of a save."""
+        """Undo a move, by a rename to an unused name.
+
+        ``by_user`` tells the metaserver that this is no step of an editor's save, in which a new file would inherit the
+        shares of the name's earlier file.
+        """
         rename = partial(self._rename, by_user=True)
         return await self._runner.change(rename, parent, name, new_parent, new_name, RENAME_NOREPLACE)
 
     async def rename_with_whiteout(
         self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int, ctx: Caller
     ) -> None:
-        """Rename, and create a whiteout (the character device 0:0) at the old name. ``flags``: the other flags.
+        """Rename, and create a whiteout at the old name. ``flags`` has the other flags of renameat2(2).
 
-        These are two ordinary operations, which all releases of servers and mounts know. No program on this mount sees
-        the state between them.
+        A whiteout is the character device 0:0, by which overlayfs hides a name. The rename and the creation are two
+        ordinary operations, which all releases of servers and mounts know. No program on this mount sees the state
+        between them.
         """
         return await self._runner.change(
             self._rename_with_whiteout, parent, name, new_parent, new_name, flags, ctx

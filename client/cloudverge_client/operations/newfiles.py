@@ -35,7 +35,7 @@ class NewFiles:
     def written(self, ino: int, now_ns: int) -> None:
         """Note a write.
 
-        After a long pause it does not count: it is an edit of an old file that the program kept open.
+        A write after a long pause does not keep the file new: it is an edit of a file that the program has kept open.
         """
         if (times := self._open.get(ino)) and now_ns - times[1] <= NEW_NS:
             self._open[ino] = times[0], now_ns

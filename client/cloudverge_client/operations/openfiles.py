@@ -117,9 +117,9 @@ class Handles:
         self._exposed: set[int] = set()
         self._moved: dict[int, int] = {}  # moved handle -> the inode for which the kernel has opened it
         self.on_fenced: Callable[[int], None] = lambda fh: None
-        # The inodes that were reported to the metaserver as open. If another mount deletes one, it stays until we reap
-        # it. Earlier reports are remembered, too, because the metaserver may still act on one, and a needless Reap does
-        # no harm.
+        # The inodes that were reported to the metaserver as open. If another mount deletes one, it stays until this
+        # mount *reaps* it, by a Reap operation. Earlier reports are remembered, too, because the metaserver may still
+        # act on one, and a needless Reap does no harm.
         self._reported: LRUCache[int, None] = LRUCache(2 * UNITS_MAX)
 
     def __len__(self) -> int:
@@ -297,9 +297,10 @@ class Handles:
             self._bypassed.add(ino)
 
     def take_bypassed(self, ino: int) -> bool:
-        """Whether the kernel must drop its pages of this file.
+        """Whether the kernel must drop its pages of this file at this open.
 
-        Resets the flag, unless a moved handle still needs it.
+        The next call returns False, unless a moved handle was opened for this inode: its writes go on reaching these
+        pages.
         """
         if ino not in self._bypassed:
             return False

@@ -1,7 +1,7 @@
 """Deletes a folder with all that is in it, while other programs and devices may go on changing it.
 
-The work pauses regularly for other tasks (``pacing``). Immediately before each name is deleted, a check finds its
-folders still in place. So if somebody moves a folder away meanwhile, it keeps what it has at that moment.
+The work pauses regularly for other tasks (``pacing``). Immediately before each name is deleted, the mount checks that
+the folders above it are still in place. So if somebody moves one of them away meanwhile, nothing more is deleted in it.
 """
 
 from collections.abc import Callable
@@ -26,15 +26,18 @@ class Deletion:
     ``ino in deletion`` is true if a name of that inode was removed.
 
     A folder in the trash also has what was deleted in it during the hour before. If ``team/salary`` was deleted, and
-    ``team`` was shared and then deleted, an undo must not show ``salary`` to the receivers. Inode numbers are not
-    enough to tell, because ``salary`` may be a hard link of another file in ``team``.
+    ``team`` was shared and then deleted, undoing the deletion of ``team`` must not show ``salary`` to the users of that
+    share. Inode numbers are not enough to tell, because ``salary`` may be a hard link of another file in ``team``.
     """
 
     def __init__(self) -> None:
         self._keys = ScratchMap[bytes, None]()
         self.count = 0  # the number of deleted names
-        self.has_spared = False  # an undo has left a name in the trash
-        self.may_lack_names = False  # the user's deletion may have removed more names than are recorded here
+        # An undo has found a name that is not recorded here, and left it in the trash.
+        self.has_spared = False
+        # Whether the user's deletion may have removed more names than are recorded here, for example in an earlier try
+        # that stopped halfway.
+        self.may_lack_names = False
 
     def add(self, parent: int, name: bytes, ino: int) -> None:
         """Record that this name of the inode ``ino`` has been deleted."""
@@ -66,8 +69,9 @@ class _Level:
 class Removal:
     """Deletes one file or folder tree.
 
-    With ``trashed``, the trash keeps even young files. ``check`` gets each file just before it is deleted, and can
-    raise to prevent that. Each deleted name is added to ``deletion``.
+    The trash normally ignores files that are less than a minute old; with ``trashed``, it keeps these, too. ``check``
+    gets the inode number of each file just before the file is deleted, and can raise to prevent that. Each deleted name
+    is recorded in ``deletion``, for an undo.
     """
 
     def __init__(
@@ -150,5 +154,7 @@ class Removal:
     async def _deleted(self, parent: int, name: bytes, ino: int, looked_up: int) -> None:
         if self._deletion is not None:
             self._deletion.add(parent, name, ino)
-        if self._levels:  # the kernel may never have seen names inside the folder, so it would send no FORGET
+        # A deleted inode stays as an orphan until the kernel sends FORGET. The kernel may never have seen the names
+        # inside the folder, and would then send none, so act as if it had.
+        if self._levels:
             await self._names.forget([(looked_up, 1)])

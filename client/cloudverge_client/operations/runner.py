@@ -43,9 +43,9 @@ from cloudverge_protocol.ids import InodeId
 
 T = TypeVar("T")
 
-# How long requests are retried while the metaserver restarts; a lease without renewal ends sooner.
+# How long requests are retried while the metaserver restarts. A session lease that is not renewed ends sooner.
 RESTART_S: Final = 12.0
-# If a request fails only after this long, the server was back, and RESTART_S begins anew.
+# A request that fails only after this time has reached a running server, so the RESTART_S of retries begin anew.
 SERVED_S: Final = 1.0
 RETRY: Final = RetryPolicy(0.2)
 ROOM_PATIENCE_S: Final = 25.0
@@ -91,7 +91,10 @@ class Runner:
         self._starved_with = 0, 0
 
     def is_calm(self) -> bool:
-        """Whether a change can run at once: no rows are being rebuilt, and the buffers are not full."""
+        """Whether a change can run at once: no rows are being rebuilt, and the buffers are not full.
+
+        The *buffers* are the changed rows that are not in the local database yet, and the held operations.
+        """
         return (
             self._gate.closed is None
             and len(self._ledger.rows.changes.nodes) < CROWDED
@@ -213,7 +216,8 @@ class Runner:
         await self._ledger.writes.content.upload(InodeId(ino))
         if self._ledger.holding.waits_for(ino) and not self._ledger.writes.content.is_dirty(InodeId(ino)):
             await self._gate.passed()
-            self._ledger.writes.retry()  # the journal failed to record that the file is clean
+            # An earlier write to the journal has failed, so the operations were not released.
+            self._ledger.writes.retry()
 
     async def _ask_promise(self, give_up_at: float | None) -> float:
         """Ask for more of a shared quota. Returns the time limit for further tries; raises NoRoom after it."""

@@ -90,7 +90,8 @@ class Xattrs:
         self._guard.check_writable(*self._view.with_folder(ino))
         values, quota = self._values(ino), self._ledger.quota
         before, after = weight_of(values), weight_of({**values, name: value})
-        # A larger value is refused later, with a more exact error than a full quota.
+        # A value above the size limit skips the quota check. It is refused below, with an error that names the real
+        # cause.
         if len(value) <= XATTR_VALUE_MAX:
             quota.check_attributes(before, after)
         if after > before:

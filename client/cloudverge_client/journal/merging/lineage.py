@@ -1,14 +1,16 @@
 """Works out which item each name has after the uncommitted operations. Pure.
 
-Shares and links belong to items (I39), and the metaserver decides from the operations which file gets which item. A
-merge replaces the operations by others with the same result. These must move the items as the original ones would have
-done. Otherwise a share could end, or reach a file that was never shared.
+Shares and links belong to items (I39), and the metaserver decides from the operations which file gets which item.
+Reconciling (a *merge*) replaces this device's offline operations by others that lead to the same names. The new
+operations must move the items as the original ones would have done. Otherwise a share could end, or reach a file that
+was never shared.
 
 Example: offline, Ann's editor renames report.odt to report.odt~ and writes a new report.odt. That is a save, so the new
 file has the item of the old one. If she deletes report.odt, and creates another one an hour later, that is a new item.
 
 This module repeats the rules of the metaserver's ``commit/items``, as far as a mount has the facts. In doubt, an item
-ends. A ``Place`` is a folder and a name. The *origin* of an item is the place that it has on the servers.
+ends: no file inherits its shares. A ``Place`` is a folder and a name in it. The *origin* of an item is the place that
+it had before the uncommitted operations.
 """
 
 from typing import NamedTuple
@@ -112,12 +114,11 @@ class Lineage:
         return self._is_file(came.ino) and self._is_new(came, came.ino, own)
 
     def _ends_save(self, op: Unlink | Rename) -> bool:
-        """Whether a user has removed the name on purpose, so that the next file with this name does not continue a
-        save.
+        """Whether a user has removed the name on purpose, so that the next file with this name is a new item.
 
-        Operations from earlier releases lack ``by_user``, and have only ``trashed``. That flag alone is no proof:
-        mounts also set it when a program deletes a file that was just saved. So the file must also be old and
-        unchanged.
+        ``by_user`` says so. Operations from earlier releases lack it, and have only ``trashed``, which asks to keep the
+        file in the trash. That flag alone is no proof: mounts also set it when a program deletes a file that was just
+        saved. So the file must also be old and unchanged.
         """
         if op.by_user or not (isinstance(op, Unlink) and op.trashed):
             return op.by_user

@@ -2,6 +2,8 @@
 
 Each operation names the inodes that it expects to find. So the first operation on a name tells which inode had that
 name before all of them.
+
+A ``Place`` is a folder's inode number and a name in that folder.
 """
 
 from collections import defaultdict
@@ -25,8 +27,11 @@ from cloudverge_protocol.operations import (
 )
 from cloudverge_protocol.touched import inodes_met
 
-YOUNG_NS: Final = 60 * 10**9  # younger files do not go to the trash, and can continue a save
-SAVE_GAP_NS: Final = 2 * 10**9  # the longest pause between two steps of one save
+# A younger file normally does not go to the trash. If it takes the name of another file, that can count as a save of
+# the other file.
+YOUNG_NS: Final = 60 * 10**9
+# The longest pause between two steps of one save, such as moving the old file away and creating the new one.
+SAVE_GAP_NS: Final = 2 * 10**9
 
 NameChange = Create | Link | Rename | Unlink | Rmdir | Reap
 AttributeChange = Setattr | Setxattr | Removexattr

@@ -3,7 +3,8 @@
 ``OwnView`` reads this view from the local rows. After a start, ``Insisting`` builds these rows again, so that a mount
 that was stopped reconciles like one that kept running. Nothing of this is written to the journal.
 
-A *stand-in* is a row that takes the place of one that this mount has lost. Its birth time is ``_UNBORN_NS``.
+A *stand-in* is a made-up row for an inode that the uncommitted operations need, but whose earlier row this mount no
+longer has. It is recognised by its creation time, ``_UNBORN_NS``.
 """
 
 import stat
@@ -102,7 +103,10 @@ class OwnView:
         return None if self._is_theirs(entry) else entry.ino
 
     def _is_theirs(self, entry: Dentry) -> bool:
-        """Whether another device has made or changed this file, and its name came in with a later listing."""
+        """Whether this name must be hidden, because another device has made or changed its file.
+
+        Such a name can be in the local rows if its folder was listed after that change.
+        """
         if entry.ino in self._mine.inodes or stat.S_ISDIR(entry.kind):
             return False
         row = self.row(entry.ino)
@@ -130,7 +134,10 @@ class OwnView:
 
 
 class Insisting(Reconciler):
-    """A reconciler that changes no operation. Instead, it changes the rows to what each operation expects to find."""
+    """Applies the uncommitted operations to the rows again, without adapting them to the changes of others.
+
+    Unlike its base class, it changes no operation. Instead, it changes the rows to what each operation expects to find.
+    """
 
     def __init__(self, others: Others, mine: Outcome, rows: Rows) -> None:
         super().__init__(others, (), b"", {}, {})

@@ -4,8 +4,8 @@
 line if the branch also has a file, and it reads only one ``packed-refs``.
 
 Example: offline, Ann commits to topic and runs ``git gc``. Bob's desktop also replaces ``packed-refs``, so hers becomes
-a conflict copy, which git does not read. Git would delete her commits some weeks later. So her branch gets its own file
-again, which ``placing`` then treats like any other file.
+a conflict copy, which git does not read. Git would delete her commits some weeks later. So reconciling gives her branch
+its own file again, and then treats that like any other file of hers.
 """
 
 from collections.abc import Iterator
@@ -47,7 +47,8 @@ def hidden_refs(survey: Survey) -> Iterator[PackedRef]:
             above = deleted.get(folder) or next(iter(view.names(folder)), None)
             if above is None:
                 break
-            if folder in deleted:  # git has removed the empty folder: "topic/one" becomes "topic-one"
+            # Git has removed the branch's emptied folder, so the file for "topic/one" is named "topic-one".
+            if folder in deleted:
                 target = above[0], (above[1] + b"-" + target[1])[:NAME_MAX]
             folder, name = above[0], above[1] + b"/" + name
         if folder not in packed or not name.startswith(b"refs/") or view.at(target):

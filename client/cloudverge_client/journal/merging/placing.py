@@ -14,8 +14,8 @@ edits notes.txt. Afterwards there is one folder drafts, with Bob's report.odt an
 and notes.txt is still there.
 
 A file that is in the way, or whose place is not decided yet, is *parked* under a temporary name. A ``Place`` is a
-folder and a name. "Own" means as this device's programs have seen it. Each new operation is tried on a ``Draft`` of the
-committed rows.
+folder and a name. "Own" means as this device's programs have seen it. Each new operation is tried on the *draft*, a
+copy of the committed rows in memory.
 """
 
 import itertools
@@ -65,7 +65,7 @@ class Facts(Protocol):
 class Placing:
     """Decides the ``contested`` names.
 
-    ``parked`` gives the temporary names of this device's files that belong there.
+    ``parked`` maps each file of this device that still waits for one of these names to its temporary name.
     """
 
     def __init__(
@@ -80,13 +80,13 @@ class Placing:
         self._survey, self._mine, self._view = survey, survey.mine, survey.view
         self._lineage, self._draft, self._facts = lineage, draft, facts
         self._wanted = defaultdict[int, list[Place]](list)  # names that an inode has yet to get
-        # inode -> the names that it has to leave. Each maps to itself, or for a parked file to its name before parking.
+        # Inode -> {a name that it must give up: that same name, or for a parked file the name that it had before}.
         self._leaving = defaultdict[int, dict[Place, Place]](dict)
         # Database -> the name for this device's version of it, or None if that version is not needed.
         self._databases: dict[Place, bytes | None] = {}
         # Own folder -> the folder that takes its files in the result.
         self._folders: dict[int, int] = {ROOT_INODE: ROOT_INODE}
-        # Inodes that are known to be own folders, even if their rows are gone.
+        # Inodes that were folders on this device, even if their rows are gone.
         self._parents: set[int] = set()
         self._places: dict[int, Place] = {}  # where inodes were put
         self.ops: list[Operation] = []
@@ -252,7 +252,8 @@ class Placing:
     def _is_damaged(self, ino: int) -> bool:
         """Whether this is a new copy that lacks bytes.
 
-        It gets a conflict name, so that nobody takes it for the whole file.
+        Some could not be read when this device's version was copied. The copy gets a conflict name, so that nobody
+        takes it for the whole file.
         """
         return ino in self._survey.damaged
 
@@ -301,7 +302,10 @@ class Placing:
         return self._free((folder, database[1]))[1]
 
     def _hides_packed_ref(self, ino: int, place: Place) -> bool:
-        """Whether another device has moved this branch of git to ``packed-refs``, where a file would override it."""
+        """Whether ``place`` is the file of a git branch that another device has moved into ``packed-refs``.
+
+        Git prefers a branch's file to its line in ``packed-refs``, so our file would hide the other device's commits.
+        """
         path = self.path(place[0])
         start = refs_start(path)
         if start is None or self._is_folder(ino) or self._draft.at(place):
@@ -362,7 +366,10 @@ class Placing:
             self._link(ino, place, by_user=by_user)
 
     def _carrier(self, ino: int, origin: Place | None) -> Place | None:
-        """The name of ``ino`` in the draft that has the item of ``origin``, if any. It can be a temporary name."""
+        """The name of ``ino`` in the draft that carries the item which was first at the name ``origin``, if any.
+
+        It can be a temporary name.
+        """
         if origin is None or self._mine.before[origin] != ino:
             return None
         names = self._leaving[ino].items()
@@ -405,8 +412,9 @@ class Placing:
             self._move(there, place, parked)
             self._leaving[there][parked] = was
         elif self._survey.is_file(there) and self._survey.is_file(moved):
-            # Date the deletion more than the gap of a save before the rename. With equal times, the metaserver would
-            # take the two operations for an undo, which keeps the links of the old file.
+            # Delete the old file separately, and date that more than SAVE_GAP_NS before the rename. With equal times,
+            # the metaserver would take the two operations for an undo, and the public links of the old file would stay
+            # valid.
             is_open, at_ns = self._facts.is_open(there), self._facts.now_ns - SAVE_GAP_NS - 1
             self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
 

@@ -42,7 +42,8 @@ def _keys(op: NameChange) -> list[Key]:
 class Plan:
     """The result of a merge: ``fit`` gives the new form of each operation, and the operations in ``added`` follow them.
 
-    The caller must have made all forks (see ``survey``) before. ``decide`` sets the attributes below.
+    Before, the caller must have copied this device's version of each file that both sides have written into a new file
+    (the *forks* of ``survey``). ``decide`` sets the attributes below.
     """
 
     placing: Placing
@@ -190,10 +191,10 @@ class Plan:
         return row is not None and (ino in others.attributed or others.is_newer(row))
 
     def _settle_attributes(self) -> None:
-        """Decide the changes of attributes.
+        """Decide what becomes of this device's changes of attributes.
 
-        If this device has its own version of a file, they apply to that version. If both sides share one version, the
-        change that is committed last wins.
+        If its version of a file stays a separate file, they apply to that file. If both sides end with the same file,
+        the change that is committed last wins.
         """
         mine, placing = self._mine, self.placing
         for ino, ops in mine.attribute_changes.items():

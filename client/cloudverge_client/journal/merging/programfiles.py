@@ -1,4 +1,8 @@
-"""File names that programs interpret: the logs of databases, and the folders of git. Pure."""
+"""File names that programs interpret: the logs of databases, and the folders of git. Pure.
+
+A conflict copy of such a file needs a name that the program still understands. A ``Place`` is a folder's inode number
+and a name in that folder.
+"""
 
 import re
 from collections.abc import Sequence
@@ -41,7 +45,7 @@ def refs_start(folders: Sequence[bytes]) -> int | None:
 
 
 def _has_ref_names(folders: Sequence[bytes]) -> bool:
-    """Whether git may take the names in this folder for those of refs."""
+    """Whether git may read the names in this folder as names of branches or tags, which allow no spaces."""
     if refs_start(folders) is not None:
         return True
     is_below = any(above.endswith(b".git") and name in _WITH_REFS for above, name in pairwise(folders))

@@ -40,8 +40,8 @@ FORKED: Final = b".cloudverge-fork-%d"  # the name of a fork until it replaces t
 def is_database(files: Iterable[tuple[Place, Inode | None]]) -> bool:
     """Whether these files, which are named like a database and its logs, can really be a database.
 
-    The ending "-journal" alone is no proof: "travel-journal" is usually a text. The main file must then consist of
-    whole pages.
+    The ending "-journal" alone is no proof: "travel-journal" is usually a text. With only such a log, the size of the
+    main file must be a multiple of sqlite's smallest page size.
     """
     found = [(place, row) for place, row in files if row is not None and row.is_file]
     logs = [place[1] for place, _ in found if database_of(place) != place]
@@ -68,7 +68,7 @@ class Survey:
         counts = {ino: view.xattrs(ino).get(MISSING, b"") for ino in self.originals}
         self.damaged = {ino: int(count) for ino, count in counts.items() if count.isdigit()}
         self.rescued = self._rescued()  # what others have deleted with a folder that this device has moved
-        # The databases that both sides have used, and whether this device has changed them.
+        # The name of each database that both sides have used -> whether this device has changed it.
         self.databases: dict[Place, bool] = {}
         used = {*mine.after, *(place for ino in (*mine.written, *locked) for place in view.names(ino))}
         for database in sorted({database_of(place) for place in used if place[0] not in mine.created}):
@@ -140,8 +140,8 @@ class Survey:
     def _differs_here(self, place: Place) -> bool:
         """Whether this device has changed this file of a database.
 
-        The index and an empty log do not count, because a program that only reads the database also makes and deletes
-        these.
+        The -shm file (``INDEX``) and an empty log do not count, because a program that only reads the database also
+        makes and deletes these.
         """
         ino = self.view.at(place)
         if ino is None or (ino == self._before(place) and ino not in self.mine.written):
@@ -175,7 +175,8 @@ class Survey:
             if ino and (ino in mine.written or (is_needed and self.view.names(ino))):
                 found.add(ino)
         while more := {op.dst for op in mine.clones if op.src in found or self.is_taken(op.src)} - found:
-            # The source of these clones has other bytes on the servers, so the clones need forks, too.
+            # A clone (copy_file_range) gets the bytes that its source has on the servers. These differ from the bytes
+            # that were copied here, so the targets need forks, too.
             found |= more
         return {ino for ino in found if (row := self.view.row(ino)) is None or row.is_file}
 

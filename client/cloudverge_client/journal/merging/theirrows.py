@@ -1,8 +1,8 @@
 """The committed rows, kept separate from the local ones, and a draft on which operations can be tried. Pure.
 
-A row that is not loaded counts as absent, and is noted in ``missing``. The caller loads the missing rows and repeats
-its decision, until no row is missing. So the number of requests depends on the depth of the folders, not on the number
-of files.
+A row that is not loaded counts as absent, and is noted in ``missing``. The caller, which decides how to merge offline
+work, loads the missing rows and decides again, until no row is missing. So the number of requests depends on the depth
+of the folders, not on the number of files.
 """
 
 from collections.abc import Callable, Container, Iterable, Mapping
@@ -47,14 +47,14 @@ class TheirRows:
         return 0 if entry is None else entry.ino
 
     def take_inodes(self, asked: Iterable[int], reply: LoadReply) -> bool:
-        """Store a reply; see ``load_all``."""
+        """Store the metaserver's reply for the ``asked`` inodes, and note those that it lacks as absent."""
         self.inodes |= dict.fromkeys(asked) | {row.ino: row for row in reply.inodes}
         self.xattrs |= {ino: dict(values) for ino, values in reply.xattrs}
         self.first_regions |= {ino: extents for ino, region, extents in reply.regions if not region}
         return True
 
     def take_names(self, asked: Iterable[Place], reply: LoadReply) -> bool:
-        """Store a reply; see ``load_all``."""
+        """Store the metaserver's reply for the ``asked`` names, and note those that it lacks as absent."""
         self.names |= dict.fromkeys(asked) | {(entry.parent, entry.name): entry for entry in reply.dentries}
         self.missing.inodes.update(entry.ino for entry in reply.dentries if entry.ino not in self.inodes)
         return True

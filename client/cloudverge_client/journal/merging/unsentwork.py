@@ -1,7 +1,8 @@
 """Lists what the recovery folder must get if no merge is possible: this device's view of all it has changed. Pure.
 
-The names come from a server, and are joined to the path of a local folder. So a name such as ".." is replaced, or a
-copy could be written outside that folder.
+A *merge* is the reconciling of offline work with the changes of other devices. The file names come from a server, and
+are joined to the path of a local folder. So a name such as ".." is replaced, or a copy could be written outside that
+folder.
 """
 
 import os
@@ -30,7 +31,7 @@ FIELDS: Final = {"uid": "owner", "gid": "group", "mtime_ns": "modification time"
 
 
 def to_copy(survey: Survey) -> set[int]:
-    """The inodes with new bytes or a new name. A database comes with its logs, which are useless without each other."""
+    """The inodes with new bytes or a new name. A database and its logs are copied together: each needs the other."""
     mine, view = survey.mine, survey.view
     found = {*mine.written, *mine.gained, *survey.rescued.values()}
     databases = {database_of(place) for ino in found for place in view.names(ino)}
