@@ -67,7 +67,7 @@ from cloudverge_protocol.messages import Hello
 
 log = structlog.get_logger(__name__)
 
-SHOWN_S = 25.0  # the ticket in a HELLO to a chunkserver must be valid for at least this much longer
+SHOWN_S = 25.0  # the ticket in a HELLO, the first request to a chunkserver, must be valid for at least this much longer
 # This file lies in the folder of the disk cache, so that both are removed together.
 REUSE_INDEX = "reuse.sqlite3"
 
@@ -110,7 +110,8 @@ class Content:
         self._upload_pace, self._download_pace = Pace(), Pace()
         self._clients = ChunkClients(self._hello, tls=tls)
         self._troubles = Troubles(meta, rights)
-        # Has a reason while bytes of closed files are only in memory, because the spill file could not be written.
+        # ``cv status`` shows this as a problem while bytes of closed files are only in memory, because the spill file
+        # could not be written.
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
         self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
         # These methods of the parts are offered as methods of ``Content``.
@@ -252,7 +253,7 @@ class Content:
 
     @property
     def reused_bytes(self) -> int:
-        """The written bytes that needed no upload since the start."""
+        """How many written bytes were reused instead of uploaded, since this mount started."""
         return self._reuser.reused_bytes
 
     @property
@@ -337,7 +338,7 @@ class Content:
         self.cut(ino, 0)
 
     def cut(self, ino: InodeId, start: int, end: int = FILE_BYTES_MAX) -> None:
-        """Drop the dirty bytes of [start, end), after a truncation, or with ``end`` after a hole."""
+        """Drop the dirty bytes of [start, end), because the file was truncated, or a hole was punched into it."""
         file = self._files.get(ino)
         if file is None:
             return
@@ -506,8 +507,8 @@ class Content:
     async def evict(self, extents: Extents, unsent: Iterable[Extent] = ()) -> int:
         """Remove the bytes of these extents from both caches. Returns the freed disk space.
 
-        The bytes of ``unsent`` stay. If their Writes are never committed, the disk cache is the only source from which
-        they can be copied to the recovery folder.
+        ``unsent`` has the extents of Writes that are not committed yet, and their bytes stay. If these Writes are never
+        committed, the disk cache is the only source from which the bytes can be copied to the recovery folder.
         """
         unwanted = unwanted_of(extents, unsent)
         try:

@@ -34,7 +34,7 @@ class Spilled(msgspec.Struct, frozen=True, array_like=True, gc=False):
       [offset, offset + length), because the range was cut off, became a hole, or the file was dropped.
 
     Replaying the records of an inode in the order of their numbers, together with the Writes journaled between them,
-    gives the dirty map again. ``number`` grows over the life of a cache folder.
+    gives the file's dirty ranges again. ``number`` grows with each record, also across restarts.
     """
 
     ino: InodeId
@@ -160,7 +160,8 @@ class Sink(Protocol):
     async def file_extents(self, ino: InodeId, offset: int, length: int) -> Extents:
         """The extents of a range of the file, sorted, without dirty bytes.
 
-        Extents may reach beyond the range. Bytes without an extent are a hole. After MOVED, this is called again.
+        Extents may reach beyond the range. Bytes without an extent are a hole. This is called again if a read fails
+        with MOVED, because its extents were outdated.
         """
         ...
 
@@ -179,7 +180,7 @@ class Sink(Protocol):
         """Add a ``Write`` to the journal, for bytes of ``ino`` that every replica has on its disk.
 
         ``extents`` contains at most MAX_EXTENTS ranges, without bytes that were overwritten, cut off or dropped since.
-        No byte below ``durable_below`` is dirty any more (FILE_BYTES_MAX: none at all). The size to commit is
+        No byte below ``durable_below`` is dirty any more (FILE_BYTES_MAX: none at all). So the file's size to commit is
         max(journaled size, min(local size, durable_below)). Extents beyond the journaled size come in ascending order
         and never reach past ``durable_below``.
 
@@ -191,11 +192,11 @@ class Sink(Protocol):
         ...
 
     def content_settled(self, ino: InodeId) -> None:
-        """``ino`` has no dirty bytes any more: release the data kept for them."""
+        """``ino`` has no dirty bytes any more: journal its last attributes, and the operations that waited for it."""
         ...
 
     def chunk_done(self, chunk: ChunkId) -> None:
-        """No later Write will name ``chunk``: write ChunkDone to the journal."""
+        """No later Write will name ``chunk``: journal a ChunkDone, the operation that ends the chunk's pin."""
         ...
 
     def ending_chunks(self, chunks: Iterable[ChunkId]) -> set[ChunkId]:

@@ -13,7 +13,7 @@ class Budgets:
     dirty_bytes: int = 48 * MIB
     cache_bytes: int = 32 * MIB
     disk_cache_bytes: int = 2048 * MIB
-    # Bounded because each spilled MiB needs a record in memory; ``upload/spillroom`` has further limits.
+    # Bounded because each MiB in the spill file needs a record in memory; ``upload/spillroom`` has further limits.
     spill_bytes: int = 256 * 1024 * MIB
     dirty_files: int = 100_000
 

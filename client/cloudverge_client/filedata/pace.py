@@ -13,7 +13,7 @@ SLACK_S: Final = 0.05  # a task may wake this late without making the transfer s
 
 
 class Pace:
-    """A rate limiter. Streams take turns, and the tasks of one stream keep their order.
+    """A rate limiter. Tasks with the same ``stream`` number keep their order, and different streams take turns.
 
     ``bytes_per_s`` is infinite if there is no limit.
     """

@@ -5,8 +5,9 @@ version of a row. It looks in the caches, in the unwritten changes, in the group
 
 - A ``Node`` is an inode's row, with flags that say which of its parts are completely known (see ``database``). All
   these layers share one object per inode.
-- Each cache has two generations. A row that is used moves to the young one. When the young one is full, it becomes the
-  old one, and the previous old one is dropped. So caches are bounded, and a hit costs one dictionary lookup.
+- The caches of nodes and of names each consist of two dictionaries, a *young* and an *old* one. A row that is used
+  moves to the young one. When the young one is full, it becomes the old one, and the previous old one is dropped. So
+  caches are bounded, and a hit costs one dictionary lookup.
 - ``snapshot`` takes the changes as a *group* to be written to SQLite, and ``written`` reports that this is done. Until
   then, its rows are in ``_flushing``. Afterwards they are in ``_recent`` until the next group is written, because
   prefetched rows are often written before they are used, and asking SQLite costs ten times as much.
@@ -26,9 +27,9 @@ from cloudverge_protocol.extents import pack
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Extents, Inode
 
-NODES_MAX: Final = 15_000  # nodes in one generation of the cache
+NODES_MAX: Final = 15_000  # nodes in each of the two dictionaries of the cache
 NAMES_MAX: Final = 20_000
-CROWDED: Final = 24_000  # with more changed rows, new changes wait for the writer
+CROWDED: Final = 24_000  # with more changed rows, new changes wait until some are written to SQLite
 WHOLE_FILE: Final = EXTENTS | XATTRS
 WHOLE_FOLDER: Final = EXTENTS | XATTRS | LISTED
 REGIONS_MAX: Final = 4_000  # regions whose extents are cached; a region is a fixed range of a file
@@ -45,7 +46,7 @@ _MISSING: Final = object()
 
 
 class _YoungNodes(dict[int, Node]):
-    """The young generation of nodes. Indexing it with an inode that it lacks returns the result of ``find``."""
+    """The young dictionary of nodes. Indexing it with an inode that it lacks returns the result of ``find``."""
 
     def __init__(self, find: Callable[[int], Node | None]) -> None:
         self._find = find
@@ -93,7 +94,7 @@ class Rows:
     # --- inodes ------------------------------------------------------------------------------------------
 
     def node_in_memory(self, ino: int) -> Node | None:
-        """Like ``node``, but without asking SQLite, and without moving the node to the young generation."""
+        """Like ``node``, but without asking SQLite, and without moving the node to the young dictionary."""
         return self._nodes.get(ino) or self._less_used(ino)
 
     def _less_used(self, ino: int) -> Node | None:
@@ -121,7 +122,7 @@ class Rows:
         self._nodes[ino] = node
 
     def put_inode(self, inode: Inode) -> None:
-        """Store a changed row. An unknown inode is new, so all its parts are known."""
+        """Store a changed row. An inode without a row so far counts as just created, so no part of it needs loading."""
         ino = inode.ino
         node = self._nodes.get(ino) or self._find_node(ino)
         if node is None or node.row is None:
@@ -245,7 +246,7 @@ class Rows:
         self._change_name(key, None)
 
     def put_loaded_name(self, dentry: Dentry) -> None:
-        """Add a loaded name. It does not displace used rows from the cache."""
+        """Add a name from the metaserver. It bypasses the cache, so that it displaces no rows that are in use."""
         self._change_name((dentry.parent, dentry.name), dentry)
 
     def _change_name(self, key: tuple[int, bytes], dentry: Dentry | None) -> None:
@@ -290,7 +291,7 @@ class Rows:
         return max(stored, max((entry.dentry for entry in changed if entry is not None), default=0))
 
     def page(self, parent: int, after: int, limit: int) -> list[Listed]:
-        """Up to ``limit`` names with ids above ``after``, in order. The folder must be LISTED.
+        """Up to ``limit`` names with dentry ids above ``after``, in order. All names of the folder must be known.
 
         A short list does not mean the end; only an empty one does. Some names come with their inode's row from SQLite,
         which can be outdated: the caller must prefer a row in memory.

@@ -67,7 +67,7 @@ class Changes:
         )
 
     def without_long_lists(self) -> Self:
-        """These changes, without extents that need much memory."""
+        """Drop the long lists of extents, which need much memory, from these changes, and return them."""
         for ino, regions in self.regions.items():
             self.regions[ino] = {
                 region: extents for region, extents in regions.items() if len(extents) <= LONG

@@ -108,9 +108,9 @@ class Replica:
         self._reader, self._writer, self._select = reader, writer, reader.execute
 
     def outlast_name(self) -> None:
-        """Prepare for the deletion of the open files.
+        """Prepare for going on with this database after its files are deleted while they are open.
 
-        ``write`` cannot see the log's size then, so SQLite must limit it.
+        ``write`` cannot look up the size of the write-ahead log then, so SQLite must make the checkpoints itself.
         """
         self._writer.execute("pragma wal_autocheckpoint = 1000")
 
@@ -301,13 +301,13 @@ class Replica:
             run("delete from dentry where parent = ? and name = ?", names)
 
     def note_seq(self, seq: int) -> None:
-        """Store that the rows contain all changes by others up to this seq."""
+        """Store that the rows contain all changes by other mounts up to this seq."""
         self._writer.execute("insert or replace into state values ('seq', ?)", (seq,))
 
     def forget_past(self) -> None:
-        """Delete the rows of all earlier states.
+        """Delete the rows that were loaded from snapshots and the trash.
 
-        Their inode numbers contain a snapshot's number, which can be reused.
+        Their inode numbers contain the number of a snapshot, and a later snapshot can get the same number.
         """
         with _Transaction(self._writer):
             for table in ("inode", "region", "xattr"):

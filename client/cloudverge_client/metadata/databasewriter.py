@@ -25,8 +25,9 @@ DIRECT_ROWS: Final = 8  # so few rows are written faster directly than by a swit
 RETRY: Final = RetryPolicy(2.0)
 CALM_S: Final = 0.2  # the time between two checks while more than FEW changes wait
 REST: Final = 10  # the pause after a group is at least this many times as long as the group took
-# The key in the state table that says which rows lack uncommitted changes of this mount, during a rebuild. Its value is
-# a JSON list of inodes, or ALL_OWN for all rows that this mount has changed.
+# A *rebuild* loads rows afresh from the metaserver, and applies this mount's uncommitted changes to them again. This
+# key of the database's table ``state`` says which rows still lack those changes. Its value is a JSON list of inodes, or
+# ALL_OWN for all rows that this mount has changed.
 UNBUILT: Final = "unbuilt"
 ALL_OWN: Final = "all"
 
@@ -81,7 +82,7 @@ class ReplicaWriter:
     async def _pause(self, pause_s: float) -> None:
         """Sleep for ``pause_s``, but at most ``AGE_S`` after a new journal record.
 
-        Each group also syncs the journal, and a power cut loses the records since then.
+        The journal is synced when a group is written, so a longer sleep would let a power cut lose more records.
         """
         with trio.move_on_at(tick_within(pause_s)):
             await self._journaled.wait()
@@ -145,9 +146,10 @@ class ReplicaWriter:
         self.trouble = ""
 
     async def forget(self, inodes: set[int], names: set[tuple[int, bytes]]) -> None:
-        """Write all changes, then delete these rows, which become unknown. The caller must have closed the ``Gate``.
+        """Write all changes, then delete these rows, which become unknown.
 
-        The stored position stays the same, so that a restart in between replays the changes that these rows lack.
+        The caller must have closed the ``Gate``, which keeps other tasks away from the rows. The stored journal
+        position stays the same, so that a restart before the rows are rebuilt replays the changes that they lack.
         """
         async with self._lock:
             if self._rows.changes.count or self._sync_journal is not None:
@@ -172,7 +174,8 @@ class ReplicaWriter:
     async def note_seq(self) -> None:
         """Write only the seq up to which the rows contain all changes by others.
 
-        A start after a kill must know it, or later changes of this mount would look like conflicts with those changes.
+        A start after a kill must know it. Otherwise, an edit that was made here on top of another device's change would
+        look like a conflict with that change.
         """
         async with self._lock:
             seq = self._state()["seq"]

@@ -16,7 +16,7 @@ _dentry = itemgetter(0)
 
 
 class _Page(NamedTuple):
-    """The first names with ids above ``start``. Valid while ``Rows.epoch`` equals ``epoch``."""
+    """The first names with dentry ids above ``start``. Valid while ``Rows.epoch`` equals ``epoch``."""
 
     start: int
     epoch: int
@@ -26,7 +26,8 @@ class _Page(NamedTuple):
 class FolderPages:
     """One page of names for each folder that is being listed.
 
-    Names may be added or deleted meanwhile, but must not change their id. So a rename within a folder calls ``drop``.
+    Names may be added or deleted meanwhile, but must not change their dentry id, by which a page is sorted. So a rename
+    within a folder calls ``drop``.
     """
 
     def __init__(self, rows: Rows) -> None:

@@ -1,8 +1,8 @@
 """Fetches rows that an operation needs, and rows that will probably be needed next.
 
-A loaded row never replaces a known one. The known row may have uncommitted changes of this mount, and rows that other
-mounts change are forgotten first. A reply can be stale, because ``Rebase`` has forgotten and changed rows since the
-request. Then it is dropped, and the rows are requested again.
+A loaded row never replaces a known one. The known row may have uncommitted changes of this mount. It is not outdated
+either: when another mount changes a row, this mount *forgets* it, so that it is unknown again. If rows were forgotten
+since a request was sent, its reply can be stale. Then the reply is dropped, and the rows are requested again.
 
 A LOAD request fetches single rows. A TREE reply contains a folder and as much of the tree below it as fits. It also
 contains folders that earlier replies left out and that a tree walk needs next (see ``prefetch``). So a walk over a new
@@ -66,7 +66,7 @@ class Loader:
         self.virtual = VirtualFolders(rows, meta, space, trash_owner)
         self.ahead = Ahead(self._entries_to_load)
         self._attributed = Attributed()
-        self._forgotten: list[int] = []  # inodes that others have changed, sorted
+        self._forgotten: list[int] = []  # inodes that other mounts have changed, sorted
         self.replies = 0  # counts the TREE replies
         self.generation = 0  # grows when rows are forgotten; replies to older requests are stale
         self.round_trips = 0
@@ -354,9 +354,10 @@ class Loader:
     async def _unchanged_extents(self, files: Iterable[Inode]) -> dict[InodeId, dict[int, Extents]]:
         """Load the extents of these files again, and return them for the files in which they have not changed.
 
-        Without its extents, the cached bytes of a file could not be saved after a restore of the servers (I34). All
-        other changes wait for this method, so it sends only one request, with the smallest files first. Changed extents
-        are left out, or they would be fetched again after each write of the other device.
+        The extents say which cached bytes belong to a file. Without them, this device could not save its last copy of
+        the file after a restore of the servers (I34). All other changes wait for this method, so it sends only one
+        request, with the smallest files first. Changed extents are left out, or they would be fetched again after each
+        write of the other device.
         """
         keys = list[tuple[InodeId, int]]()
         for row in sorted(files, key=lambda each: each.size):
@@ -382,13 +383,13 @@ class Loader:
         self._rows.mark(ino, EXTENTS)
 
     async def extents(self, ino: int) -> None:
-        """Load all extents of a file. Raises Refused if it is an earlier state that is not kept any more."""
+        """Load all extents of a file. Raises Refused for an earlier version that has left the history."""
         node = self._rows.node(ino)
         if node is None or node.row is None:
             return
         generation, found = self.generation, dict[int, Extents]()
-        # For an earlier state, also ask for the inode. A mount is not told when a state expires, and a reply without
-        # extents would look like a file of zeroes.
+        # For a file in a snapshot or the trash, also ask for the inode. A mount is not told when such a file expires,
+        # and a reply without extents would look like a file of zeroes.
         past = (InodeId(ino),) if moment_of(ino) else ()
 
         def take(reply: LoadReply) -> None:

@@ -1,4 +1,4 @@
-"""Loads rows in as many requests as they need."""
+"""Loads many rows from the metaserver, divided into as many LOAD requests as necessary."""
 
 from collections.abc import Awaitable, Callable, Sequence
 from typing import Final, TypeVar
@@ -49,8 +49,8 @@ async def load_regions(
 ) -> None:
     """Load the extents of all regions within ``size`` bytes of a file. Each request also asks for the rows of ``base``.
 
-    With each page, the server says which later regions have extents, so the holes of a sparse file need no requests.
-    Servers of earlier releases do not say that, and are asked for each region.
+    The regions are requested in pages. With each page, the server says which later regions have extents, so the holes
+    of a sparse file need no requests. Servers of earlier releases do not say that, and are asked for each region.
     """
     last = region_of(max(0, size - 1))
     page: Sequence[int] = range(min(last + 1, LOAD_MAX))

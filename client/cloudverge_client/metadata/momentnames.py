@@ -1,6 +1,7 @@
-"""Names and times for snapshots (*moments*) that identify exactly one state. Pure, but for the local time zone.
+"""Unambiguous names and times for snapshots (*moments*) and versions. Pure, but for the time zone.
 
-Lists show the time at which a state began, rounded *up*, so that the state existed at the listed time.
+A *state* is a version of a file or folder. Lists of versions show the time at which a state began, rounded *up*. A user
+who asks for the listed time then gets this state, and not the one before it.
 """
 
 from collections.abc import Sequence
@@ -24,7 +25,7 @@ def roundings(at_s: float) -> list[int]:
 
 
 def is_listed(asked_s: float, at_s: float) -> bool:
-    """Whether a list can show ``at_s`` as ``asked_s``."""
+    """Whether the time that a user asks for, ``asked_s``, is ``at_s`` in one of the roundings that lists show."""
     return micros(asked_s) in roundings(at_s)
 
 
@@ -53,7 +54,10 @@ def is_repeated(at_s: float) -> bool:
 
 
 def short_name(at_s: float) -> bytes:
-    """The local time as a folder name. In an hour that repeats when summer time ends, the second has its offset."""
+    """The local time as a folder name.
+
+    When summer time ends, one hour occurs twice. Names in its second occurrence end with the offset from UTC.
+    """
     local = datetime.fromtimestamp(at_s)
     return (f"{local.astimezone():{_FORMAT}%z}" if local.fold else f"{local:{_FORMAT}}").encode()
 

@@ -13,8 +13,8 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Dentry, Inode, Upload
 from cloudverge_protocol.moments import DELETED, at_moment
 
-# A placeholder is a row with this upload mark, because an earlier state with an upload mark cannot be opened. It cannot
-# be confused with a real one: in earlier states, the metaserver's upload marks name no device.
+# A placeholder is a row with this upload mark, because a file in the history cannot be opened if it has an upload mark.
+# Real upload marks in the history name no device, so none is mistaken for this one.
 _MARK: Final = Upload(session=0, size=1, is_usable=False, device="placeholder").pack()
 
 
@@ -31,8 +31,8 @@ def refuse_placeholder(row: Inode) -> None:
 
 def placeholder_for(entry: Dentry, folder: Inode) -> tuple[Dentry, Inode]:
     """The name and the row that stand for the missing file of ``entry``."""
-    # Take the dentry id as the inode number, which no real inode has. The file's own number must stay absent from the
-    # trash.
+    # Take the dentry id as the inode number, which no real inode has. Under the file's own number, a lookup in the
+    # trash must still find nothing.
     ino = at_moment(entry.dentry, DELETED)
     row = replace(
         folder, ino=ino, mode=stat.S_IFREG | 0o600, nlink=1, parent=folder.ino, entries=0, upload=_MARK

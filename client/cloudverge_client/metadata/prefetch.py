@@ -1,8 +1,9 @@
 """Loads folders that a program will probably need next, while it still reads the folders before.
 
-A TREE reply (see ``loader``) also names sub-folders that did not fit into it. These are queued in the order of a tree
-walk. When a program opens a folder of the newest reply, the first queued folder that is still unknown is loaded. So the
-loader is one reply ahead of a program that walks over a tree, and stops when the program stops.
+The metaserver's reply to a TREE request has a folder, and as much of the tree below it as fits (see ``loader``). It
+also names sub-folders that did not fit into it. These are queued in the order of a tree walk. When a program opens a
+folder of the newest reply, the first queued folder that is still unknown is loaded. So the loader is one reply ahead of
+a program that walks over a tree, and stops when the program stops.
 
 A reply also names files whose extended attributes did not fit into it. They are loaded soon, because ``ls -l`` asks for
 the attributes of each file, and the network may be away by then.
@@ -132,7 +133,8 @@ class Attributed:
 def left_out(roots: Sequence[int], reply: TreeReply) -> list[int]:
     """The folders at and below ``roots`` that ``reply`` does not list completely, in the order of a tree walk. Pure.
 
-    The first root is the requested folder. The caller continues its listing.
+    The first root is the requested folder. It is not returned if the reply has a part of its names, because the caller
+    fetches the rest itself.
     """
     listed = {folder.ino: folder for folder in reply.folders}
     left: list[int] = []

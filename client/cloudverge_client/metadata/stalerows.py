@@ -1,4 +1,7 @@
-"""Holds more outdated rows than would fit into memory as sets: compressed, and read in parts (invariant I8)."""
+"""Remembers which of the mount's rows are outdated, when these are too many for Python sets (invariant I8).
+
+Their keys are stored compressed, and are read in parts.
+"""
 
 import zlib
 from collections.abc import Iterator
@@ -8,7 +11,8 @@ from cloudverge_client.metadata.database import Replica
 from cloudverge_protocol.codec import decode, encode
 from cloudverge_protocol.touched import Touched
 
-PART_ROWS: Final = 10_000  # inodes or names in one part; subscribers may ignore larger ones
+# The inodes or names in one part. The code that is told of outdated rows may ignore larger parts.
+PART_ROWS: Final = 10_000
 PACKED_BYTES_MAX: Final = 16 << 20  # enough for about a million changes
 
 

@@ -1,4 +1,4 @@
-"""Stores those rows of a TREE reply (see ``loader``) that are not known yet."""
+"""Stores the unknown rows of a TREE reply, in which the metaserver sends a folder and a part of the tree below it."""
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
@@ -50,9 +50,10 @@ class TreeRows:
                 await trio.lowlevel.checkpoint()
 
     def put_placeholders(self, folder: int) -> None:
-        """Store the placeholders of a folder (see ``placeholders``), even over names that are known to be absent.
+        """Store the placeholders of a deleted folder, for its files that the trash has removed early.
 
-        Replies to LOAD have no placeholders, so they may have reported these names as absent.
+        They even replace names that are known to be absent, because a request for a single name (LOAD) reports the name
+        of such a file as absent.
         """
         for missing in self._missing.get(folder, ()):
             entry, row = placeholder_for(missing, self._inodes[folder])

@@ -1,4 +1,4 @@
-"""The entries that are hidden from ``.Trash-UID`` on this device, although the trash of the space still has them."""
+"""The deleted files that this mount hides from its folder ``.Trash-UID``, although the space's trash still has them."""
 
 from collections.abc import Iterable
 from contextlib import suppress
@@ -13,7 +13,8 @@ UNLISTED: Final = "unlisted-trash"  # the file in the cache folder, with a line 
 def _key(entry: Deleted) -> bytes:
     """The line that identifies a trash entry.
 
-    ``item`` tells hard links apart. The birth time is needed because numbers repeat after the restore of a backup.
+    ``item`` tells hard links apart. The file's creation time is needed because inode numbers can repeat after the
+    restore of a backup.
     """
     return b"%d-%d-%d" % (entry.inode.ino, entry.item, entry.inode.btime_ns)
 

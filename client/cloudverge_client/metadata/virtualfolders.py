@@ -5,11 +5,12 @@
 - ``.Trash-UID`` in the root: the trash, in the form that desktops expect (freedesktop.org). Its folder ``files`` has
   the deleted files, and ``info`` has a text for each, with its path and the time of its deletion.
 
-Their inodes have VIRTUAL in the high bits. The low bits are the number of the parent for ``.snapshots``. In the trash,
-they are small numbers for folders, and numbers from ``_INFO_START`` on for the files in ``info``.
+Their inode numbers have the constant VIRTUAL in the high bits. The low bits are the number of the parent for
+``.snapshots``. In the trash, they are small numbers for folders, and numbers from ``_INFO_START`` on for the files in
+``info``.
 
-The files and folders in them are earlier states, which have inode numbers of their own and never change. Only the lists
-of the virtual folders are read again, after ``FRESH_S``.
+The files and folders in them are versions from the history, which have inode numbers of their own and never change.
+Only the lists of the virtual folders are read again, after ``FRESH_S``.
 """
 
 import os
@@ -63,7 +64,7 @@ class PastSource(Protocol):
 
 
 def name_of(moment: Moment) -> bytes:
-    """The name of a moment: the one that a user chose, or the local time. Names of times sort, and need no quotes."""
+    """The name of a moment: the one that a user chose, or its local time, which sorts and needs no shell quotes."""
     return moment.snapshot or short_name(moment.at_s)
 
 
@@ -109,8 +110,8 @@ class VirtualFolders:
         self.texts: dict[int, bytes] = {}
         self.unlisted = Unlisted()
         self.info_numbers: dict[bytes, InodeId] = {}
-        # (parent, name, time of deletion) -> the name in the trash. Only a program can give such a name to another
-        # file.
+        # (parent, name, time of deletion) -> the name in the trash. A name is given to another file only if a program
+        # chooses it (``chosen``).
         self._trash_names: dict[tuple[int, bytes, float], bytes] = {}
         self._copies = Counter[bytes]()  # how many numbered variants of each name were tried
         # Inode -> the name in the trash to which a program has moved it.
@@ -120,7 +121,7 @@ class VirtualFolders:
         self.owner = owner  # uid and gid of the trash
 
     def is_fresh(self, folder: int) -> bool:
-        """Whether this folder is new enough. Files in ``info`` are read with their folder."""
+        """Whether this folder's list is too recent to be read again. Files in ``info`` are read with their folder."""
         if folder in self.texts:
             return True
         return trio.current_time() < self._read_at.get(folder, float("-inf")) + FRESH_S
@@ -207,7 +208,10 @@ class VirtualFolders:
             self._read_at[folder] += slow_s
 
     def _give_chosen_names(self, listed: Mapping[tuple[InodeId, bytes, float], Deleted]) -> None:
-        """List entries under the names that programs gave them in the trash, which their undo looks for."""
+        """List entries under the names to which programs have moved them in the trash.
+
+        A file manager looks for that name when the user undoes the deletion.
+        """
         keys = {name: key for key, name in self._trash_names.items()} if self.chosen else {}
         for key, each in listed.items():
             name = None if key in self._trash_names else self.chosen.pop(present(each.inode.ino), None)

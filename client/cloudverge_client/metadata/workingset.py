@@ -39,7 +39,7 @@ _Staged = Inode | Dentry | tuple[str, int, bytes | int, bytes | Extents]
 
 
 class LocalSet:
-    """A ``WorkingSet`` over the mount's rows."""
+    """The mount's rows as a ``WorkingSet``, the interface through which a rule reads and writes."""
 
     __slots__ = ("ended", "newborn", "rows", "staged")
 

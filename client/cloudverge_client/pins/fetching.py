@@ -1,6 +1,7 @@
-"""Downloads the versions of files that the pins want into the store, from the disk cache or the servers.
+"""Downloads the bytes of pinned files into their local database (the *store*), from the disk cache or the servers.
 
-It leaves the network to programs that wait for bytes, and pauses while the disk is nearly full.
+``Keeper`` lists the wanted *versions* in the store: each is the size and the extents of a file. The download leaves the
+network to programs that wait for bytes, and pauses while the disk is nearly full.
 """
 
 from collections.abc import Iterator
@@ -42,9 +43,9 @@ class Source(Protocol):
 
 
 class Fetcher:
-    """Downloads in rounds. ``failure`` is the first error of the last round, with its version if it has one.
+    """Downloads in rounds. ``failure`` is the first error of the last round, with the version that failed, if any.
 
-    ``left`` has, for each folder, the number of files that are not whole, and their bytes.
+    ``left`` has, for each folder, the number of files that are not completely downloaded, and their bytes.
     """
 
     def __init__(

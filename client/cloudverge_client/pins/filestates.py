@@ -1,4 +1,7 @@
-"""The attribute ``user.cloudverge.state``: where a file is, for file managers. It never needs the servers."""
+"""The attribute ``user.cloudverge.state``: tells file managers whether a file's bytes are on this device.
+
+Reading it never needs the servers.
+"""
 
 from contextlib import suppress
 from typing import Final
@@ -39,7 +42,7 @@ FRESH_S: Final = 1.0
 
 
 class FileStates:
-    """Finds the state of an inode: the first of UNSENT to ONLINE that applies.
+    """Finds the state of an inode: the first that applies, in the order of the constants above.
 
     A folder that is not pinned is either UNSENT or ONLINE.
     """

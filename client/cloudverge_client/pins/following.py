@@ -1,11 +1,12 @@
-"""Finds each pin again after renames, saves and deletions (invariant I32). No pin ends here.
+"""Finds each pin again after renames, saves and deletions (invariant I32). It never unpins a file.
 
 A pin should follow a real rename, but many programs also save a file by renaming. So a pin has both a path and the
 inode that it last led to. There are three cases:
 
 - The inode is still at the path: nothing changes.
-- The inode has another name, which does not look like that of a backup: the pin moves there. If its ``former`` path
-  exists again within SAVE_WITHIN_S, that gets a pin, too.
+- The inode has another name, and it is not like that of an editor's backup file (report.odt~): the pin moves
+  there. If its ``former`` path exists again within SAVE_WITHIN_S, the rename may have been part of a save, so that path
+  gets a pin, too.
 - The inode was deleted, or its new name looks like a backup: the pin is *in doubt*, and the recent renames decide
   (``successors``). If they lead to no file, the pin stays at its path, and waits for a new file there.
 
@@ -55,7 +56,7 @@ class Following:
         }
         was_there = {pin for each in followed.values() for pin in each if await self._exists(pin)}
         trails = await self._trails([pin for pin in pins if pin not in followed])
-        if trails:  # drop the cached lookups, because a save can have ended during the request
+        if trails:  # drop the cached lookups, because a save can have ended while the oplog was read
             self._steps.clear()
             self._walks.clear()
             paths = {pin: await self._path_of_inode(pin) for pin in trails}
@@ -92,7 +93,7 @@ class Following:
             folder = (await self._at(pin.former, pin))[0].folder
             return self._renames.has_changed(folder, await self._walker.row_of(folder))
         if pin.name != PurePosixPath(pin.path).name or pin in self._renames.missing:
-            return False  # the file, or a folder above it, was already missing at an earlier look
+            return False  # the file, or a folder above it, was already missing when the pins were followed earlier
         return not path or is_backup(pin.path, path)
 
     async def _trails(self, pins: list[Pin]) -> dict[Pin, Trail]:
@@ -116,8 +117,8 @@ class Following:
                 self._renames.repeat_if_behind(trail.seq)
             paths = names or paths or (await self._existing(trail.backups, pin))[-1:]
             if self._renames.has_gap and path and not (names or exists or _is_at_backup(pin)):
-                # The new name may be a mere backup. Keep a pin at the old path, too, so that the status shows it as
-                # missing.
+                # Some renames are unknown, so the inode may now be a mere backup, while the saved file is elsewhere.
+                # Keep a pin at the old path, too, so that the status shows it as missing.
                 return [replace(here, ino=0, is_dir=False), *await self._moved(pin, path)]
         if not paths and not exists and _is_at_backup(pin):
             here, _ = await self._at(pin.former, replace(pin, former=""))
@@ -154,7 +155,8 @@ class Following:
     async def _moved(self, pin: Pin, path: str) -> list[Pin]:
         """The pin moved to a new path.
 
-        After a second rename within SAVE_WITHIN_S, there is one pin for each former path.
+        If a is renamed to b, and to c within SAVE_WITHIN_S, the result is two pins at c, with the ``former`` paths a
+        and b.
         """
         former = pin.former if _is_at_backup(pin) and path != f"{pin.path}~" else pin.path
         until = None if is_backup(former, path) else self._now_s + SAVE_WITHIN_S

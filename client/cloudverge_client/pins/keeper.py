@@ -1,8 +1,9 @@
-"""Follows the pins: loads all rows below and above them, and tells the store which versions of files it must have.
+"""Follows the pins: loads all rows below and above them, and decides which bytes this device must keep.
 
-One round of this is called a *look*. The first look after a start covers everything, and later ones only the folders in
-which something has changed. ``fetching`` downloads the bytes. Symlinks are not followed, and ``.snapshots`` is in no
-listing.
+The bytes are in a local database, the *store*. This module tells it the wanted *version* of each pinned file, that is,
+its size and extents. One round of this is called a *look*. The first look after a start covers everything, and later
+ones only the folders in which something has changed. ``fetching`` downloads the bytes. Symlinks are not followed, and
+``.snapshots`` is in no listing.
 """
 
 import math
@@ -58,11 +59,12 @@ class Keeper(Subscriber):
         self._is_all_changed = True
         self._todo: set[int] = set()  # the folders to look at
         self._incomplete: dict[int, dict[bytes, Inode]] = {}  # files that other devices upload, by folder
-        # Uploads were awaited before a look that has not succeeded yet, so ``_incomplete`` may lack them.
+        # True if ``_incomplete`` had files when a look began that has not succeeded yet. A look removes these files and
+        # adds them again, so ``_incomplete`` may lack them meanwhile.
         self._has_awaited = False
         self._losses = store.losses
         self._has_news = True
-        # When to look even without a change, in order to free the versions that downloads have replaced.
+        # When to look even without a change, in order to free the older versions of files that were downloaded again.
         self._tidy_at = math.inf
         self._looking = trio.Lock()
         self._wake = trio.Event()
@@ -102,7 +104,8 @@ class Keeper(Subscriber):
     def pin_over(self, ino: int) -> Pin | None:
         """The pin of this inode, or of a folder above it.
 
-        A guest's rows do not name the folder of a file, so for a guest, call this for the folder, too.
+        In a guest's mount, the row of a file does not name its folder, so the pins above a file are not found. There,
+        the caller must also call this for the file's folder.
         """
         by_inode = {pin.ino: pin for pin in self.pins.pins}
         chain = (ino, *self._walker.known_above(ino)) if by_inode else ()
@@ -130,7 +133,7 @@ class Keeper(Subscriber):
         self.forgetting((ino,))
 
     def note(self, touched: Touched) -> None:
-        """See ``Subscriber``. The new rows are not there yet."""
+        """See ``Subscriber``. Other devices have changed these rows, but the local ones are still the old ones."""
         self.forgetting(touched.inodes)
 
     def outdated(
@@ -170,8 +173,8 @@ class Keeper(Subscriber):
                 with trio.move_on_at(tick_within(IDLE_TICK_S)):
                     await self._wake.wait()
                 if self.pins.pins and seq != self._ledger.seq:
-                    # Look after our own commits, too, to keep the followed seq recent: a guest may read the oplog only
-                    # from a recent one.
+                    # Also look after our own commits. The search for a renamed pin reads the oplog from the seq of the
+                    # last look, and a guest may read it only from a recent seq.
                     break
             if self.trouble:
                 await RETRY.pause()
@@ -219,7 +222,8 @@ class Keeper(Subscriber):
                 await self._store.write(partial(Tables.drop_replaced, now_ns=time.time_ns()))
             self._tidy_at = trio.current_time() + TIDY_S
         # If changes arrived during this look, free only the versions that were dropped before it. A file that has just
-        # left one folder may have moved to another one that was looked at too early.
+        # left one folder may have moved to a folder that this look had passed already, and would have to be downloaded
+        # again.
         dropped = (
             earlier if self._changed or self._is_all_changed else await self._store.write(Tables.dropped)
         )
@@ -242,7 +246,7 @@ class Keeper(Subscriber):
         folders.update(
             changed, (node.row.parent for node in nodes if node is not None and node.row is not None)
         )
-        # A row was forgotten, so a listing above a pin may lack it.
+        # The folder of a forgotten row is unknown, and may be one above a pin. Look at these, to load the row again.
         if any(self._ledger.rows.node(ino) is None for ino in changed):
             folders.update(self._above)
         self._todo.update(each for each in folders if each in self._below or each in self._above)
@@ -306,7 +310,11 @@ class Keeper(Subscriber):
     async def _new_versions(
         self, folder: int, children: list[tuple[bytes, Inode]], known: dict[bytes, tuple[int, bytes]]
     ) -> list[tuple[Version, Extents]]:
-        """The versions of the files that differ from ``known``. Removes each existing file from ``known``."""
+        """The versions of those files in ``children`` that are new or have changed.
+
+        ``known`` has the inode and the hash of each name's newest version in the store. The names of existing files are
+        removed from it, so that the caller can drop the remaining ones.
+        """
         versions = []
         for name, child in children:
             if child.is_file:
@@ -314,7 +322,8 @@ class Keeper(Subscriber):
                     row, extents = await self._runner.retry(self._walker.stored_state, child.ino)
                 except Refused:
                     continue  # deleted meanwhile
-                if self._walker.is_incomplete(row):  # the earlier version stays until the rest has arrived
+                if self._walker.is_incomplete(row):
+                    # Keep the stored version until the other device has finished its upload.
                     known.pop(name, None)
                     self._incomplete.setdefault(folder, {})[name] = row
                     continue

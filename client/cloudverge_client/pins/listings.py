@@ -1,4 +1,8 @@
-"""Lists the root, and lists folders again whose rows were rebuilt, so that they can be used without the servers."""
+"""Loads the names in folders in the background, so that these folders can be used without the servers.
+
+It loads the root, and each folder whose names were all known until the mount forgot its rows, for example because
+another device had changed it.
+"""
 
 from collections.abc import Collection
 from itertools import islice
@@ -14,13 +18,13 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.moments import PRESENT_END
 
 FOLDERS_MAX: Final = 2000
-LOOKED_AT_MAX: Final = 50_000  # the most rows of one rebuild that are checked
+LOOKED_AT_MAX: Final = 50_000  # of the rows that are forgotten at once, at most this many are checked
 EVERY_S: Final = 1.0
 REST: Final = 10  # pause this many times as long as the last round took
 
 
 class Listings(Subscriber):
-    """Notes the listed folders whose rows are forgotten. Only ``run`` and ``restore`` load them again."""
+    """Notes the fully loaded folders whose rows are forgotten. Only ``run`` and ``restore`` load them again."""
 
     def __init__(self, ledger: Ledger, loader: Loader, walker: Walker) -> None:
         self._ledger, self._loader, self._walker = ledger, loader, walker

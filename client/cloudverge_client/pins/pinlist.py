@@ -1,4 +1,4 @@
-"""The pins of a folder of a mount, in the file ``pins.json``."""
+"""The list of a mount's pins, stored in the file ``pins.json``."""
 
 import os
 from collections.abc import Collection
@@ -24,9 +24,9 @@ _log = structlog.get_logger()
 class Pin(msgspec.Struct, frozen=True):
     """A ``path`` that the user chose, with the inode that it led to last, so that the pin can follow a rename.
 
-    ``folder`` and ``name`` are the last step of the path, or the first step that is missing. ``former`` is the path
-    before a rename. That path gets its pin back if it exists again before ``former_until``, in Unix seconds, or at any
-    time if that is None.
+    ``folder`` and ``name`` are the last component of the path, or the first one that does not exist. ``former`` is the
+    path before a rename. The rename may have been a step of an editor's save, so that path gets its pin back if it
+    exists again before ``former_until``, in Unix seconds, or at any time if that is None.
     """
 
     ino: int  # 0 if no inode is known

@@ -1,6 +1,7 @@
-"""The renames since the last look at the pins (see ``keeper``).
+"""The renames since the last *look*, the round in which ``keeper`` finds each pinned file again.
 
-A pin needs them if a save has replaced its inode since that look, because the inode then does not lead to the file.
+Many editors save a file by renaming a new inode over it. If the file is then renamed, neither the pin's inode nor its
+path leads to it. Only the renames show where it is.
 """
 
 from collections import deque
@@ -21,7 +22,8 @@ CHANGES_MAX: Final = 20_000
 class RecentRenames:
     """Hears of the changes of this device, and reads the oplog when a pin has lost its inode.
 
-    ``unsent`` are the changes of an earlier start, which may have been killed before its pins had followed them.
+    ``unsent`` are the uncommitted operations from an earlier start of the mount, which may have been killed before its
+    pins had followed them.
     """
 
     def __init__(self, catch_up: CatchUp, pins: PinList, seq: int, unsent: Iterable[Operation]) -> None:
@@ -36,7 +38,7 @@ class RecentRenames:
         self._must_repeat = False
         # Pins whose paths were already missing at an earlier look. They must not cost a request at each look.
         self.missing: set[Pin] = set()
-        self.has_gap = False  # the servers do not tell this device all that has happened
+        self.has_gap = False  # a part of the oplog has expired, or this device may not read it
         for op in unsent if pins.pins else ():
             self.accepted(op)
 
@@ -59,14 +61,14 @@ class RecentRenames:
     def repeat_if_behind(self, seq: int) -> None:
         """Call this if a file is not where the oplog left it at ``seq``.
 
-        If the rows are older, the next look tries again.
+        If the mount's rows are older than ``seq``, they may not show the file yet, so the next look tries again.
         """
         self._must_repeat |= seq > self._next_since
 
     def end(self, missing: set[Pin]) -> None:
         """End a look: the pins have followed all that happened before it.
 
-        ``missing`` has those whose paths do not exist.
+        ``missing`` has the pins whose paths do not exist.
         """
         while self._own and self._own[0][0] < self._looks:
             self._own.popleft()

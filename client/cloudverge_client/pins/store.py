@@ -1,6 +1,7 @@
-"""The folder ``kept``: runs the calls on its database in threads. Nothing is created before the first pin.
+"""The database with the contents of pinned files, in the folder ``kept``. Its calls run in threads.
 
-It has only copies. A database that SQLite calls damaged is deleted, and filled again.
+Nothing is created before the first pin. The database has only copies of bytes from the servers, so if SQLite calls it
+damaged, it is deleted and filled again.
 """
 
 import contextlib

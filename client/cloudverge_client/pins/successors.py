@@ -27,9 +27,11 @@ def is_backup(path: str, moved_to: str) -> bool:
 class Trail:
     """The places at which a pinned file can be now, after a series of renames and deletions.
 
-    The file had the inode ``ino`` at ``place``. If that place is a backup's, ``original`` is the place of the file
-    itself. In doubt there are several ``names``, because a needless pin does less harm than a missing one. They need
-    not exist. ``backups`` count only if no name does. Both map each place to the name from which the file came.
+    The file had the inode ``ino`` at ``place``. If an editor has moved it there as a backup (thesis~), ``original`` is
+    its place before that (thesis). ``names`` has the places where the file may be now, which need not exist. In doubt
+    there are several, because a needless pin does less harm than a missing one. ``backups`` has the places that look
+    like backups, which count only if none of ``names`` exists. Both map each place to the name from which the file
+    came.
     """
 
     def __init__(self, ino: int, place: Place, original: Place | None) -> None:
@@ -50,7 +52,8 @@ class Trail:
     def take(self, op: Departure, number: int, created_at: int) -> list[Place]:
         """Follow an operation. Returns the places for which ``watches`` can have changed.
 
-        ``created_at`` is the number of the operation that created its inode, or 0 if that was long ago.
+        ``number`` is its position in the series. ``created_at`` is the position of the operation that created the inode
+        of ``op``, or 0 if that was long ago.
         """
         if not self._began_at and self._meets_inode(op):
             self._began_at = number
@@ -61,7 +64,8 @@ class Trail:
         target = op.new_parent, op.new_name
         if source in self.names or source in self.backups:
             name = self.backups.pop(source, source)
-            # An editor is saving this file, so the file is no backup, even if its name looks like one.
+            # A rename such as notes.old to notes.old~ shows that an editor is saving notes.old. So that is a real file,
+            # even if its name looks like a backup.
             if op.new_name == op.name + b"~":
                 self.names.setdefault(source, name)
                 name = source
@@ -80,8 +84,8 @@ class Trail:
         self.backups.pop(place, None)
         if place not in self.names:
             return [place]
-        # Keep the deleted name, because a checkout creates it again. Add the earlier names, too: if this name was only
-        # a step of a save, the saved file is under an earlier one.
+        # Keep the deleted name, because a program such as git checkout may create it again. Add the earlier names, too:
+        # if this name was only a step of a save, the saved file is under an earlier one.
         earlier = [each for each in (self.names[place], self._first) if each not in self.names]
         self.names.update(dict.fromkeys(earlier, self._first))
         self._vacated.update((place, *earlier))

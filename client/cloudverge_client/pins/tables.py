@@ -1,10 +1,11 @@
 """The SQLite database of pinned bytes. All methods block, and raise sqlite3.Error.
 
 - A *piece* is a range of a chunk, with its checksum. Pieces never overlap, and never become stale (I4).
-- A *version* is the size and the extents that the file at a place had. It is WANTED until all its bytes are pieces, and
-  then WHOLE. A place has at most one of each, so the last whole version stays until the next one has arrived.
-- A program that empties a file may take long to write it again. So a version whose file got shorter is REPLACED, and
-  stays while that file only grows, until ``drop_replaced``.
+- A *version* is the size and the extents that the file at a *place*, a folder and a name, had. It is WANTED until all
+  its bytes are stored as pieces, and then WHOLE. A place has at most one of each, so the last whole version stays until
+  the next one has arrived.
+- A program that empties a file may take long to write it again. So when a shorter version of the same inode becomes
+  WHOLE, the version before it becomes REPLACED. It stays while the file only grows, until ``drop_replaced``.
 - A version that is not needed any more is first DROPPED, and keeps its pieces until ``sweep``. So a file that has only
   moved is not fetched again.
 
@@ -169,7 +170,10 @@ class Tables:
         return None if row is None else Version(*row)
 
     def whole_at(self, folder: int, name: bytes) -> Version | None:
-        """The last version at this place of which all bytes are here, unless a program may not have finished it."""
+        """The last version at this place of which all bytes are here.
+
+        If a program may still be writing that version, the REPLACED one before it is returned, if there is one.
+        """
         whole, wanted = self._at(folder, name, WHOLE), self._at(folder, name, WANTED)
         if whole is not None and (wanted is None or self._continues(whole, wanted)):
             return self._at(folder, name, REPLACED) or whole

@@ -25,7 +25,7 @@ DEPTH_MAX: Final = 4096
 
 
 def digest_of(row: Inode, extents: Extents) -> bytes:
-    """A hash of the size and the extents. Two states of files have the same one only if they have the same bytes."""
+    """A hash of the size and the extents. Two files with the same hash have the same bytes."""
     return hashlib.blake2b(encode((row.size, extents)), digest_size=16).digest()
 
 
@@ -36,9 +36,9 @@ class Walker:
         self._ledger, self._runner, self._view, self._loader = ledger, runner, view, loader
 
     def check_whole(self) -> None:
-        """Raise Unavailable while rows await a rebuild.
+        """Raise Unavailable while some rows lack this mount's uncommitted changes, and await a rebuild.
 
-        Loaded from the servers, they would lack this mount's changes.
+        Loading those rows from the servers would not help, because the servers lack these changes, too.
         """
         if self._ledger.unbuilt is not None:
             raise Unavailable(Code.UNAVAILABLE, "some files are not known until the servers answer")
@@ -86,7 +86,11 @@ class Walker:
             await self._loader.xattrs(lacking)
 
     async def place_of(self, row: Inode, last_folder: int) -> tuple[int, bytes] | None:
-        """A folder and a name of an inode. A guest is not told the folder of a file, and searches what it knows."""
+        """A folder and a name of an inode, or None if none is found.
+
+        In a guest's mount, the row of a file does not name its folder. Then ``last_folder`` is searched, and after it
+        the names that are stored on this device.
+        """
         folder = row.parent or last_folder
         if await self.row_of(folder) is not None:
             async for page in self.pages(folder):

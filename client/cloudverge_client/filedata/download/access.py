@@ -6,7 +6,8 @@ reader, may read only the ranges of its tickets, because a block can also contai
 Example: Ann's report.odt and salary.ods share a block, and she has shared only the report with Bob. Her own mount
 fetches the whole block. Bob's mount gets a range ticket for the bytes of the report, and fetches only those.
 
-``readahead`` explains the patterns of reads. The pattern "needed" asks for no extra bytes.
+A ``pattern`` says how the program reads, such as "stream" or "random" (see ``readahead``). With the pattern "needed",
+nothing is fetched in advance. A *miss* is a read whose bytes are not cached.
 """
 
 from collections import OrderedDict
@@ -31,7 +32,7 @@ from cloudverge_protocol.ids import BLOCK_BYTES, ChunkId, InodeId
 from cloudverge_protocol.inodes import Extent
 
 AREA_BYTES: Final = 1024 * 1024
-# After this many misses in one area, the program will probably read the rest of the area, too.
+# After this many misses in one area of AREA_BYTES in a chunk, the program will probably read the rest of the area, too.
 EXACT_MISSES: Final = 8
 AREAS_MAX: Final = 8192
 MOVED_TRIES: Final = 5
@@ -74,7 +75,7 @@ class Access(Protocol):
         """Fetch and verify [start, end) from a server. The result contains at least the bytes of ``wanted``."""
 
     async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """Call ``read`` again after errors that newer extents or tickets can end."""
+        """Call ``read``, and repeat it after errors that may pass, such as those from outdated extents or tickets."""
 
 
 class _Pieces:
@@ -116,9 +117,10 @@ class MemberAccess(_Pieces):
         return start - start % BLOCK_BYTES, end + -end % BLOCK_BYTES
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """See ``Access``. A read at the start of a file gets at most the rest of its blocks.
+        """See ``Access``. A read at the start of a file is extended at most to whole blocks.
 
-        ``Trails`` fetches the neighbouring small files, and the program may not want the rest of a large one.
+        More is not needed there: ``readahead.Trails`` fetches the neighbours of a small file, and the program may not
+        want the rest of a large file.
         """
         _, extent, start, end = wanted
         extent_end = extent.chunk_offset + extent.length
@@ -141,7 +143,10 @@ class MemberAccess(_Pieces):
         return await self._sources.read(wanted.extent.chunk, start, end, wanted.end, purpose)
 
     async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
-        """Retry only after MOVED, because ``Sources`` itself waits for servers and renews tickets."""
+        """Retry only after the error MOVED, which says that the file's extents are outdated.
+
+        Other errors need no retry here, because ``Sources`` itself waits for servers and renews tickets.
+        """
         for failures in range(1, MOVED_TRIES):
             try:
                 return await read(*arguments)

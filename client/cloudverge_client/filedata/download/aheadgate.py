@@ -32,6 +32,8 @@ class Turn:
 class AheadGate:
     """The queue of read-ahead. The fetches of each stream pass in order, and the streams take turns.
 
+    A *stream* is a series of consecutive reads, usually of one file.
+
     The queue has no limit of its own, because ``Reader`` bounds all read-ahead.
     """
 

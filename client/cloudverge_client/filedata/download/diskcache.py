@@ -7,12 +7,16 @@ that this mount appends to.
 Bytes come from reads (``offer``) and from this mount's own appends (``appended``). The cache never slows these down:
 the bytes wait in a ``WriteQueue``, and a thread writes them. ``depth`` is the offset of the bytes in a large file, or
 None for bytes of small files. A file is cached whole if it is at most a quarter of the cache. While ``is_third_copy``
-says that the servers use the same disk, appends of large files wait in ``uncommitted`` instead.
+says that the servers store their replicas on the same disk, appended bytes of large files wait in memory
+(``uncommitted``), and are cached only if their commit is late.
 
 A block that fails its checksum when it is read back is forgotten. A full or failing disk only switches the cache off.
 
-Small random reads use ``part``. The first one in a block reads and verifies the whole block, and keeps a checksum of
-each of its pages in memory. Later ones read and verify only their pages.
+Small random reads use the method ``part``. The first one in a block reads and verifies the whole block, and keeps a
+checksum of each of its pages in memory. Later ones read and verify only their pages.
+
+Elsewhere in this file, a *part* is a cached range that begins inside a block. A *run* is a range of verified bytes in
+memory, and a *stretch* is such a range on its way to the disk.
 """
 
 import contextlib
@@ -55,7 +59,8 @@ log = structlog.get_logger(__name__)
 
 READ_BLOCKS = 16  # at most, in one read of the disk
 PAGE_BYTES = 4096
-# A soft limit for parts of blocks, because each costs at least as much memory and start-up time as a whole block.
+# A soft limit for the number of cached parts of blocks, because each costs at least as much memory and start-up time as
+# a whole block.
 WANTED_PARTS = 40_000
 GATHER_S = 0.02  # the writer waits this long, so that one write takes several queued ranges
 SAVE_EVERY_S = 1.0  # the shortest time between two writes of a growing block
@@ -314,7 +319,8 @@ class DiskCache:
         """Cache the bytes of a written file that needed no upload, because the servers have them at ``extent``.
 
         Offline reads and the copies for the recovery folder need them here, like appended bytes. They never wait in
-        ``uncommitted``, where the commit of another Write of the same range would drop them.
+        ``uncommitted``, which drops bytes once their range of the chunk is committed: another Write can name the same
+        range, and be committed first.
         """
         chunk, start = extent.chunk, extent.chunk_offset
         if not self._off and self.count(chunk, start, start + extent.length) < extent.length:
@@ -383,8 +389,9 @@ class DiskCache:
             self._enqueue(stretch)
 
     async def _write_queued(self) -> None:
-        """Write what is queued now. Later bytes are left for the next call, or a long download would never
-        let it end.
+        """Write what is queued now.
+
+        Later bytes are left for the next call. Otherwise this call would not end during a long download.
         """
         left = len(self.queue)
         while left > 0 and self.queue:

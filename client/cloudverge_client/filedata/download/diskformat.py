@@ -1,13 +1,14 @@
 """The files of the disk cache: records, one after the other.
 
 A record is a header (magic, chunk, offset, length, a CRC per block, the header's own CRC) and up to ``RECORD_BYTES`` of
-verified bytes, whole blocks from a block's start. A file is read up to the first incomplete or invalid header, because
-the machine stopped while the rest was written.
+verified bytes, whole blocks from a block's start. A file is read only up to the first incomplete or invalid record,
+which a crash during a write can leave.
 
 If a chunkserver has freed some pages of these blocks, a second header precedes the normal one. In place of the CRCs, it
 has a bit for each freed page. These pages read as zeroes, which must not be taken for the contents of a file.
 
-A *part* begins inside a block, and ends in the same block. It has its own magic, at which older versions stop reading.
+A *part* begins inside a block, and ends in the same block. It has its own magic, at which earlier releases stop reading
+the file.
 """
 
 import struct

@@ -1,4 +1,4 @@
-"""Reads a part of a local file. The loop does not wait for the disk, and bytes in the page cache need no thread."""
+"""Reads a part of a local file. A thread waits for the disk, unless the kernel has the bytes in memory."""
 
 import errno
 import os
@@ -29,7 +29,7 @@ class FileReads:
     def _read_at_hand(self, fd: int, position: int, length: int) -> Buffer | None:
         """The bytes if the kernel has them in memory; None if reading them would wait for the disk.
 
-        Some file systems, such as tmpfs, do not support this question. There, the bytes are always read.
+        Some file systems, such as tmpfs, cannot tell whether a read would wait. There, the bytes are read at once.
         """
         if not self._has_nowait:
             return None

@@ -1,7 +1,7 @@
 """Shrinks the disk cache of an idle mount whose servers store the same bytes on the same disk.
 
-The cache cannot simply have a lower limit. It must keep uploaded bytes until their Write is committed, because they are
-copied from the cache to the recovery folder if the commit never happens.
+The cache cannot simply have a lower limit. It must keep uploaded bytes until the ``write`` operation that names them is
+committed, because they are copied from the cache to the recovery folder if the commit never happens.
 """
 
 from collections.abc import Callable

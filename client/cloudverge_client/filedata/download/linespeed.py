@@ -29,7 +29,10 @@ SLOWEST_BYTES_PER_S: Final = 32 * 1024
 
 
 class LineSpeed:
-    """The speed of all requests together. It counts as infinite until the network has been busy for ``WINDOW_S``."""
+    """The speed of all requests together. It counts as infinite until the network has been busy for ``WINDOW_S``.
+
+    The speed is measured in *windows*: periods of about that length in which requests are in progress.
+    """
 
     def __init__(self, pace: Pace | None = None) -> None:
         self._pace = pace or Pace()
@@ -109,15 +112,17 @@ class LineSpeed:
     def on_line(self, *, expects_seeks: bool = False) -> float:
         """How many bytes of read-ahead may be requested at a time: just enough to keep the network busy.
 
-        With ``expects_seeks`` it is fewer, but only after the first measurement, which needs a busy network.
+        With ``expects_seeks`` it is fewer, so that a seek waits behind fewer bytes. That applies only once the speed is
+        known, because measuring it needs a busy network.
         """
         rate = min(self.usable, self._best_bytes_per_s or FIRST_BYTES_PER_S)
         if rate >= FAST_BYTES_PER_S:
             return math.inf
         queue_s = QUEUE_S + 2 * min(self._latencies, default=0.0)
         if expects_seeks and self.bytes_per_s < math.inf:
-            # The queue must last for at least one request, which takes long from a bucket. Otherwise the network would
-            # be idle in between, and its measured speed would fall further and further.
+            # The requested bytes must keep the network busy for the duration of one request, which is long if the bytes
+            # come from a bucket. Otherwise the network would be idle in between, and its measured speed would fall
+            # further and further.
             short_s = max(SHORT_QUEUE_S + 2 * self.fastest_call_s, min(self.round_trips_s, default=0.0))
             queue_s = min(queue_s, short_s)
         return rate * queue_s

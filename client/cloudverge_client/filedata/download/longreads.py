@@ -1,7 +1,8 @@
 """Decides which bytes of long reads bypass the disk cache. Pure.
 
-On a network that is faster than a hard disk, the cache slows a stream down, and saves its next reader little. So the
-bytes beyond ``CACHED_BYTES`` of a file are cached only when they are fetched for the second time.
+On a network that is faster than a hard disk, writing to the cache slows the reading of a large file down, and a second
+read gains little from it. So on such a network, the bytes beyond ``CACHED_BYTES`` of a file are cached only when they
+are fetched for the second time.
 """
 
 from collections import OrderedDict
@@ -12,7 +13,8 @@ from cloudverge_client.filedata.ranges import Ranges
 
 CACHED_BYTES: Final = 64 << 20
 FAST_BYTES_PER_S: Final = 125e6  # gigabit Ethernet carries a little less
-# The speed is measured over this many bytes: twice the limit of read-ahead, which can all arrive at once.
+# The speed is measured over this many bytes: twice the limit of read-ahead. All read-ahead can arrive at once, which
+# would make a shorter sample look too fast.
 SAMPLE_BYTES: Final = 48 << 20
 CHUNKS_MAX: Final = 4096
 

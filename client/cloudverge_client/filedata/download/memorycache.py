@@ -15,7 +15,8 @@ from cloudverge_protocol.messages import ReadReply
 
 BLOCKS = CHUNK_BYTES // BLOCK_BYTES
 LEAST_WEIGHT = 2048  # a shorter run counts as this many bytes, because its objects take memory, too
-# A stream keeps this much of what it has read, because the kernel's reads can arrive out of order.
+# The cache keeps this many of the bytes that sequential reads (*streams*) have consumed, because the kernel's reads can
+# arrive out of order.
 PASSED_BYTES = 8 * 1024 * 1024
 
 
@@ -73,7 +74,8 @@ class RangeIndex(Generic[R]):
 class Run(ChunkRange):
     """Verified bytes [start, end) of ``chunk``.
 
-    ``cleaned`` is the chunkserver's reply, if that has zeroes in place of unused bytes that the server has freed.
+    If the chunkserver has freed unused bytes in this range, they are zeroes here, and ``cleaned`` is the server's
+    reply, which lists them. Otherwise ``cleaned`` is None.
     """
 
     __slots__ = ("cleaned", "data")

@@ -21,7 +21,8 @@ from cloudverge_protocol.messages import Place, RangeTicket, Span, Tickets
 
 SPAN_BYTES: Final = 64 * 1024 * 1024  # tickets are requested for up to this much of a file at once
 SMALL_BYTES: Final = 128 * 1024  # for a file up to this size, the neighbours' tickets are requested, too
-NUMBERS: Final = 128  # inode numbers per request; names use up numbers, too, so these are about 64 files
+# Inode numbers per request; these are about 64 files, because dentries take their ids from the same numbers.
+NUMBERS: Final = 128
 CHUNKS_MAX: Final = 1024  # the most chunks whose tickets are cached
 RANGES_MAX: Final = 4096  # the most cached ranges of one chunk
 

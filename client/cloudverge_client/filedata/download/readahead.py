@@ -2,9 +2,10 @@
 
 There are four patterns:
 
-- *Streams*: consecutive reads of a file, apart from the reordering by the kernel. The window ahead doubles from
-  ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when half of it is used. If a long stream
-  jumps, as a player does, its window begins anew at once.
+- *Streams*: consecutive reads of a file, apart from the reordering by the kernel. The *window*, the number of bytes
+  that are read ahead, doubles from ``FIRST_WINDOW`` up to a share of ``WINDOW_SUM``. The next bytes are fetched when
+  half of it is used. If a long stream jumps, as when a video player seeks, read-ahead begins at once at the new
+  position, with the first window.
 - *Headers*: consecutive reads within the first ``HEADER_BYTES`` of a file. They get no window: the kernel reads ahead
   by itself, and a photo manager wants no more. But after a long file was read to its end, the next file counts as a
   stream at once. There is one more exception. If read-ahead has not been used for a while, it is *cold*: its
@@ -85,7 +86,11 @@ class Readahead:
     def note(
         self, ino: InodeId, offset: int, length: int, *, is_nearby: bool = False, is_cold: bool = False
     ) -> Advice:
-        """Note a read of [offset, offset + length), and return its pattern. ``is_nearby``: see ``LineSpeed``."""
+        """Note a read of [offset, offset + length), and return its pattern.
+
+        ``is_nearby`` says that round trips to the servers are very short, and ``is_cold`` that read-ahead was long
+        unused.
+        """
         stream = self._stream_of(ino)
         self._tick += 1
         stream.tick = self._tick

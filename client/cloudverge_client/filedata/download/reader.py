@@ -1,8 +1,9 @@
-"""Returns the clean bytes of files, cached or fetched. Holes are zeroes.
+"""Returns the *clean* bytes of files, those that are not dirty, from a cache or a server. Holes are zeroes.
 
 Every byte comes from a ``Run``, which contains only bytes that have passed their checksum in this process: in
 ``Sources`` after a transfer, or in ``DiskCache``. A read whose bytes are being fetched waits for that fetch, and asks
-for them itself if it fails. ``Access`` says which ranges may be fetched, and ``readahead`` explains the patterns.
+for them itself if it fails. ``Access`` says which ranges may be fetched, and ``readahead`` recognises the *pattern* of
+a read, such as "stream" or "random".
 
 Read-ahead is bounded in bytes, and its errors are ignored: a read that needs the bytes gets the error itself. A cache
 miss fetches more than is needed. If such a fetch meets damage, its blocks become *doubted*: from then on, each is
@@ -43,7 +44,8 @@ log = structlog.get_logger(__name__)
 FETCH_BYTES = 2 * 1024 * 1024  # the largest single request
 AHEAD_BYTES = 24 * 1024 * 1024  # the limit for all read-ahead in progress
 LARGE_BYTES = 1024 * 1024  # an extent of this length belongs to a large file
-# After this time without read-ahead, one header gets a window to warm up the connections.
+# After this time without read-ahead, the next reads at the start of a file get read-ahead once. That opens the
+# connections early, in case a download follows.
 COLD_AFTER_S = 120.0
 DOUBTED_MAX = 32_000  # the most doubted blocks that are remembered
 GAP_RETRY: Final = RetryPolicy(10.0)  # the pause of ``_fill_gaps`` while no server can be reached
@@ -88,7 +90,7 @@ class Reader:
         self._nursery: trio.Nursery | None = None
 
     async def run(self) -> None:
-        """Run read-ahead and hedged requests, for ever."""
+        """Run read-ahead, and the requests to a second replica when the first is late, for ever."""
         async with trio.open_nursery() as nursery:
             self._nursery = nursery
             nursery.start_soon(self._sources.hedge, nursery)
@@ -245,8 +247,9 @@ class Reader:
         try:
             return await self._fetch(fetch, "read")
         except ChunkFault as fault:
-            # A guest's request fails as a whole if its range has freed bytes, which a restore can leave in the
-            # neighbouring files. Handle that like damage, so that the next try asks only for the needed bytes.
+            # A guest's request fails as a whole (MOVED) if the chunkserver has freed any byte of its range. After a
+            # restore, that can be a byte of a neighbouring file, which was only fetched along. Handle that like damage,
+            # so that the next try asks only for the needed bytes.
             is_gap = fault.code == Code.MOVED and self._access.is_confined
             if is_doubted or not (is_gap or fault.code == Code.DAMAGED):
                 raise
@@ -254,7 +257,7 @@ class Reader:
         return None
 
     async def _asked_again(self, wanted: Wanted) -> Run:
-        """Fetch a block again whose wanted byte is marked as unused in the cache, from a replica that has this byte.
+        """Fetch a block again from a replica that has the wanted byte, because our copy lists that byte as freed.
 
         That can succeed, because the disk cache records unused bytes only by whole pages, and because after a restore
         some replicas can have bytes that others have freed.
@@ -394,7 +397,7 @@ class Reader:
 
 
 def _depth(wanted: Wanted) -> int | None:
-    """The offset of the bytes in a large file. None for a small file, and for read-ahead along a trail of them."""
+    """The offset of the bytes in a large file. None for a small file, and for read-ahead of its neighbours."""
     return wanted.offset if wanted.extent.length >= LARGE_BYTES and wanted.start < wanted.end else None
 
 

@@ -48,7 +48,7 @@ LOOK_FOR_S = 1.0  # ``hedge`` keeps polling this long after the last request, an
 LISTING_WITHIN_S = 2.0
 LATENCY_BYTES = 256 * 1024  # the usual size of a read; longer reads may take proportionally longer
 AHEAD = "ahead"  # the ``purpose`` of read-ahead, which is tried only once
-IN_USE = "in use"  # the ``purpose`` of reads that skip a replica if it has cleaned the last needed byte
+IN_USE = "in use"  # the ``purpose`` of reads that skip a replica if it has freed the last needed byte
 OF_A_BLOCK = {Code.DAMAGED, Code.BAD_CHECKSUM}
 OF_THE_REPLICA = {*OF_A_BLOCK, Code.NO_CHUNK}
 
@@ -65,7 +65,7 @@ class _Attempt:
     def __init__(
         self, chunk: ChunkId, start: int, end: int, need: int, purpose: str, ticket: str = ""
     ) -> None:
-        self.ticket = ticket  # a range ticket, or "" to use the member's ticket for the server
+        self.ticket = ticket  # a range ticket, or "" to use the chunk ticket for all reads on the server
         self.chunk = chunk
         self.start = start
         self.end = end
@@ -284,7 +284,7 @@ class Sources:
         return run
 
     async def _is_listed(self, chunk: ChunkId, place: Place) -> bool:
-        """Whether the metaserver still lists this replica. If not, a missing chunk has moved, and is no damage."""
+        """Whether the metaserver still lists this replica. If not, it is no damage that the server lacks the chunk."""
         with trio.move_on_after(LISTING_WITHIN_S):
             try:
                 places = await self._locations.ask(chunk)

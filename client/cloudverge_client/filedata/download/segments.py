@@ -2,7 +2,8 @@
 
 Bytes of large files have segments of their own, so that copying a film collection does not evict source trees: when
 both kinds need space, each gets half. Of one kind, the least recently used segment is evicted first. The cache also
-leaves as much of the disk free as it uses, because the spill file needs that space more urgently.
+takes at most half of the disk space that would be free without it, because the spill file needs that space more
+urgently.
 """
 
 import math
@@ -42,8 +43,8 @@ class Segment:
 class Segments:
     """The segment files in ``folder``, by number. ``evicted`` gets the number and the keys of each removed file.
 
-    While ``must_keep`` is true, no file is removed to free space, because it may have the last copy of some bytes
-    (I34).
+    While ``must_keep`` is true, no file is removed to free space, because the cache may have the last copy of bytes
+    that restored servers lack (I34).
     """
 
     def __init__(

@@ -1,8 +1,8 @@
-"""Holds uploaded bytes of large files in memory until their Writes are committed. Pure: times are passed in.
+"""Holds uploaded bytes of large files in memory until their ``write`` operations are committed. Pure.
 
-If the servers use the same disk as the mount, caching a large file would put a third copy on that disk. But if a Write
-is never committed, its bytes must be copied to the recovery folder, and only this mount's own copy can supply them. So
-these bytes go to the disk cache only if their commit is late.
+If the servers use the same disk as the mount, caching a large file would put a third copy on that disk, beside the
+servers' replicas. But if a Write is never committed, its bytes must be copied to the recovery folder, and only this
+mount's own copy can supply them. So these bytes go to the disk cache only if their commit is late.
 """
 
 import math
@@ -40,7 +40,7 @@ class Uncommitted:
 
     @property
     def due_at(self) -> float:
-        """When the oldest bytes are late."""
+        """The time at which the oldest bytes stop waiting for their commit."""
         return self._held[0].due_at if self._held else math.inf
 
     def add(self, stretch: Stretch, depth: int, now: float) -> None:
@@ -66,7 +66,9 @@ class Uncommitted:
         return ranges is not None and not ranges.gaps(stretch.start, stretch.start + stretch.length)
 
     def take_late(self, now: float, room_bytes: float) -> Iterator[Held]:
-        """Remove and yield the bytes for the disk cache: the oldest above the limit, and late ones up to
+        """Remove and yield the bytes that must go to the disk cache now.
+
+        These are the oldest ones while more than HELD_BYTES are held, and overdue ones as far as they fit
         ``room_bytes``.
         """
         while self._held:

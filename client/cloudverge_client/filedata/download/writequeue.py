@@ -78,12 +78,15 @@ class WriteQueue:
         return True
 
     def first(self) -> tuple[bool, list[Stretch]]:
-        """The next stretches for one segment, and whether they belong to large files."""
+        """Whether the first queued bytes belong to a large file, and all ranges of that kind at the queue's front.
+
+        The two kinds are written to different files of the cache.
+        """
         is_large = self._queue[0][0]
         return is_large, [stretch for _, stretch in takewhile(lambda each: each[0] == is_large, self._queue)]
 
     def done(self, count: int) -> None:
-        """The first ``count`` stretches have been written."""
+        """Remove the first ``count`` ranges from the queue, because they have been written."""
         for _ in range(count):
             self.size_bytes -= self._queue.popleft()[1].length
 

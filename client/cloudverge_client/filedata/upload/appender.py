@@ -13,10 +13,11 @@ dies after the receipts for the first. The other two are unsent again and go to 
 sealed in the background. The lane never gives up. After repeated failures it tries every two seconds, and each waiting
 caller decides how long it waits.
 
-An append does not wait for the answer to the HELLO before it. That HELLO may be refused, for example because another
-member has left the space, which ends all older tickets. The server has then not read the append. So the lane sends it
-once more with a new ticket, and keeps its chunk. Later appends wait meanwhile, or they would leave a gap. The second
-try has the same bytes at the same offset, because a commit that an fsync has sent ahead may name them already.
+A connection shows its ticket in a HELLO request. An append does not wait for the answer to the HELLO before it. That
+HELLO may be refused, for example because another member has left the space, which ends all older tickets. The server
+has then not read the append. So the lane sends it once more with a new ticket, and keeps its chunk. Later appends wait
+meanwhile, or they would leave a gap. The second try has the same bytes at the same offset, because the proposal of an
+fsync may name that place already.
 """
 
 from collections.abc import Callable, Iterable, Sequence
@@ -54,7 +55,7 @@ WORKERS = 4
 REST_AFTER_S = 600.0  # after this idle time, a lane gives up its chunk and the space reserved for it
 # The connection stays open this long after the last append, so that an occasional save need not connect again.
 KEEP_OPEN_S = 300.0
-KEEP_OPEN_EVERY_S = 40.0  # a server closes a connection a minute after the ticket in its HELLO has ended
+KEEP_OPEN_EVERY_S = 40.0  # a server closes a connection a minute after the ticket in its HELLO has expired
 PASSING = {Code.FENCED, Code.UNAUTHORIZED, Code.QUOTA}
 FULL_PAUSE_S = 1.0
 STALL_TRIES = 4  # consecutive failures, before the user is told
@@ -101,7 +102,7 @@ class Lane:
         self.name = name
         self.chain: Chain | None = None
         self.progress = 0  # grows with every byte that became durable
-        self.refusals = 0  # grows with every failure that will not change soon
+        self.refusals = 0  # counts the failures that a retry would meet again (see ``is_final``)
         self.last_error: CloudVergeError | None = None
         self.stall: CloudVergeError | None = None  # the last error after several failures in a row
         self._packer = packer
@@ -202,7 +203,8 @@ class Lane:
             self._settle((stream,))
         if stream.examined_bytes(1):
             return True
-        # Reuse clears the failures only if nothing is left to send, because sending may still fail.
+        # Reused bytes reset the count of failures only here, where nothing is ready to be sent. They do not show that
+        # appends work again.
         if reused_bytes:
             self._streak, self.stall = 0, None
         self._packer.examined(stream, trio.current_time())
@@ -397,8 +399,8 @@ class Lane:
             self.chain = None
         self.ground(chain, error)
         self._yard.retire(chain)
-        # Only one chunkserver is full, so the error gets a retry time: the metaserver soon knows whether others have
-        # free space.
+        # This error shows only that one chunkserver is full. With a retry time, writers wait instead of failing, while
+        # the next allocation shows whether other servers have free space.
         if isinstance(error, NoRoom):
             error.retry_after_s = FULL_PAUSE_S
         self._note(error, is_refusal=False)

@@ -2,7 +2,7 @@
 
 Uploads free memory first. Next, bytes that are in the spill file are dropped from memory. If uploads are slow,
 bytes of open files are moved to the spill file, too, up to its limit. A writer waits at most ``PATIENCE_S`` without
-progress. It does not wait after a refusal that will not change, or while the servers are away.
+progress. It does not wait after an upload error that a retry would meet again, or while the servers are away.
 """
 
 import structlog
@@ -22,7 +22,7 @@ log = structlog.get_logger(__name__)
 PATIENCE_S = 20.0
 STALL_S = 2.0  # after this time without progress, bytes of open files are spilled
 SLOW_S = 1.0  # open files are spilled at once if uploading a full memory would take longer than this
-LOOK_AGAIN_S = 0.05  # the pause after a search through all files that has freed too little memory
+LOOK_AGAIN_S = 0.05  # the pause after a search for spilled bytes in memory has freed too little
 
 
 class Room:

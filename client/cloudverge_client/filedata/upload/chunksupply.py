@@ -1,6 +1,7 @@
 """Allocates chunks in advance, and seals them after use.
 
-A lane that will soon need its next chunk asks for a spare one, so that it does not wait for the allocation. After a
+A mount uploads in two *lanes*, for small and for large files, and each appends to its own open chunk (a ``Chain``). A
+lane that will soon need its next chunk asks for a *spare chunk*, so that it does not wait for the allocation. After a
 failed append, the server is avoided for a while. A *retired* chunk (full, broken or never used) is sealed in the
 background with its receipts, however long that takes.
 
@@ -184,7 +185,7 @@ class ChunkYard:
         )
 
     async def recheck(self) -> None:
-        """Ask again about incomplete chunks, for ever, because the missing replica may return."""
+        """Ask the metaserver again about the ``incomplete`` chunks, for ever: a replica with all bytes may return."""
         async for _ in Rounds(RECHECK_EVERY_S):
             for chunk, chain in list(self.incomplete.items()):
                 try:

@@ -6,10 +6,10 @@ the bytes are dirty again, and are uploaded.
 
 Dirty bytes are in memory or in the spill file. ``bytes_of`` reads both.
 
-Replaying the records and Writes of the journal in order restores the dirty map (``dirtyfile``). A record makes its
-range dirty, with the bytes in the spill file. A Write or a truncation removes the ranges that it covers. At the end,
-all restored bytes are verified once. Missing or bad bytes are reported, and are *stuck*: they stay dirty, but cannot be
-read or uploaded. Other bytes are still uploaded.
+Replaying the records and Writes of the journal in order restores each file's *dirty map*, the list of its dirty ranges,
+which are called *pieces* (``dirtyfile``). A record makes its range dirty, with the bytes in the spill file. A Write or
+a truncation removes the ranges that it covers. At the end, all restored bytes are verified once. Missing or bad bytes
+are reported, and are *stuck*: they stay dirty, but cannot be read or uploaded. Other bytes are still uploaded.
 """
 
 import contextlib
@@ -99,7 +99,7 @@ class Keeper:
     # --- after a crash ---------------------------------------------------------------------------------------
 
     def is_whole(self, record: Spilled) -> bool:
-        """Whether the bytes of this record are intact in the spill file, or were discarded as unnecessary."""
+        """Whether this record's bytes are intact in the spill file, or were freed because newer ones replace them."""
         if self._spill.was_discarded(record):
             return True
         try:
@@ -174,7 +174,7 @@ class Keeper:
         return memoryview(self._last_load[1])[start - record.offset : end - record.offset]
 
     def load(self, parcel: Parcel) -> bool:
-        """Fill the parcel's ``body``. Returns whether all its bytes could be read.
+        """Fill the ``body`` of a parcel, the bytes of one append. Returns whether all of them could be read.
 
         Ranges that the spill file has lost are removed from the parcel, and become stuck.
         """

@@ -23,8 +23,9 @@ parcel 7 lands, [0, 40) is reported. [60, 100) has landed, too, but waits until 
 
 *Spill*. A piece of a closed file has a spill ``record``, and its bytes can be dropped from memory (``data`` is None).
 ``floor`` is the lowest record number that a replay still needs while the journal does not name this piece. For a
-spilled piece, this is its own number. For newer bytes over a spilled piece, it is the number of the older piece,
-because a crash now must restore the older bytes. So no replay needs a record below the lowest floor of the file.
+spilled piece, this is the number of its own record. For newer bytes over a spilled piece, it is the number of the older
+piece's record, because a crash now must restore the older bytes. So no replay needs a record below the lowest floor of
+the file.
 
 Counters: ``size`` is the number of dirty bytes, ``unsent`` the number of unsent bytes, and ``weight`` the used memory.
 (A trimmed piece may keep a buffer of up to twice its length. Otherwise, its bytes are copied.)
@@ -99,7 +100,7 @@ class DirtyFile:
         return self._pieces[low:high]
 
     def settled_through(self, seq: int) -> bool:
-        """Whether all bytes of writes up to ``seq`` are clean."""
+        """Whether no byte of the write calls up to number ``seq`` is dirty any more."""
         return all(piece.seq > seq for piece in self._pieces)
 
     # --- upload ---------------------------------------------------------------------------------------
@@ -154,7 +155,7 @@ class DirtyFile:
         return self._stuck and any(piece.flight == STUCK for piece in self._pieces)
 
     def lift(self) -> None:
-        """Make all landed pieces unsent again, because the journal may not name their chunk any more."""
+        """Make all landed pieces unsent again, because no further Write may refer to their chunk."""
         for piece in self._pieces:
             if piece.chunk:
                 piece.chunk, piece.is_examined = 0, False
@@ -197,7 +198,11 @@ class DirtyFile:
         return (piece for piece in pieces if not piece.flight and not piece.chunk)
 
     def examined_bytes(self, limit: int) -> int:
-        """How many bytes ``take`` can take, up to ``limit``, before it meets one that ``reuse`` has not examined."""
+        """How many bytes ``take`` can take, up to ``limit``, before it meets one that is not examined.
+
+        A byte is *examined* once the package ``reuse`` has looked whether the servers have it already, or need not
+        look.
+        """
         count = 0
         for piece in self.unsent_pieces():
             if count >= limit or not piece.is_examined:
@@ -211,9 +216,9 @@ class DirtyFile:
             piece.is_examined = True
 
     def land_stored(self, extent: Extent, seq: int) -> None:
-        """Land a range without an upload, because ``extent`` has the bytes that it had after write number ``seq``.
+        """Land the range of ``extent`` without an upload, because the servers have its bytes already.
 
-        Pieces of later writes stay unsent.
+        They are the bytes that the range had after write number ``seq``, so pieces of later writes stay unsent.
         """
         for piece in self._unsent_within(extent.offset, extent.end):
             if piece.seq <= seq:

@@ -1,10 +1,11 @@
-"""Estimates how fast a lane (``appender``) sends. That decides the size of its appends and how often it asks for
-receipts. Pure.
+"""Estimates how fast a *lane*, a series of appends to chunks (``appender``), sends its bytes. Pure.
+
+That decides the size of its appends, and how often it asks for receipts.
 """
 
 from typing import Final
 
-# With a higher first guess, the first appends would take longer on a slow network than callers wait.
+# With a higher first guess, the first appends would take longer on a slow network than an fsync waits for progress.
 FIRST_BYTES_PER_S: Final = 256e3
 SLOWEST_PARCEL_BYTES: Final = 64 * 1024
 SLOWER: Final = 64  # the factor by which a timeout lowers the estimate; successful appends raise it soon

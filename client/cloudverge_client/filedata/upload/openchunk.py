@@ -1,10 +1,10 @@
 """One open chunk that receives appends, with its receipts. It is called a ``Chain``, because its servers forward the
 bytes to each other.
 
-Several appends are in progress at once. They are sent in the order of their offsets, and replies arrive in any order. A
-byte is durable when each replica of the chunk has sent a receipt for a length that covers it. After any failure, the
-chain is *broken* for ever: nothing is appended to the chunk again, later replies are ignored, and bytes that are not
-durable go to another chunk.
+A *parcel* is the bytes of one append. Several appends are in progress at once. They are sent in the order of their
+offsets, and replies arrive in any order. A byte is durable when each replica of the chunk has sent a receipt for a
+length that covers it. After any failure, the chain is *broken* for ever: nothing is appended to the chunk again, later
+replies are ignored, and bytes that are not durable go to another chunk.
 
 Example: Ann's laptop has appended 6 MiB. Server 1 has sent a receipt for 6 MiB, and server 2 for 4 MiB. So 4 MiB are
 durable. If server 2 fails now, the last 2 MiB are sent again to another chunk.
@@ -30,14 +30,14 @@ from cloudverge_protocol.messages import Append, AppendReply, ChunkGrant, FrameT
 
 # A chunk counts as full when less than this is left, or less than a quarter of a small chunk.
 RETIRE_BYTES = 256 * 1024
-# The largest append whose commit an fsync may send ahead, because other commits wait behind that commit until the bytes
-# have arrived (I29).
+# The largest append for which an fsync may send a proposal. It is small, because other commits wait behind a proposal
+# until its bytes have arrived (I29).
 PROPOSED_BYTES_MAX = 128 * 1024
 APPEND_TIMEOUT_S = 6.0  # an append fails after this time without progress
 
 
 class Chain:
-    """The right to append to one chunk. All its appends use the connection for ``purpose``."""
+    """The right to append to one chunk. ``purpose`` selects the connection that all its appends use."""
 
     def __init__(self, grant: ChunkGrant, purpose: str = "") -> None:
         self.grant = grant
@@ -51,7 +51,8 @@ class Chain:
         self.failed_server = 0  # the server that caused the failure, or 0
         self.retired = False  # full or broken: no further append
         self.sealed = False
-        # Exists while an append follows an unanswered HELLO; later appends wait for this event.
+        # Exists while an append is in progress that was sent before the answer to HELLO, the request that shows the
+        # connection's ticket. Later appends wait for this event.
         self.lone_append: trio.Event | None = None
         self._acked: dict[int, Receipt] = {}
 

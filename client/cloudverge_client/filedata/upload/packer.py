@@ -7,13 +7,13 @@ never waits behind a large file:
 
 - ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. The *preferred* files
   follow, by ``Priority``. Among them, *awaited* files, which another device has asked for, and *saves*, whose pending
-  rename has a recalled name, get half of each parcel each, so that neither kind starves the other. In both, the latest
-  goes first. Then come the other files of *recalled* folders, which can be hundreds.
-- ``bulk``: large files, called *streams*. A file that once had ``bulk_bytes`` unsent stays in this lane until it is
-  clean, so that its bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it is
-  due. The streams take turns, but the last one that another device has asked for gets every second parcel. A stream
-  that can be committed only after another gives its turn to that other stream. Otherwise it could use up the chunks
-  that both need.
+  rename another device waits for, each get half of a parcel, so that neither kind starves the other. Of each kind, the
+  file that was asked for last goes first. Then come the other files of *recalled* folders, which can be hundreds.
+- ``bulk``: large files, called *streams*. A file that once had ``bulk_bytes`` unsent stays in this lane until it has no
+  dirty bytes, so that its bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it
+  is due. The streams take turns, but the last one that another device has asked for gets every second parcel. If stream
+  B can be committed only after stream A, B gives its turn to A. Otherwise B could use up the chunks that the mount may
+  allocate, and leave none for A.
 
 Closed files are due together: when the oldest has waited for ``gather_s``, or when they fill a parcel.
 
@@ -189,7 +189,7 @@ class Packer:
             self._aging[stream] = now + self._age_s
 
     def forget(self, file: DirtyFile) -> None:
-        """Remove a file that is clean or deleted."""
+        """Remove a file that has no dirty bytes any more."""
         self._unqueue(file)
         self._streams.discard(file)
         if file is self._awaited_stream:

@@ -1,4 +1,4 @@
-"""The values of a dirty map: its pieces, and the inputs and results of its methods. See ``dirtyfile``."""
+"""The pieces into which ``dirtyfile.DirtyFile`` divides a file's dirty bytes, and the records that its methods use."""
 
 from typing import NamedTuple
 
@@ -27,7 +27,7 @@ class Piece:
         self.chunk = 0
         self.at = 0
         self.floor = 0
-        self.is_examined = False  # true once the package ``reuse`` has released this piece for upload
+        self.is_examined = False  # true once the piece may be uploaded without a further check for reuse
         self.record: Spilled | None = None
 
     def view(self, start: int, end: int) -> Buffer:
@@ -73,7 +73,10 @@ class Landing(NamedTuple):
 
 
 class Report(NamedTuple):
-    """Landed ranges that were removed from the map, for ``Sink.enter_write``. ``unreport`` restores ``pieces``."""
+    """Landed ranges that were taken out of a ``DirtyFile``, as the arguments of ``Sink.enter_write``.
+
+    If the journal fails, ``DirtyFile.unreport`` puts ``pieces`` back.
+    """
 
     extents: Extents
     durable_below: int

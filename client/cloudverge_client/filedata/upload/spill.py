@@ -8,13 +8,14 @@ journal has their record. If she overwrites them, ``discard`` can free the older
 in the journal. When the upload is committed, ``free`` drops the rest.
 
 Invariants:
-- The bytes of a record stay from ``adopt`` until ``free`` reports the commit of the entry that replaces it, or until
-  ``discard``. The file ``discarded`` lists the discarded records, so that a replay does not report their bytes as lost.
+- The bytes of a record stay from ``adopt`` until ``free`` is called, after the commit of the ``write`` operation that
+  replaces the record, or until ``discard``. The file ``discarded`` lists the discarded records, so that a replay does
+  not report their bytes as lost.
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
   is not reused while a record may refer to it.
 - Bytes that are read back have passed their checksum.
 - All files together stay within ``limit_bytes``, and leave ``SPARE_BYTES`` of the disk free. The journal and the local
-  database need that space: without a Write in the journal, no bytes can ever be freed here.
+  database need that space: if the journal could not record a finished upload, its bytes here would never be freed.
 """
 
 import contextlib
@@ -62,7 +63,7 @@ class Spill:
         self._folder = folder
         self.limit_bytes = limit_bytes
         self._give_way = give_way
-        # The records that earlier runs have discarded; needed only until the replay has ended.
+        # The records that earlier starts of the mount have discarded; needed only until the replay has ended.
         self._listed = _read_numbers(folder / DISCARDED)
         self._discarded: set[int] = set()  # discarded records that are still in the journal
         self._number = max((first_number, *self._listed))
@@ -117,7 +118,7 @@ class Spill:
             self._lives.setdefault(record.segment, set()).add(record.number)
 
     def was_discarded(self, record: Spilled) -> bool:
-        """Whether an earlier run has discarded the bytes of this record. Valid only during a replay."""
+        """Whether an earlier start has discarded the bytes of this record. Valid only during a replay."""
         return record.number in self._listed
 
     def read(self, record: Spilled) -> bytes:
@@ -137,7 +138,10 @@ class Spill:
         self._remove_if_dead(record.segment)
 
     async def discard(self, records: Sequence[Spilled]) -> None:
-        """Free the disk space of records that later, synced records overwrite. One task at a time may call this."""
+        """Free the disk space of records whose ranges were overwritten by later records that are synced to the disk.
+
+        One task at a time may call this.
+        """
         by_segment: dict[int, list[Spilled]] = {}
         for record in filter(self._is_live, records):
             by_segment.setdefault(record.segment, []).append(record)

@@ -30,10 +30,10 @@ def claim_of(end: int) -> Claim:
 
 
 def allowed(claim: Claim, limit_bytes: int, disk_bytes: float) -> float:
-    """The size up to which the spill takes bytes of this claim. ``disk_bytes`` is its size if it filled the disk.
+    """The size up to which the spill file takes bytes of this claim.
 
-    On a small disk or with a small limit, a fraction is reserved instead of the fixed amounts. Otherwise no file could
-    be saved.
+    ``disk_bytes`` is the size at which the spill file would fill the disk. On a small disk or with a small limit, a
+    fraction is reserved instead of the fixed amounts. Otherwise no file could be saved.
     """
     if claim is Claim.ACCEPTED:
         return min(limit_bytes, disk_bytes)

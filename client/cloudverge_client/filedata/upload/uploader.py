@@ -1,9 +1,9 @@
 """Manages the uploads: passes durable bytes to the journal, and lets callers wait for them.
 
-The life of a byte: it is written (``DirtyFile``), queued (``Packer``), and sent in a parcel (``Lane``, ``Chain``). It
-has *landed* when every replica has sent its receipt. Then ``Sink.enter_write`` adds it to the journal, as soon as the
-order of the file's bytes allows. The byte stays dirty until the journal contains it. After any failure, it is sent
-again.
+The life of a byte: it is written (``DirtyFile``), queued (``Packer``), and appended to an open chunk (``Chain``) by one
+of two *lanes*, for small and for large files (``Lane``). It has *landed* when every replica has sent its receipt. Then
+``Sink.enter_write`` adds it to the journal, unless that would extend the file's size over bytes that have not landed.
+The byte stays dirty until the journal contains it. After any failure, it is sent again.
 
 Example: Ann's editor calls fsync on report.odt. ``flush`` moves the file to the front of its lane, and waits. When the
 receipts arrive, ``settle`` writes the Write to the journal, and wakes the caller. The chunk stays pinned until it is
@@ -52,7 +52,7 @@ REST = 10
 
 
 class Uploader:
-    """Runs both lanes. ``files`` has the dirty map of every file with dirty bytes, and is shared with ``Content``."""
+    """Runs both lanes. ``files`` has every file with dirty bytes, and is shared with ``Content``."""
 
     def __init__(
         self,
@@ -197,7 +197,7 @@ class Uploader:
 
     @property
     def refusals(self) -> int:
-        """Grows with every refusal that will not change soon."""
+        """The number of upload failures that a retry would meet again, such as a missing right."""
         return sum(lane.refusals for lane in self._both)
 
     @property
@@ -283,7 +283,7 @@ class Uploader:
         self._end_pins()
 
     def _is_resting(self, file: DirtyFile) -> bool:
-        """Whether ``file`` should collect more bytes first, because a long Write costs it no more than a short one."""
+        """Whether ``file`` should collect more bytes first, because each of its Writes is slow, whatever its length."""
         is_urgent = file in self._waiting or self._budget.held_bytes > self._budget.limit_bytes // 2
         return not is_urgent and trio.current_time() < self._rests[file]
 
@@ -325,7 +325,8 @@ class Uploader:
 
     def _receipts(self, report: Report) -> tuple[Receipt, ...]:
         chains, first = self._yard.chains, report.extents[0].chunk
-        # Return the chain's own tuple, not a copy: when the journal is sent, a tuple that was just seen is skipped.
+        # Return the chain's own tuple, not a copy. The code that collects the receipts for a batch skips a tuple that
+        # is the same object as the one before.
         if len(report.extents) == 1 and first in chains:
             return chains[first].receipts
         receipts: list[Receipt] = []

@@ -5,7 +5,8 @@ or delete chunk 7 before her new Write is committed.
 
 A ChunkDone operation in the journal ends the pin of its chunk when it is committed, even a pin that was granted later.
 So no pin is requested while a ChunkDone for that chunk is uncommitted, and no ChunkDone is written while the chunk is
-in ``held``. If the answer to a request is lost, the chunk is not used, but counts as pinned, so that its pin is ended.
+in ``held``. If the answer to a request is lost, the chunk is not used. But it counts as pinned, so that a ChunkDone
+later ends the pin that the metaserver may have granted.
 """
 
 from collections.abc import Callable, Collection
@@ -26,10 +27,11 @@ from cloudverge_protocol.messages.chunks import PINS_AT_ONCE
 # A granted pin is used this long; then the metaserver is asked again whether the chunk is healthy.
 GRANTED_S: Final = 5.0
 REFUSED_S: Final = 1.0
-# An unused pin is ended only after this further time, which outlasts the pause before a retry.
+# An unused pin is ended only after this further time, so that it outlasts the pause before a failed upload is retried.
 LINGER_S: Final = 3.0
 HELD_MAX: Final = 128
-# These errors are raised, because uploading the bytes instead would fail, too.
+# After other errors of a request for pins, the bytes are simply uploaded. These errors are raised, because uploading
+# the bytes instead would fail, too.
 AWAY: Final = (Code.FENCED, Code.UNREACHABLE, Code.TIMEOUT)
 
 _log = structlog.get_logger()

@@ -1,9 +1,11 @@
-"""Hashes the cuts (see ``cutting``) of written bytes, and remembers where this device has stored each cut.
+"""Hashes written bytes, and remembers where in the chunks this device has stored them, so that they can be reused.
+
+The bytes are hashed in *cuts*: ranges whose ends the bytes themselves decide (see ``cutting``).
 
 The index is only a cache, and one thread at a time may use it. Each row ends with a check value: a hash of the cut's
-digest, of its places and of its *scope*, which names the cluster, its database history, the space and the session. So a
-row that is damaged, or comes from another device or from before a restore, is not found. After any error of SQLite, the
-index is deleted and begins empty.
+own hash (``digest``), of its places in chunks and of its *scope*, which names the cluster, its database history, the
+space and the session. So a row that is damaged, or comes from another device or from before a restore, is not found.
+After any error of SQLite, the index is deleted and begins empty.
 """
 
 import contextlib

@@ -1,7 +1,8 @@
-"""Chooses which unsent bytes are *examined*, that is, looked up in the index, and which hits are reused. Pure.
+"""Chooses which unsent bytes are *examined*, that is, looked up in the index of this device's uploads. Pure.
 
 A *window* is a range of consecutive unsent bytes. Its contents decide where it is divided into *cuts*, so that the same
-bytes give the same cuts at any offset.
+bytes give the same cuts at any offset. A cut that the index knows is a *hit*. This module also decides which hits are
+reused.
 """
 
 from collections.abc import Iterable, Iterator
@@ -105,7 +106,7 @@ def extents_of(cuts: Iterable[Cut]) -> list[Extent]:
 
 
 class Uploading:
-    """A cut that is being uploaded. ``seq``: the last write that its hash covers."""
+    """A cut that is being uploaded. ``seq`` is the number of the last write call before the cut was hashed."""
 
     __slots__ = ("_at", "_end", "_seq", "digest", "stored")
 

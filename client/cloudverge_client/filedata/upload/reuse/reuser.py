@@ -1,12 +1,13 @@
 """Examines the bytes of a large file just before they are uploaded, and skips those that the servers have already.
 
-Example: Ann saves disk.img again, with one changed MiB. Each window of the file is hashed, and looked up in the index
-of this device's uploads. The chunks of the hits are pinned, and these pieces land without an upload. Only the rest is
-sent, and is added to the index when it has landed.
+Example: Ann saves disk.img again, with one changed MiB. The file is examined in *windows* of a few MiB. Each window is
+divided into short *cuts*, whose hashes are looked up in the index of this device's uploads. The chunks of the hits are
+pinned, and these pieces land without an upload. Only the rest is sent, and is added to the index when it has landed.
 
-Hashing and pinning suspend, so programs can change the file meanwhile. Each write has a higher ``seq`` than all earlier
-ones, so a piece with the ``seq`` of the window, or a lower one, still has the bytes that were hashed. Only such pieces
-are landed, and only their places are added to the index.
+Hashing and pinning suspend, so programs can change the file meanwhile. Each write call gets a higher number than all
+earlier ones; here, ``seq`` is that number. The highest one in the window is noted before hashing. A dirty range
+(*piece*) with that number, or a lower one, still has the bytes that were hashed. Only such pieces are landed, and only
+their places are added to the index.
 
 A reused piece is treated like an uploaded one: it stays dirty until the journal names it.
 """
@@ -75,7 +76,7 @@ class Reuser:
 
     @property
     def has_work(self) -> bool:
-        """Whether there are pins to end, or rows to ``save``."""
+        """Whether there are pins of chunks to end, or rows of the index to ``save``."""
         return bool(self._unsaved or (self.pins.held and not self._rights.contact.is_away))
 
     async def examine(self, file: DirtyFile, *, is_due: bool) -> int:
@@ -100,8 +101,8 @@ class Reuser:
         file.mark_examined(window.start, progress.end)
         stream, known = self.streams.setdefault(file, _Stream()), set(hits)
         stream.progress = progress
-        # Index a cut even if its bytes were found as tiles (see ``tiles``). Otherwise, each save would upload the
-        # changed part of that cut again.
+        # Index a new cut even if some of its bytes were found by the hashes of fixed ranges (see ``tiles``). Otherwise,
+        # each save would upload the changed part of that cut again.
         stream.uploading.extend(Uploading(cut, seq) for cut in cuts if cut not in known)
         return self._land(file, extents_of(hits), seq, window.start, buffers)
 

@@ -1,6 +1,9 @@
-"""Looks for the bytes of a window in the index. It runs in a thread.
+"""Looks for written bytes in the index of this device's uploads, so that they can be reused. It runs in a thread.
 
-``plan`` explains windows and cuts, and ``tiles`` explains tiles, phases and landmarks.
+A *window* is the range of a file that is examined at once. Its bytes are hashed as *cuts*, whose ends the bytes
+themselves decide (``plan``), or more cheaply as *tiles* of 64 KiB (``tiles``). An insertion shifts the old tiles; their
+offset modulo 64 KiB is their *phase*. A *landmark* is the end of a cut for which the index has the distance to the next
+tile, and so reveals the phase.
 
 A window is either *searched* or *skimmed*. A search divides all bytes into cuts, and looks for tiles where the index
 knows no cuts. After ``NEW_AFTER_BYTES`` without a hit, the file is probably new, and its windows are only skimmed: they
@@ -25,7 +28,7 @@ from cloudverge_protocol.ids import ChunkId
 
 NEW_AFTER_BYTES: Final = 8 * 1024 * 1024
 PHASES_MAX: Final = 6  # the most phases that are tried for one window, because each may hash it once more
-NO_CHUNK: Final = ChunkId(0)  # the row of a landmark has a distance instead of a place
+NO_CHUNK: Final = ChunkId(0)  # stands for the chunk in a landmark's row, which stores only a distance
 
 
 class Progress(NamedTuple):

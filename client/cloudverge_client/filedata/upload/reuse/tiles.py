@@ -68,7 +68,7 @@ def tiles_around(contents: Contents, gaps: Iterable[Gap], phase: int) -> list[Cu
         low = max(contents.start, start - (start - phase) % TILE_BYTES)
         high = min(contents.end, end + (phase - end) % TILE_BYTES)
         tiles.update(_divided(low, high, phase))
-        # Also try a short tile from the start of the gap: an upload's first tile begins where its cuts ended.
+        # Also try a short tile from the start of the gap: an earlier upload may have changed from cuts to tiles there.
         tiles.add(next(_divided(start, high, phase)))
     return [contents.hashed(*tile) for tile in sorted(tiles)]
 
