@@ -1,7 +1,7 @@
 """The replies of auth and the metaserver to ``serverapi``. Fields that may be missing have defaults.
 
-Times are Unix seconds or ISO text (see ``commands/units``). An end time of 0 means no end. The repr of a value never
-shows a secret.
+Times are Unix seconds or ISO text (see ``words/units``). An end time of 0 means no end. The repr of a value never shows
+a secret.
 """
 
 import msgspec
@@ -16,7 +16,10 @@ class Fine(msgspec.Struct, frozen=True):
 
 
 class Who(msgspec.Struct, frozen=True):
-    """The signed-in user. ``account``: see ``key``; older servers do not send it."""
+    """The signed-in user.
+
+    ``account`` is the user's name, with ``~ID`` appended if a deleted user had that name. Older servers do not send it.
+    """
 
     user_id: int
     user: str
@@ -165,9 +168,10 @@ class Grant(msgspec.Struct, frozen=True):
 
     @property
     def is_to_giver(self) -> bool:
-        """Whether giver and receiver are the same user, who has inherited the grant from a deleted user.
+        """Whether giver and receiver are the same user.
 
-        That user has access as a member of the space.
+        That happens if Ann has shared a folder with Bob, and Bob receives her files and grants when she is deleted. He
+        then has access as a member of the space.
         """
         return self.to == self.by
 
@@ -186,7 +190,7 @@ class Person(msgspec.Struct, frozen=True):
 
 
 class Directory(msgspec.Struct, frozen=True):
-    """Whether all users are suggested."""
+    """Whether all users of the cluster are suggested as receivers when somebody shares a file or folder."""
 
     is_open: bool
 
@@ -236,13 +240,14 @@ class LogEntry(msgspec.Struct, frozen=True):
     hash: str = ""
     path_hex: str = ""  # the bytes of a path that is not UTF-8
     ino: int = 0
-    is_cut: bool = False  # older changes that were made together with it may be missing
+    # This entry is one of a long series of similar changes, and a brief log may leave out the older ones.
+    is_cut: bool = False
 
 
 class Log(msgspec.Struct, frozen=True):
-    """A page of a log, newest first. ``intact``: no entry was changed or removed.
+    """A page of a log, newest first. ``intact``: nobody has tampered with the stored entries.
 
-    ``next``: the next page begins before this entry. An empty page is not always the last one.
+    ``next``: the value to pass as ``before`` for the next page. An empty page is not always the last one.
     """
 
     entries: list[LogEntry]
@@ -267,7 +272,7 @@ class Thing(msgspec.Struct, frozen=True):
 
 
 class CopiesOnServer(msgspec.Struct, frozen=True):
-    """The copies of a file's chunks on one server: good, incomplete, or away."""
+    """The replicas of a file's chunks on one chunkserver. ``state`` is "good", "incomplete" or "away"."""
 
     server: int
     address: str
@@ -288,8 +293,8 @@ class AffectedFile(msgspec.Struct, frozen=True):
 class Health(msgspec.Struct, frozen=True):
     """The servers with copies of a file, and the files at or below a path that lack good copies.
 
-    ``is_complete``: ``files`` lists all such files. ``has_unasked_chunks``: for some chunks, only the database was
-    asked.
+    ``is_complete``: ``files`` lists all such files. ``has_unasked_chunks``: the space has so many chunks that the
+    chunkservers were asked only about those with the fewest known copies.
     """
 
     kind: str
@@ -301,13 +306,16 @@ class Health(msgspec.Struct, frozen=True):
 
 
 class Places(msgspec.Struct, frozen=True):
-    """Paths by inode."""
+    """The paths of files and folders, by their inode numbers."""
 
     paths: dict[int, str]
 
 
 class ListedFile(msgspec.Struct, frozen=True):
-    """A committed file or folder. ``path_hex``: the bytes of its path, or in a folder's list those of its name."""
+    """A committed file or folder.
+
+    ``path_hex`` has the bytes of its path in hex. In the listing of one folder, it has only the name.
+    """
 
     ino: int
     path_hex: str
@@ -327,7 +335,7 @@ class Listed(msgspec.Struct, frozen=True):
 
     files: list[ListedFile]
     is_complete: bool = True
-    times: dict[int, float] = {}  # of recent files: when each was added or changed
+    times: dict[int, float] = {}  # for a list of recent files: when each was added or changed, by inode
 
 
 class Indexed(Listed, frozen=True):
@@ -346,7 +354,7 @@ class Indexed(Listed, frozen=True):
 
 
 class DueFile(msgspec.Struct, frozen=True):
-    """A file whose words or date the index lacks. ``stamp`` changes with its contents."""
+    """A file whose words or date the search index lacks. ``stamp`` changes with its contents."""
 
     ino: int
     ending: str
@@ -362,7 +370,7 @@ class Backlog(msgspec.Struct, frozen=True):
 
 
 class SpaceBacklog(msgspec.Struct, frozen=True):
-    """How many files of a space wait for the index. ``is_listed``: all of its files have been counted."""
+    """How many files of a space wait for the search index. ``is_listed``: all of its files have been counted."""
 
     space: int
     is_listed: bool
@@ -379,19 +387,19 @@ class Indexing(msgspec.Struct, frozen=True):
 
 
 class Numbers(msgspec.Struct, frozen=True):
-    """The items of inodes, or the inodes of items."""
+    """A map from inode numbers to their items, or from items to their present inodes."""
 
     numbers: dict[int, int]
 
 
 class Successors(msgspec.Struct, frozen=True):
-    """The present inodes for deleted ones."""
+    """For each deleted inode, the inode of the file that has taken its place."""
 
     successors: dict[int, int]
 
 
 class Sizes(msgspec.Struct, frozen=True):
-    """The bytes below folders, by inode. ``partial``: the folders that have more than was counted."""
+    """The bytes below folders, by inode. ``partial``: large folders that were not counted to the end."""
 
     sizes: dict[int, int]
     partial: list[int] = []
@@ -412,7 +420,7 @@ class UserAccount(msgspec.Struct, frozen=True):
     suspended: bool = False  # the sign-in provider does not confirm the user
     display_name: str = ""
     signed_in_at: Moment = None
-    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_bytes: int | None = None  # filled in by ``usage.with_usage``; None: not known
     used_inodes: int | None = None
     email: str = ""  # empty unless the address is confirmed
 
@@ -423,7 +431,7 @@ class AnySpace(Space, frozen=True):
     role: str = ""
     members: int = 0
     restorable_until: Moment = None  # of a deleted space
-    used_bytes: int | None = None  # see ``usage``; None: not known
+    used_bytes: int | None = None  # filled in by ``usage.measured_spaces``; None: not known
     used_inodes: int | None = None
 
 
@@ -486,7 +494,7 @@ class EndingLink(msgspec.Struct, frozen=True):
 
 
 class Handover(msgspec.Struct, frozen=True):
-    """A team space that will count for the quota of the owner ``to``."""
+    """A team space that counts for the quota of the owner ``to`` after a user is deleted."""
 
     space: int
     name: str
@@ -496,7 +504,8 @@ class Handover(msgspec.Struct, frozen=True):
 class Deletion(msgspec.Struct, frozen=True):
     """What the deletion of a user affects.
 
-    ``guests``: the other members of the personal space. ``days``: how long the user can be restored.
+    ``guests``: the other members of the personal space. ``teams``: the user's memberships in other spaces. ``days``:
+    how long the user can be restored.
     """
 
     space: int
@@ -569,7 +578,7 @@ class Passkey(msgspec.Struct, frozen=True):
 
 
 class Factors(msgspec.Struct, frozen=True):
-    """What protects the user's account. ``is_proved``: the sign-in is fresh enough to change that."""
+    """What protects the user's account. ``is_proved``: the sign-in is recent enough to change the factors."""
 
     has_totp: bool
     passkeys: list[Passkey]
@@ -639,7 +648,7 @@ class SsoBegun(_Secret, frozen=True):
 
 
 class Linked(msgspec.Struct, frozen=True):
-    """An account with single sign-on. ``trouble``: why its last refresh failed."""
+    """An account with single sign-on. ``trouble``: why its last check with the sign-in provider failed."""
 
     user: str
     groups: list[str]

@@ -50,7 +50,7 @@ class Tokens(msgspec.Struct, frozen=True):
 class Metaserver(msgspec.Struct, frozen=True):
     """The addresses of one metaserver."""
 
-    frames: str  # HOST:PORT
+    frames: str  # HOST:PORT for the binary protocol, which mounts use
     url: str
 
 
@@ -64,7 +64,7 @@ class Ticket(msgspec.Struct, frozen=True):
     grant: int | None = None
     root: int | None = None  # the shared folder
     label: str = ""  # the name of the space or folder, for the user
-    metaserver: str = ""  # HOST:PORT of its frames; empty: auth does not know it
+    metaserver: str = ""  # HOST:PORT for the binary protocol; empty: auth does not know it
     metaserver_url: str = ""
     one_address: str = ""  # empty: the cluster has none
     history: str = ""  # see ``Keys``
@@ -94,7 +94,7 @@ class Ticket(msgspec.Struct, frozen=True):
 
     @property
     def is_spent(self) -> bool:
-        """Whether this is the result of ``spent``."""
+        """Whether this is a copy without the signature, as ``spent`` makes it."""
         return not self.expires_s
 
     def spent(self) -> "Ticket":
@@ -131,7 +131,8 @@ class AuthClient(JsonHttp):
         web_token: str = "",
     ) -> None:
         super().__init__("auth server", url, tls, transport)
-        # The web server's token. Its upload links need it after their maker's files were handed over to another user.
+        # Proves to auth that the caller is the web server. An upload link uses a machine token. If that token was
+        # handed over from a deleted user, who may still know it, auth accepts it only from the web server.
         self._proof = {"x-join-token": web_token} if web_token else None
 
     async def keys(self) -> Keys:
@@ -162,7 +163,7 @@ class AuthClient(JsonHttp):
     async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
         """A new access token, without replacing ``refresh_token``.
 
-        auth refuses this if the refresh token is from an earlier hour.
+        auth refuses this unless the refresh token was issued in the present hour. The caller must then ``refresh``.
         """
         body: dict[str, object] = {"refresh_token": refresh_token}
         return await self.ask("POST", "/v1/prolong", Tokens, body=body, token=access_token)

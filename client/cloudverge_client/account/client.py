@@ -58,7 +58,7 @@ def endpoints_of(choice: Choice) -> Endpoints:
 
 @asynccontextmanager
 async def opened(wish: Wish, profiles: Profiles | None = None) -> AsyncIterator[People]:
-    """The signed-in client. It has not sent a request yet, except to check the cluster where TLS does not."""
+    """The signed-in client. It has sent no request yet, except to check the cluster's id if there is no TLS."""
     store = profiles or Profiles()
     choice = chosen(wish, store)
     endpoints = endpoints_of(choice)

@@ -22,13 +22,16 @@ from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import ServerId
 
-METASERVER_PORT = 7421  # for frames, if none is given
+METASERVER_PORT = 7421  # the default port of the metaserver's binary protocol
 LOOPBACK = ("127.0.0.1", "localhost", "::1")
 
 
 @dataclass(frozen=True)
 class Endpoints:
-    """The addresses that a mount needs. The CA certificate is the file ``ca``, or the pinned text ``ca_pem``."""
+    """The addresses that a mount needs.
+
+    The CA certificate is the file ``ca``, or the text ``ca_pem`` from a profile.
+    """
 
     auth_url: str
     metaserver: tuple[str, int]
@@ -168,7 +171,8 @@ def remote(server_url: str, metaserver: str | None, ca: Path | None, ca_pem: str
 def routed(endpoints: Endpoints, one_address: str | None, *, is_metaserver_given: bool = False) -> Endpoints:
     """Add to ``endpoints`` a route through the cluster's one address.
 
-    ``one_address`` is "" if the cluster has none. None means that this is not known, and ``auth_url`` is tried as one.
+    ``one_address`` is "" if the cluster has none. None means that this is not known, and ``auth_url`` is then tried as
+    the one address.
     """
     url = endpoints.auth_url if one_address is None else one_address
     if not url.startswith("https://") or (endpoints.ca is None and not endpoints.ca_pem):

@@ -49,12 +49,12 @@ class Credentials(msgspec.Struct, frozen=True):
     user: str
     password: str = ""
     refresh_token: str = ""
-    next_token: str = ""  # requested to replace refresh_token; not confirmed yet
+    next_token: str = ""  # the next refresh token, chosen by this device; auth has not confirmed it yet
     spare_token: str = ""  # works once after the servers were restored from a backup
     server: str = ""  # the auth server's URL, for a cluster on another machine
     # The folder of a cluster on this machine. It is stored instead of a URL, because that cluster's ports can change.
     folder: str = ""
-    ca: str = ""  # the CA certificate that was pinned, as PEM
+    ca: str = ""  # the CA certificate that this device trusts for the cluster, as PEM
     in_keyring: bool = False  # the refresh token is in the keyring, not in this file
     one_address: str = ""  # the cluster's one address, from auth's last reply
 

@@ -1,4 +1,4 @@
-"""The routes of auth that need no sign-in, because they lead to one: second factors, passkeys, the provider."""
+"""The routes of auth that need no sign-in, because they lead to one: second factors, passkeys, single sign-on."""
 
 from typing import Final, TypeVar
 
@@ -7,7 +7,7 @@ import msgspec
 from cloudverge_client.account import answers as a
 from cloudverge_client.account.authserver import AuthClient, Tokens
 
-PROVIDER_WITHIN_S: Final = 30.0  # auth may wait for several answers of the provider
+PROVIDER_WITHIN_S: Final = 30.0  # auth may wait for several answers of the provider of single sign-on
 
 T = TypeVar("T")
 
@@ -17,7 +17,7 @@ class _Polled(msgspec.Struct, frozen=True):
 
 
 class Invitation(msgspec.Struct, frozen=True):
-    """Who invites, to which team, and at which address; each may be empty."""
+    """An invitation to sign up: who invites, to which team, and at which e-mail address. Each may be empty."""
 
     by: str
     team: str
@@ -83,7 +83,10 @@ class Entrance:
         await self._post("reset", a.Fine, secret=secret, password=password, code=code)
 
     async def offer(self, user: str, password: str) -> a.Offer:
-        """The secret for a user who must set up a second factor. ``with_password`` confirms it."""
+        """Get a secret for an authenticator app, for a user who must set up a second factor before signing in.
+
+        The user then confirms it by passing a code from the app to ``with_password``.
+        """
         return await self._post("login/totp", a.Offer, user=user, password=password)
 
     async def begin_passkey(self) -> str:
@@ -109,7 +112,7 @@ class Entrance:
         return await self._post("login/sso", Tokens, state=state, code=code, binding=binding, device=device)
 
     async def begin_browser(self, device: str) -> a.BrowserBegun:
-        """Ask for a sign-in that the user confirms on the page."""
+        """Ask for a sign-in that the user confirms on the web page."""
         return await self._post("login/browser/begin", a.BrowserBegun, device=device)
 
     async def poll_browser(self, token: str) -> Tokens | None:

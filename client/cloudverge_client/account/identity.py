@@ -1,7 +1,8 @@
 """Fetches and renews identity tickets for one space or one grant.
 
-A ticket is valid for only a minute, so that a revoked right ends soon. A connection uses its ticket until it sends the
-next HELLO, so ``ticket`` returns one with most of that minute left. The stored ticket is in one of three states:
+A ticket is valid for only a minute, so that a revoked right ends soon. A connection goes on using its ticket until it
+authenticates again, so ``ticket`` returns one with most of that minute left. The stored ticket is in one of three
+states:
 
 - fresh: it is younger than ``TICKET_AGE_MAX_S``, and is returned without a request.
 - old: a new one is fetched. If auth is unavailable, the old one is returned until shortly before it expires.
@@ -10,9 +11,9 @@ next HELLO, so ``ticket`` returns one with most of that minute left. The stored 
 For example, Ann's laptop has mounted the space "Team". If auth restarts, the mount goes on with its last ticket. If Bob
 removes Ann from the space, auth refuses the next ticket, and the mount stops using the old one.
 
-Names can change their meaning while a mount runs: "Team" can be deleted and another space get that name, and so can
-Ann's account. The mount would then send its unsent changes to the wrong space. So after the first ticket, ``Identity``
-asks for the space by its id, and refuses the tickets of another account.
+Names can change their meaning while a mount runs: "Team" can be deleted, and another space can get that name. The same
+can happen to Ann's account. The mount would then send its unsent changes to the wrong space. So after the first ticket,
+``Identity`` asks for the space by its id, and refuses the tickets of another account.
 """
 
 import re
@@ -85,7 +86,7 @@ class TicketKeeper(ABC):
         """
         return True
 
-    def continue_from(self, last: Ticket) -> None:  # noqa: B027  a machine token has only one meaning
+    def continue_from(self, last: Ticket) -> None:  # noqa: B027  a machine token never names another space
         """Keep to the space and the account of an earlier ticket, even if their names belong to others by now."""
 
     def renew(self) -> None:
@@ -199,7 +200,7 @@ class Identity(TicketKeeper):
         await self._sign_in.with_password(password)
 
     async def space_name(self) -> str:
-        """See ``TicketKeeper``. For an auth server without labels, the name comes from the list of spaces."""
+        """See ``TicketKeeper``. If the ticket does not contain the name, it comes from the list of spaces."""
         ticket = await self.ticket()
         if ticket.label:
             return ticket.label
@@ -217,7 +218,7 @@ class Identity(TicketKeeper):
         return People(self._auth, self._sign_in, endpoints)
 
     async def places(self) -> dict[str, tuple[int, int]]:
-        """For each name that the user can open, the pair (space, 0) or (0, grant)."""
+        """The spaces and shared folders that the user can open, by name: each as (space id, 0) or (0, grant id)."""
         spaces = await self._sign_in.asked(self._auth.spaces)
         # If several spaces have one name, auth opens the first for that name, so the first must win here, too. The
         # others can be opened by their names from ``share_names``.

@@ -45,12 +45,15 @@ class MetaRoutes:
         return self._endpoints.auth_url
 
     async def thing(self, ticket: Ticket, path: str, *, departed: bool = False) -> a.Thing:
-        """The committed file or folder at ``path`` below the ticket's root; ``departed``: also one that is gone."""
+        """The committed file or folder at ``path`` below the ticket's root.
+
+        With ``departed``, the one that was at ``path`` before it was removed or renamed.
+        """
         asked = {"path": path} | ({"departed": "true"} if departed else {})
         return await self._ask_meta(ticket, "/v1/path", a.Thing, asked)
 
     async def health(self, ticket: Ticket, path: str) -> a.Health:
-        """The copies of the file at ``path``, or the files below it that lack some."""
+        """The replicas of the file at ``path``. For a folder, the files below it that have too few good replicas."""
         return await self._ask_meta(ticket, "/v1/health", a.Health, {"path": path}, HEALTH_WITHIN_S)
 
     async def places(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, str]:
@@ -75,18 +78,21 @@ class MetaRoutes:
         return await self._ask_meta(ticket, "/v1/documents", a.Indexed, {"words": words})
 
     async def photos(self, ticket: Ticket, before: tuple[int, int], limit: int) -> a.Indexed:
-        """Photos and videos whose date and inode are below ``before``, the newest first, with their dates."""
+        """One page of photos and videos with their dates, the newest first.
+
+        It has those whose pair (date, inode) is less than ``before``.
+        """
         asked = {"before": str(before[0]), "ino": str(before[1]), "limit": str(limit)}
         return await self._ask_meta(ticket, "/v1/photos", a.Indexed, asked)
 
     async def backlog(self, ticket: Ticket) -> a.Backlog:
-        """The next files to read for the index."""
+        """The next files to read for the search index."""
         return await self._ask_meta(ticket, "/v1/backlog", a.Backlog, {})
 
     async def store_facts(
         self, ticket: Ticket, file: a.DueFile, outcome: str, words: str, taken_s: int | None
     ) -> bool:
-        """Store a file's words and date in the index. Returns whether the file was still unchanged.
+        """Store a file's words, and a photo's date, in the search index. Returns whether the file was still unchanged.
 
         ``outcome`` is "read", "failed" or "unavailable".
         """
@@ -102,7 +108,7 @@ class MetaRoutes:
         endings: Sequence[str] = (),
         below: int = ROOT_INODE,
     ) -> a.Listed:
-        """The files that were changed last between two times; with ``endings``, only those with such a name."""
+        """The files that were changed last between two times; with ``endings``, only names with such an ending."""
         asked = {
             "limit": limit,
             "after": after_s,
@@ -195,7 +201,8 @@ class MetaRoutes:
         *,
         body: dict[str, object] | None = None,
     ) -> T:
-        # For a cluster on this machine, prefer the address from its folder: the ports can change, and it is the newest.
+        # For a cluster on this machine, prefer the address in the cluster's folder to the one in the ticket. The ports
+        # can change, and the folder has the newest ones.
         url = self._endpoints.metaserver_url or ticket.metaserver_url
         if not url:
             raise Unavailable(Code.UNAVAILABLE, f"{self.where} does not know where the metaserver is")

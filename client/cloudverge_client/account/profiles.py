@@ -79,9 +79,9 @@ class Profiles:
     def account(self, cluster: str, user: str, folder: Path | None) -> tuple[str, CredentialFile]:
         """The name and the credentials of ``user``, or of the default user if that is empty.
 
-        ``folder`` is that of a cluster on this machine, if any. Its owner may lack credentials, because that account is
-        created when it is needed. For any other unknown name, which may be a typing error, it raises
-        Refused(NOT_FOUND).
+        ``folder`` is that of a cluster on this machine, if any. The owner of that folder may lack credentials, because
+        the owner's account is created when it is first needed. For any other unknown name, which may be a typing error,
+        it raises Refused(NOT_FOUND).
         """
         if folder is None:
             name = user or user_name()
@@ -109,7 +109,7 @@ class Profiles:
         return next((each for each in self._kept() if file_name(each.cluster, each.user) == name), None)
 
     def authority_of(self, server: str) -> str:
-        """The CA certificate that was pinned for a server, or empty."""
+        """The CA certificate that a profile has stored for this server, or empty."""
         return next((each.ca for each in self._kept() if each.server == server and each.ca), "")
 
     def one_address_of(self, server: str) -> str | None:

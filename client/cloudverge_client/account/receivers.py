@@ -48,10 +48,11 @@ class Receiver(NamedTuple):
 async def give_to_named(
     text: str, spaces: Sequence[Space], give: Callable[[Receiver], Awaitable[T]], known: Sequence[Person] = ()
 ) -> tuple[T, Receiver]:
-    """Call ``give`` for whom the text means, which may be the display name of one of ``known``; raises Refused.
+    """Call ``give`` with the user or team that the text names. Raises Refused.
 
-    A user name always wins. Anybody can choose a display name or a team's name, and could otherwise catch shares that
-    are meant for that user. Only an attempt to share tells whether the user exists, so that comes first.
+    The text may also be the display name of a person in ``known``, but a user name always wins. Anybody can choose a
+    display name or a team's name, and could otherwise catch shares that are meant for that user. Only an attempt to
+    share tells whether the user exists, so that comes first.
     """
     name, teams = user_of(text), teams_called(text, spaces)
     is_plain = name and "@" not in name and not name.startswith((USER, TEAM))
@@ -79,7 +80,7 @@ async def receiver_in_dialog(
     known: Sequence[Person],
     users_at: Callable[[str], Awaitable[Sequence[Person]]],
 ) -> Receiver | None:
-    """The known user with this address, or the team with this plain name; raises Refused.
+    """The user with this e-mail address, or the team with this name, written without ``team:``. Raises Refused.
 
     Returns None if the text is neither. The caller then passes it to ``give_to_named``.
     """

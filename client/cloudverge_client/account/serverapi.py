@@ -13,7 +13,7 @@ from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.entrance import PROVIDER_WITHIN_S, Entrance
 from cloudverge_client.account.mailroutes import MailRoutes
 
-# An earlier release offered the name here.
+# Earlier releases defined these names in this module, so they stay importable from here.
 from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S
 from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
@@ -88,11 +88,14 @@ class People(MetaRoutes):
         await self._ask("PATCH", "/v1/whoami", a.Fine, {"display_name": name})
 
     async def log_out(self, *, leave: bool = False) -> None:
-        """Sign out. With ``leave``, also end the device itself."""
+        """Sign out. With ``leave``, also revoke this device."""
         await self._ask("POST", "/v1/logout", a.Fine, leave=leave or None)
 
     async def prove(self, fresh: Tokens) -> None:
-        """Let this sign-in count as recent, by showing the tokens of a new sign-in of the same device."""
+        """Let this sign-in count as recent, which changes to the account's protection require.
+
+        ``fresh`` has the tokens of a new sign-in of the same device.
+        """
         await self._ask("POST", "/v1/proof", a.Fine, {"access_token": fresh.access_token})
 
     async def log_out_others(self) -> None:
@@ -115,7 +118,7 @@ class People(MetaRoutes):
         return await self._ask_patiently("DELETE", f"/v1/devices/{device}/additions", a.Additions)
 
     async def add_device(self, name: str, *, is_app: bool = False) -> Tokens:
-        """Sign in another device of this user. For an app, auth may want a fresh sign-in."""
+        """Sign in another device of this user. For an app, auth may require that our own sign-in is recent."""
         more: Body = {"is_app": True} if is_app else {}
         return await self._ask("POST", "/v1/devices", Tokens, {"name": name} | more)
 
@@ -259,11 +262,13 @@ class People(MetaRoutes):
             new = [each for each in page if not before or each.id < before]
             if following in (0, before):  # a server of an earlier release repeats its only page
                 return found + new
-            found += [each for each in new if each.id >= following]  # the next page has the others again
+            # Given and received grants are paged separately, but with one cursor. Those below it come again on the next
+            # page.
+            found += [each for each in new if each.id >= following]
             before = following
 
     async def received_containing(self, space: int, path: str) -> list[a.Grant]:
-        """The received folders that contain this path, with their whole paths."""
+        """The user's received grants whose folders contain this path. Unlike in ``grants``, their paths are whole."""
         return await self._ask("GET", "/v1/grants", list[a.Grant], containing=path or "/", space=space)
 
     async def suggested(self, search: str = "", *, me: bool = False) -> list[a.Person]:

@@ -30,7 +30,7 @@ class Target:
     server_url: str | None = None
     metaserver: str | None = None
     ca: Path | None = None
-    ca_pem: str = field(default="", repr=False)  # pinned in the profile
+    ca_pem: str = field(default="", repr=False)  # the CA certificate from the user's profile
     user: str = ""
     space: str = ""
     grant: int | None = None
@@ -84,7 +84,8 @@ def locate(target: Target, ticket: Ticket | None = None, profiles: Profiles | No
 def _one_address(server_url: str, ticket: Ticket | None, profiles: Profiles) -> str | None:
     """The cluster's one address in the form that ``routed`` takes, found without a request.
 
-    A fresh ticket is preferred, then the profile, then a ticket from disk, which can be older than the profile.
+    A ticket that came from auth is preferred, then the profile, then a ticket that was stored on disk (``is_spent``),
+    which can be older than the profile.
     """
     if ticket is not None and not ticket.is_spent:
         return ticket.one_address

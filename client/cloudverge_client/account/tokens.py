@@ -41,8 +41,8 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.refusals import Deletion, SignInStep, deletion_in, step_after
 
-# An access token is renewed when it has this long left. Even an idle mount makes a request within this time, so its
-# token is still valid for ``prolong``, which needs no write to a disk.
+# An access token is renewed when it has this long left. Even an idle mount makes a request within this time. So it can
+# renew with ``prolong``, which needs a valid access token, but keeps the refresh token and so writes to no disk.
 ACCESS_LIFE_MIN_S: Final = 90.0
 LOCK_WAIT_S: Final = 30.0
 LOCK_RETRY: Final = RetryPolicy(0.05)
@@ -99,7 +99,7 @@ class SignIn:
 
     @property
     def entrance(self) -> Entrance:
-        """The ways to sign in that take several requests."""
+        """The client for the ways to sign in that take several requests, such as single sign-on."""
         return Entrance(self._auth)
 
     @property
@@ -159,7 +159,7 @@ class SignIn:
             await trio.to_thread.run_sync(self._file.save, self._new.without_secrets())
 
     async def forget_password(self) -> None:
-        """Remove a random password that is no longer valid."""
+        """Remove the stored password, which ``_renew`` made up for a new account, because it is no longer valid."""
         async with self._file_lock():
             kept = await self.kept()
             if kept is not None:

@@ -30,7 +30,7 @@ async def measured_spaces(people: People) -> list[AnySpace]:
 
 
 def with_usage(accounts: Sequence[UserAccount], spaces: Sequence[AnySpace]) -> list[UserAccount]:
-    """The accounts with what counts for their quotas."""
+    """The accounts, each with the used bytes and inodes of the spaces that count for its quota."""
     sizes, inodes = Counter[str](), Counter[str]()
     for space in spaces:
         if space.used_bytes is not None:

@@ -85,7 +85,7 @@ class _RawReader(io.RawIOBase):
 
 
 class ReadFile(io.BufferedReader):
-    """A blocking ``Reader``. ``size`` is the size of the file in bytes."""
+    """A file that is open for reading: a blocking wrapper of ``Reader``. ``size`` is the size of the file in bytes."""
 
     def __init__(self, loop: LoopThread, reader: Reader) -> None:
         super().__init__(_RawReader(loop, reader), READ_BUFFER_BYTES)
@@ -93,7 +93,10 @@ class ReadFile(io.BufferedReader):
 
 
 class WrittenFile(io.BufferedIOBase):
-    """A blocking ``Writer``. It cannot seek, and ``flush`` stores nothing."""
+    """A file that is open for writing: a blocking wrapper of ``Writer``.
+
+    It cannot seek, and ``flush`` stores nothing.
+    """
 
     def __init__(self, loop: LoopThread, writer: Writer, mode: str) -> None:
         self._loop, self._writer = loop, writer
@@ -216,7 +219,7 @@ class CompressedFile(io.BufferedIOBase):
         self._file._dealloc_warn(wrapper)
 
     def __del__(self) -> None:
-        """Do not close on collection, as ``IOBase`` would. The ``WrittenFile`` warns that it was not stored."""
+        """Do nothing. ``IOBase`` would call ``close``, which stores the file. The ``WrittenFile`` warns instead."""
 
 
 class WrittenText(io.TextIOWrapper):

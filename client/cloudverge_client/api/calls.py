@@ -88,7 +88,8 @@ class Calls:
         """In a read-only session, learn what others have stored until now. Other sessions learn that through leases."""
         session = self.files.space.session
         if session.read_only:
-            # Renewing the session fetches the current seq; the session itself deals with a failure.
+            # ``ask_promise`` is called only because it renews the session, which fetches the current seq. The session
+            # itself deals with a failure.
             with suppress(CloudVergeError), session.contact.limited(0):
                 await session.ask_promise()
             await self.files.catch_up(session.seq_now)

@@ -24,8 +24,8 @@ MANY_EXTENTS: Final = 16  # shorter lists are hashed each time
 class Cutoff(NamedTuple):
     """The point from which tags have a hash. A file that last changed before this time and by this seq has a short tag.
 
-    The time alone would trust the clocks of devices. The seq alone would miss changes of this process, because local
-    rows do not get their new version.
+    The time alone would trust the clocks of devices. The seq alone would miss changes by this process, because these do
+    not update ``version``, the seq of the file's last change, in its local row.
     """
 
     time_ns: int = 0
@@ -63,7 +63,7 @@ class ContentTags:
         return self._hash(row, 8)
 
     def fingerprint(self, row: Inode) -> str:
-        """Like ``contents``, but long enough that nobody can make two different files with the same fingerprint."""
+        """Like ``contents``, but long enough that nobody can make two different files with the same hash."""
         return self._hash(row, 32)
 
     def _hash(self, row: Inode, size_bytes: int) -> str:

@@ -44,7 +44,7 @@ Check = Callable[[], None]
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
 COPY_BYTES: Final = 64 * 1024 * 1024
-# Earlier releases gave a finished upload this name, until it replaced another file.
+# Earlier releases gave a finished upload this temporary name, and then renamed it over the file that it replaced.
 OWN_NAME: Final = b".cv-upload-%d"
 
 
@@ -74,7 +74,7 @@ def checked_name(name: bytes) -> bytes:
 
 
 def is_earlier_states(inode: Inode) -> bool:
-    """Whether this is the hidden folder ``.snapshots``, and not a real one of that name."""
+    """Whether this is the virtual folder ``.snapshots``, which shows the snapshots, and not a real one of that name."""
     return is_snapshots(inode.ino)
 
 
@@ -188,7 +188,8 @@ class Files:
     async def folder_for_changes(self, path: Sequence[bytes]) -> Inode:
         """The folder in which to create the last name of ``path``.
 
-        If that is the virtual folder ``.snapshots``, a real folder of this name is made instead.
+        If that is the virtual folder ``.snapshots``, which shows the snapshots, a real folder of this name is made
+        instead. That does not happen for the files that file managers create when they only show a folder.
         """
         folder = await self.find_folder(path[:-1])
         if is_snapshots(folder.ino) and path[-2] == SNAPSHOTS and not is_of_file_manager(path[-1]):
@@ -220,7 +221,10 @@ class Files:
                 await self.fs.release(fh)
 
     async def find_shown(self, ino: int, shown: Path, above: Path = ()) -> Path:
-        """Find the real path of inode ``ino`` from ``shown``, in which the metaserver has escaped non-UTF-8 bytes."""
+        """Find the real path of inode ``ino``.
+
+        ``shown`` is its path from the metaserver, with non-UTF-8 bytes escaped.
+        """
         if not any(b"\\x" in name for name in shown):
             if above and (await self.find((*above, *shown))).ino != ino:
                 raise Refused(Code.NOT_FOUND, "there is no such file")
@@ -238,7 +242,8 @@ class Files:
     def tag(self, row: Inode) -> str:
         """The ETag for the current row of a file or folder. An attempt for ``Runner.retry``."""
         if row.is_dir:
-            # The tag includes the right, so that apps refresh the permissions that they store for each file.
+            # The tag says whether the user may write. When that changes, sync apps see a new tag, and refresh the
+            # permissions that they store for each file.
             right = "r" if self.session.read_only else "w"
             return f"{row.ino:x}-{self.versions.known(row.ino):x}-{self.session.history[:8]}{right}"
         return self.tags.tag(row)
@@ -350,7 +355,8 @@ class Files:
 
         if (folder := await self.fs.runner.change(delete_file)) is None:
             return
-        # A guest has no trash folder to move it to, so delete its contents one by one.
+        # A member deletes a folder by renaming it into the virtual trash folder ``FILES``. A guest has no such folder,
+        # so it deletes the contents one by one.
         if self.space.session.confined:
             removal = Removal(self.fs.names, self.fs.listing, trashed=True, deletion=deletion)
             return await removal.run(parent.ino, path[-1])
@@ -358,7 +364,7 @@ class Files:
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:
-        """Delete a file, or a folder with all that is in it. With ``trashed``, even very new files go to the trash."""
+        """Delete a file, or a folder with all that is in it. With ``trashed``, young files go to the trash, too."""
         await Removal(self.fs.names, self.fs.listing, trashed=trashed).run(parent.ino, name)
 
     async def copy(self, source: Inode, folder: Inode, name: bytes) -> Inode:
@@ -377,7 +383,7 @@ class Files:
             return await fs.symlink(folder.ino, name, await fs.readlink(source.ino), ctx)
         if not source.is_file:
             raise Refused(Code.NOT_SUPPORTED, f"{os.fsdecode(name)} is not an ordinary file")
-        # Store it first, because the size in its row does not include unsent bytes.
+        # Wait until the source is on the servers, because the size in its row does not include unsent bytes.
         if source.ino in fs.ledger.pendings:
             await self.store(source)
         fh, made = await fs.tmpfile(folder.ino, stat.S_IMODE(source.mode), os.O_RDWR, ctx)
@@ -412,8 +418,8 @@ class Files:
 
         Raises Denied as soon as the right ends, because nothing is sent any more.
         """
-        # For a folder, plain ``fsync`` is not enough: it reports the folder's error to only one caller, although many
-        # callers may have changed the folder.
+        # For a folder, plain ``fsync`` is not enough: it reports a refused change in the folder to only one caller,
+        # although many callers may have changed the folder.
         barriers = self.fs.barriers
         await self._stored(lambda: (barriers.fsync_folder if inode.is_dir else barriers.fsync)(inode.ino))
 
@@ -425,7 +431,7 @@ class Files:
         try:
             await self.space.eviction.unless_lost(fsync)
         except WasSetAside as error:
-            # Raise a full quota as it is, because the user can act on that.
+            # If the change was refused for lack of quota or free space, raise that reason: the user can act on it.
             if isinstance(error.refusal, NoRoom):
                 raise error.refusal from error
             raise

@@ -49,8 +49,8 @@ async def serve_files(
 
     The caller has locked ``folder``. However the block ends, pending changes get a few seconds to be sent, the space is
     closed, and the folder is unlocked. When the right to the space ends, the folder is emptied and ``on_lost`` is
-    called. ``cutoff_of`` gets the space and its seq, and returns the ``Cutoff`` for ETags. For ``number``, see
-    ``Files``.
+    called. ``cutoff_of`` gets the space and its seq, and returns the ``Cutoff``: files that last changed before it keep
+    the ETags of earlier releases. For ``number``, see ``Files``.
     """
     # Refused changes need no copy in the recovery folder, because each caller waits for its commit and gets the error.
     use = replace(use, saves_refused=False)

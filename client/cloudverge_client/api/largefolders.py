@@ -23,8 +23,8 @@ PAGE: Final = cap(256, tiny=5)
 class ChangedNames(Subscriber):
     """Collects the names that change in some folders.
 
-    ``is_complete`` becomes false if changes of other devices arrive that were announced before this object subscribed,
-    because their names are then unknown.
+    Changes of other devices come in two steps: ``note`` tells their names, and ``taken_in`` says that they are applied.
+    If this object has subscribed between the two, it has missed these names, and ``is_complete`` becomes false.
     """
 
     def __init__(self, folders: Container[int]) -> None:

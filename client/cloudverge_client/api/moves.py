@@ -56,13 +56,14 @@ def move_all(moves: Sequence[Move], copy: Callable[[str, str], None], *, is_part
     _check(moves)
     copied: list[Move] = []
     arrived: set[Identity] = set()
-    # Copies come first, because a rename could take away the file to which a symlink leads.
+    # Copies come first. Copying a symlink reads the file to which it leads, and a rename could take that file away.
     for move in sorted(moves, key=lambda each: not each.is_copied):
         source, target, found = move
         if found.is_dir:
             target.space.mkdir(target.inside, parents=True, exist_ok=True)
             continue
-        # An earlier file of this move is at the target: a symlink, or two names of one space, can make two paths equal.
+        # Do not overwrite a file that this call has just moved. Two different target paths can lead to the same file,
+        # through a symlink, or if one space is addressed by two names.
         if arrived & _replaced_by(move):
             raise _same_target(move)
         if move.is_copied:

@@ -1,7 +1,7 @@
-"""Finds a file whose name a client has sent in another Unicode form.
+"""Finds a file whose name an app has sent in another Unicode form.
 
-For example, "ü" is one character on most systems, but "u" and a combining mark on macOS. A name stands for another one
-only if it is missing itself, and exactly one canonically equivalent name exists.
+For example, "ü" is one character on most systems, but "u" and a combining mark on macOS. If the folder lacks the name
+as it was sent, but has exactly one canonically equivalent name, that name is used.
 """
 
 import os

@@ -37,7 +37,7 @@ from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 DEFAULT: Final = "~"  # the name for the user's first space, and for the folder of a token
 SERVERS_WAIT_S: Final = 10.0
 BUDGETS: Final = Budgets(disk_cache_bytes=256 * MIB, spill_bytes=1024 * MIB)
-# The label that auth gives a grant, with the path and the name of the space.
+# The label that auth gives a grant: "PATH of USER's SPACE".
 _GRANT_LABEL: Final = re.compile(r"(.*) of [^ ]+'s ([^/]+)")
 
 LocalPath = str | os.PathLike[str]
@@ -117,7 +117,7 @@ async def open_space(name: str | int = DEFAULT, **options: Unpack[Options]) -> A
 
 @asynccontextmanager
 async def open_address(address: Address, *, rests: bool = False) -> AsyncIterator[Space]:
-    """Like ``open_space``, for options that are resolved already. For ``rests``, see ``Calls``."""
+    """Like ``open_space``, for options that are resolved already. With ``rests``, each call gives all leases back."""
     opened: set[Stream] = set()
     async with AsyncExitStack() as stack:
         with os_errors(address.name), engine_log():

@@ -1,6 +1,6 @@
 """Gives an existing file the contents of a finished upload, by moving extents. No bytes are transferred.
 
-The inode stays, and with it the id for apps, owner, mode, attributes, hard links and public links.
+The inode stays, and with it the file's id in sync apps, owner, mode, attributes, hard links and public links.
 """
 
 from typing import Final

@@ -39,7 +39,7 @@ class Past:
     async def trash(self, path: str = "", until: int = 0) -> ScratchList[TrashItem]:
         """All entries of the trash at or below a path: the newest deleted item of each name.
 
-        ``until`` limits them to what the trash had at that ``TrashAnswer.seq``.
+        ``until`` is the ``seq`` of an earlier listing of the trash, and leaves out what was deleted after it.
         """
         found, request = ScratchList[TrashItem](), TrashRequest(path, until=until)
         while True:
@@ -56,8 +56,9 @@ class Past:
         await self._past.empty_trash(until)
 
     async def restore(self, path: str, item: int) -> None:
-        """Restore the listed version or deleted file with the number ``item``. With 0, restore what the path
-        lost last.
+        """Restore a version or a deleted file. ``item`` is its number in the list from ``versions`` or ``trash``.
+
+        With 0, restore what this path has lost last, such as the file that was deleted there.
         """
         await self._past.restore(RestoreRequest(path, item=item))
 
@@ -69,14 +70,17 @@ class Past:
     ) -> list[str]:
         """Bring items of the trash back to their paths.
 
-        A path that a newer file has taken is left as it is, and the first such paths are returned. For an undo,
-        ``only`` names the deletion to reverse, so that files deleted earlier in these folders stay in the trash.
-        ``copies`` has deleted inodes as keys, and receives the inodes of their restored copies, even if this fails
-        halfway.
+        A path that a newer file has taken is left as it is. The result lists such paths, or the first of them if there
+        are many. For an undo, ``only`` is the record that ``Files.delete`` has made of the deleted folder, so that
+        files deleted earlier in these folders stay in the trash. ``copies`` has deleted inodes as keys, and receives
+        the inodes of their restored copies, even if this fails halfway.
         """
         return await self._past.undelete(items, only, copies)
 
     async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
-        """Delete these items of the trash for good. Named snapshots keep them. ``paths`` tell hard links apart."""
+        """Delete these items of the trash for good. Named snapshots keep them.
+
+        ``paths`` says which names are meant if a file had several hard links.
+        """
         if items:
             await self._past.purge(PurgeRequest(items=tuple(items), paths=tuple(paths)))

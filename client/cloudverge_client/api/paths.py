@@ -94,7 +94,8 @@ async def resolve(files: Files, path: AnyPath, *, follows: bool = True) -> Found
 async def for_creating(files: Files, found: Found) -> Found:
     """Adjust a resolved path for creating something there.
 
-    The virtual folder ``.snapshots`` does not count as existing. To create something in it, a real one is made.
+    The virtual folder ``.snapshots``, which shows the snapshots, does not count as existing. To create something in it,
+    a real one is made.
     """
     if found.there is not None:
         return found._replace(there=None) if is_snapshots(found.there.ino) else found

@@ -137,7 +137,8 @@ class ProcessSpaces:
                         slot.end.set()
         except Exception as error:
             slot.error = error
-            # The space was open before, so the right to it has ended. The caller must not take that for a missing file.
+            # The space is not found, although it was open before, so the right to it has ended. The caller must not
+            # take that for a missing file.
             if isinstance(error, FileNotFoundError) and address in self._was_open:
                 slot.error = PermissionError(errno.EACCES, "your right to this space has ended", address.name)
         finally:

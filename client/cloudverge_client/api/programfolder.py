@@ -92,8 +92,9 @@ def _leave(folder: CacheFolder) -> None:
         if folder.lock():
             try:
                 note = folder.path / "incarnation"
-                # Keep the session's files only if it is still open. Otherwise its id could get into a container image,
-                # and many containers would start with the same session.
+                # Keep the files that identify the session only if it is still open, so that the next program can
+                # continue it. The id of a closed session could get into a container image, and many containers would
+                # start with the same session.
                 is_open = note.exists() and not note.read_bytes().startswith(CLOSED)
                 _empty(folder.path, SESSION if is_open else ())
             finally:

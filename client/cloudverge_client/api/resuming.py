@@ -22,18 +22,20 @@ async def resume(people: People, grant: Grant, ino: int, path: str) -> bool:
     """Move a grant that the user has given to the restored item. Returns False if that is impossible.
 
     A link keeps its address. A shared folder is shared anew, because the mounts of its guest cannot change their root.
-    For a token that is impossible, because it would get a new secret.
+    The grant of a machine token cannot be made anew, because the token would get a new secret.
 
     ``ino`` is the inode that the restore has made. Raises Refused if it is no copy of the file that was shared.
     """
-    # Let the servers find the item: after another save, ``ino`` may be the editor's backup file.
+    # Let the servers find the item's present inode. If an editor has saved the file since the restore, ``ino`` may have
+    # become the editor's backup file.
     if grant.is_for_file:
         await people.change_grant(grant.id, {"restored": ino})
         return True
     if grant.kind in ("link", "file"):
         await people.change_grant(grant.id, {"ino": ino})
         return True
-    # The receiver is deleted: the share cannot be made anew, and restoring the receiver would not revive it.
+    # The receiving user or team is deleted, so the share cannot be made anew. Revoke it: it is bound to the deleted
+    # folder, and would not work even if the receiver were restored.
     if grant.to_deleted:
         await people.revoke(grant.id)
         return False

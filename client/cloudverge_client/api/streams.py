@@ -37,7 +37,7 @@ class Stream(ABC):
         return self not in self._opened
 
     async def let_go(self) -> None:
-        """Close the file without storing anything. A space that is closed does this with its open files."""
+        """Close the file without storing anything. Closing a space calls this for each of its open files."""
         if not self.closed:
             self._opened.remove(self)
             # After the right has ended, the journal is closed, and no handle can be released.

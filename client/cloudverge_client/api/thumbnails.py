@@ -1,7 +1,7 @@
 """Brings thumbnails from the web server into the desktop's cache, for ``cv thumbnails`` and for mounts.
 
-Desktops keep small versions of pictures in ``~/.cache/thumbnails``: one file for each size and address
-(https://specifications.freedesktop.org/thumbnail-spec). Each contains the address and the time of its picture, and is
+Desktops keep small versions of pictures in ``~/.cache/thumbnails``: one file for each size and file URL
+(https://specifications.freedesktop.org/thumbnail-spec). Each contains the URL and the mtime of its picture, and is
 valid until the picture changes.
 """
 
@@ -70,7 +70,7 @@ class Picture(NamedTuple):
             return False
 
     def keep(self, size: int, png: bytes) -> None:
-        """Store a thumbnail, with the texts that make it valid."""
+        """Store a thumbnail, with the picture's URL and mtime as PNG text chunks, which desktops check."""
         texts = {"Thumb::URI": self.address, "Thumb::MTime": str(self.mtime_s)}
         chunks = (b"tEXt" + f"{key}\0{text}".encode("latin-1") for key, text in texts.items())
         added = b"".join(

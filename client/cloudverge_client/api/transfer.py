@@ -24,7 +24,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.inodes import Inode
 
-ENTRIES_MAX: Final = 200_000  # the most entries in a folder tree that goes to another space
+ENTRIES_MAX: Final = 200_000  # the most files and folders in a tree that goes to another space
 CLEAN_UP_S: Final = 60.0
 
 
@@ -65,7 +65,8 @@ async def transfer(source: Files, path: Path, to: Destination, *, is_move: bool)
 async def move_between(source: Files, path: Path, to: Destination, name: bytes, check: Check) -> Inode:
     """Move to exactly this name in another space, and return the copy. ``check`` tests conditions on the source."""
     target, entries = to.files, await _entries_for(source, path, to, is_move=True)
-    await source.fs.runner.change(check)  # one check is enough, because the removal notices any later change
+    # One check is enough, because ``_remove_if_unchanged`` notices any later change of the source.
+    await source.fs.runner.change(check)
     above, folder = await source.find(path[:-1]), await target.find_folder(to.path)
     # Copy a folder under a temporary name first. Otherwise a sync app whose request has timed out could take the
     # half-copied folder for the moved one.
@@ -110,7 +111,10 @@ def _changed(path: Path) -> Refused:
 
 
 async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -> None:
-    """Move these entries to the trash. Others can still write here, so each is checked in the step that removes it."""
+    """Move the copied files and folders of the source to the trash.
+
+    Others can still write there, so each file is checked for changes in the same attempt that removes it.
+    """
     above, unlinked = await files.find(path[:-1]), set[int]()
 
     def remove_file(folder: int, at: Path, copied: Inode) -> None:
@@ -125,7 +129,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
         files.fs.names.try_trash(folder, at[-1])
         unlinked.add(now.ino)
 
-    with trio.CancelScope(shield=True):  # a time limit must not leave half of a folder
+    with trio.CancelScope(shield=True):  # a caller's timeout must not leave the folder half removed
         async for below, inode in paced(reversed(entries.items())):
             await trio.lowlevel.checkpoint()  # the web server's other users share this loop
             at, folder = (*path, *below), entries[below[:-1]] if below else above
@@ -134,7 +138,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
                     await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
                 else:
                     await files.fs.runner.change(remove_file, folder.ino, at, inode)
-                # Release the inode, or it would still count for the quota.
+                # Drop our reference to the inode, or it would stay as an orphan, and still count for the quota.
                 await files.fs.names.forget([(inode.ino, 1)])
             except Refused as error:
                 if error.code != Code.NOT_FOUND:

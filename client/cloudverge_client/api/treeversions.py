@@ -11,9 +11,10 @@ gives /docs/2026, /docs and / a new version. Ann's app then scans these three fo
 
 ``checkpoint`` and ``continue_from`` carry the versions over a time in which the space is closed: the oplog tells what
 has changed since. So any earlier checkpoint of the same database history can be used, unless the journal has lost
-changes.
+uncommitted changes, which apps may have seen but the oplog lacks.
 
-To miss nothing, read the version of a folder before the folder itself.
+Callers must read the version of a folder before its contents. Otherwise a change in between would give an app the new
+version with the old contents.
 """
 
 import secrets
@@ -68,8 +69,8 @@ class TreeVersions(Subscriber):
     def __init__(self, vfs: Vfs) -> None:
         self._vfs = vfs
         self._common = _new_version()
-        # The version of all folders in ``.snapshots``; new at each opening, because no operation tells when they
-        # change.
+        # The version of all folders in the virtual ``.snapshots``. It is new at each opening of the space, because no
+        # operation tells when they change.
         self._of_past = _new_version()
         self._versions: dict[int, int] = {}
         self._labels: Labels | None = None
@@ -105,21 +106,24 @@ class TreeVersions(Subscriber):
         self._add(self._arriving)
 
     def missed(self, known: Touched) -> None:
-        """Give all folders a new version, because changes were missed, also of files whose rows are not loaded."""
+        """Give all folders a new version, because it is not known what other devices have changed.
+
+        ``known`` is not enough: it lacks the files whose rows are not loaded.
+        """
         self._arriving, self._is_any_arriving = set(), True
         self._change_all()
 
     def taken_in(self) -> None:
-        """Count the announced changes again, now that their rows have arrived."""
+        """Count the inodes from ``note`` as changed once more, because their new rows have only now arrived."""
         self._add(self._arriving)
         if self._is_any_arriving:
             self._change_all()
         self._arriving, self._is_any_arriving = set(), False
 
     def outdated(self, inodes: list[int], names: list[tuple[int, bytes]], done: Callable[[], None]) -> None:
-        """Count rows as changed that were rebuilt, because a change was refused, or reconciled with those of others.
+        """Count these rows as changed. They were rebuilt after a change of ours was refused or reconciled.
 
-        An app may have seen the refused state, and deleted its copies.
+        For example, an app may have seen a deletion that was then refused, and must fetch the file again.
         """
         self._add([*inodes, *(parent for parent, _ in names)])
         done()
@@ -154,7 +158,7 @@ class TreeVersions(Subscriber):
         """Continue from a checkpoint of the same space or share, and database history. Call this before ``of``."""
         self._common, self._versions, self._labels = last.common, dict(last.versions), last.labels
         self._read_seq = last.seq
-        # Subscribers are not told of the operations that the journal had at the start.
+        # Add the unsent changes, too: ``accepted`` is not called for operations that were in the journal at the start.
         self._add(last.changed | self._unsent())
 
     def _unsent(self) -> set[int]:
@@ -236,7 +240,8 @@ class TreeVersions(Subscriber):
                     if (entry := cached.entry(ino)) is None:
                         return None
                     homes.setdefault(entry.parent, set()).add(ino)
-            # Check that each file is really in its ``parent``: after ``ln`` and ``rm``, that is still the old folder.
+            # Check that each file is really in the folder ``row.parent``. After ``ln a/x b/x`` and ``rm a/x``, that
+            # field still names ``a``.
             async for folder, files in paced(homes.items()):
                 if files - await self._members(folder):
                     return None

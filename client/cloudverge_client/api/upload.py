@@ -1,7 +1,7 @@
 """A file that is being uploaded. It has no name until it is complete and on the servers.
 
 A partial file is never visible. A cancelled upload leaves nothing behind, and neither does a crash of the web server.
-If a file with the name exists, it gets the new contents at once, and the old ones stay in the history.
+If a file with the name exists, it gets all the new contents in one step, and the old ones stay in the history.
 """
 
 import os
@@ -113,7 +113,7 @@ class NewFile:
         return await self._files.fs.read(self.fh, offset, WRITE_BYTES)
 
     def belong_to(self, files: Files, folder: Inode) -> None:
-        """Choose the folder for the file's name again, because another folder may have taken the path meanwhile."""
+        """Set the folder in which ``finish`` names the file. Another folder may have taken its path since ``begin``."""
         if files is not self._files:
             raise Refused(Code.STALE, "the folder was replaced during the upload: send the file again")
         self._folder = folder

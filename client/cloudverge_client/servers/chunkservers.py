@@ -1,7 +1,8 @@
 """The connections to chunkservers, their speed, and the locations of chunks.
 
-Each server has one connection per purpose, so that a request never waits behind the bytes of another kind of request.
-The speed and the last failure of each server decide which replica a read asks first.
+Each server has one connection per *purpose*, a name for one kind of request, so that a request never waits behind the
+bytes of another kind of request. The speed and the last failure of each server decide which replica a read asks first.
+A ``Place`` is the id and the address of a chunkserver, and a ``Link`` is a connection that reopens itself.
 """
 
 import ssl
@@ -20,7 +21,9 @@ from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import ChunkGrant, ChunkLocate, Hello, Place
 
 CONNECT_TIMEOUT_S = 3.0
-GREET_EVERY_S = 20.0  # HELLO is repeated this often; the ticket in it is valid for at least 25 s more
+# HELLO, the request that authenticates a connection, is repeated this often. The ticket in it is valid for at least 25
+# s more.
+GREET_EVERY_S = 20.0
 NEW_SHARE = 0.2  # weight of a new latency in the average
 FADE_S = 10.0  # the half-life of a server's measured latency
 SHUN_S = 3.0  # a server that failed is asked last for so long
@@ -45,7 +48,10 @@ class Standing:
         self.failed_at = -1e9
 
     def answered(self, elapsed_s: float, now: float) -> None:
-        """Add a measurement for a read of the usual size. It is a lower bound if another replica answered first."""
+        """Add the duration of a read of the usual size to the average.
+
+        If another replica answered first, ``elapsed_s`` is only the time that this server had taken until then.
+        """
         known = self.expected_s(now)
         self.latency_s = known + NEW_SHARE * (elapsed_s - known)
         self._answered_at = now
@@ -80,7 +86,10 @@ class ChunkClients:
         return await self._link(place, purpose, reads).connection()
 
     async def for_appends(self, grant: ChunkGrant, purpose: str, *, ahead: bool) -> Connection:
-        """``connection`` to the first server of a chunk. For ``ahead``, see ``Link.connection``."""
+        """An open connection for appends to a chunk, to the first of its servers.
+
+        With ``ahead``, it may be returned before the server has answered its HELLO.
+        """
         first = grant.places[0]
         self._chunks[first.server, purpose] = grant.chunk
         return await self._link(first, purpose, reads=False).connection(ahead=ahead)

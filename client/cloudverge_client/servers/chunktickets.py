@@ -1,7 +1,8 @@
 """Fetches chunk tickets before they are needed: a read ticket per server, and an append ticket per open chunk.
 
-A server never sees the user's identity, so these tickets also serve for HELLO. A session for one granted folder uses
-its read tickets only for that, and reads bytes with range tickets (``filedata/download/rangetickets``).
+A chunkserver never sees the user's identity, so these tickets also authenticate a connection, in its HELLO request. A
+session for one granted folder uses its read tickets only for HELLO, and reads bytes with range tickets
+(``filedata/download/rangetickets``).
 
 A ticket is used for at most ``USABLE`` of its life, and renewed in the background after half of it. So reads and
 appends wait for a ticket only at the first use or after a long pause.

@@ -7,7 +7,8 @@ be repeated, although its first reply still comes, and that would fill the netwo
 import math
 from typing import Final
 
-SLOW_FRAME_S: Final = 1.0  # a server sends a frame at once, so only the network makes it take this long
+# A server sends a frame (one message) at once, so only a congested network makes its arrival take this long.
+SLOW_FRAME_S: Final = 1.0
 LASTS_S: Final = 25.0
 IDLE_S: Final = 4.0
 SILENCE_S: Final = 40.0  # the longest silence of one connection that congestion excuses
@@ -33,8 +34,8 @@ class Congestion:
     def deadline(self, usual: float, progress_at: float, *, is_within_frame: bool) -> float:
         """The time at which a call fails that has made no progress since ``progress_at``: ``usual``, or later.
 
-        If no reply has begun to arrive, the server may hang. The deadline is then extended only while other connections
-        receive bytes.
+        ``usual`` is the deadline without congestion. If no reply has begun to arrive (``is_within_frame`` is false),
+        the server may be hanging. The deadline is then extended only while other connections receive bytes.
         """
         excused_until = self.until if is_within_frame else min(self.until, self._received_at + IDLE_S)
         return max(usual, min(excused_until, progress_at + SILENCE_S))

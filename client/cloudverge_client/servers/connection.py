@@ -4,11 +4,12 @@ Many calls can be in progress at once. Replies arrive in any order and wake thei
 connection, invalid data, an incomplete send) the connection is closed for ever, and ``Link`` opens the next one.
 
 Timeouts count time without progress. While bytes arrive or leave on the connection, a call may take up to ``STRETCH``
-times its timeout, so that a large body on a slow network does not fail. As long as no later call has been answered, a
-call only waits behind earlier replies, and that time does not count. One watchdog per connection checks all timeouts,
-because two cancel scopes per call would double a call's cost. The watchdog sleeps while no call is in progress.
+times its timeout, so that a large body on a slow network does not fail. A reply can also be queued behind the replies
+to earlier calls. So until a later call has been answered, that longer limit counts from the last received bytes. One
+watchdog per connection checks all timeouts, because two cancel scopes per call would double a call's cost. The watchdog
+sleeps while no call is in progress.
 
-A ``Congestion`` can extend the timeouts.
+The timeouts are extended further while the network is congested (see ``Congestion``).
 """
 
 import itertools
@@ -56,7 +57,7 @@ class _Waiter:
         self.kind = kind
         self.started = self.queued_until = trio.current_time()
         self.timeout_s = timeout_s
-        # For such a call, the watchdog need wake only once in ``IDLE_TICK_S``.
+        # While only the routine calls of an idle mount are in progress, the watchdog wakes just every ``IDLE_TICK_S``.
         self.is_idle = kind in IDLE_CALLS and timeout_s >= IDLE_TICK_S
         self.is_sent = False
         self.event = trio.Event()
@@ -122,7 +123,10 @@ class Connection:
         return connection
 
     async def greet(self, hello: HelloSource, *, timeout_s: float = 5.0) -> None:
-        """Send HELLO, and wait for the answer. On an open connection, this renews the token."""
+        """Authenticate with a HELLO request, and wait for the answer.
+
+        A repeated HELLO renews the connection's ticket.
+        """
         reply, _ = await self.call(FrameType.HELLO, await hello(), timeout_s=timeout_s)
         assert isinstance(reply, HelloReply)
         self.server = reply

@@ -4,14 +4,15 @@ A mount that gives up too early stops sharing its changes. One that gives up too
 
 - *online*: the metaserver answers.
 - *away, failing over*: the metaserver does not answer, but another server may. Other devices may go on working with a
-  standby, so locks wait (invariant I31). Being away begins with this state.
+  standby and take file locks there, so programs wait for their locks (invariant I31). Being away begins with this
+  state.
 - *away, isolated*: ``outage`` has found that no server of the cluster answers. The device grants locks itself.
 
 The servers count as away for two reasons. *Silence*: for ``AWAY_AFTER_S``, no attempt has reached the metaserver. *An
 expired session*: the metaserver can be reached, but could not renew the session's lease in time. A single lost packet
 is no reason, because TCP repeats it much earlier. A silent chunkserver is no reason, because others have the same data.
 
-The first answer of the metaserver makes the mount online again. The session asks for one about once a second.
+The first answer of the metaserver makes the mount online again. The session tries to get an answer about once a second.
 Meanwhile, all other requests fail at once, and ``limited`` ends waits that began earlier.
 
 Example: Ann's laptop loses its Wi-Fi. After four seconds the servers are away. No other server answers either, so the
@@ -65,7 +66,8 @@ class Contact:
         self._listeners: list[Callable[[bool], None]] = []
         self.is_away = False
         self.is_failing_over = False
-        # True if ``outage`` runs; without it, a mount is isolated as soon as the servers are away.
+        # True if the module ``outage`` probes the other servers. Without these probes, a mount is isolated as soon as
+        # the servers are away.
         self.is_probed = False
         self.changed = Signal()
         self.away_since = 0.0  # in seconds since the epoch, for the user

@@ -2,12 +2,12 @@
 
 The *relay* is a service at the cluster's public HTTPS address that forwards connections to its servers (``route``).
 
-The direct way begins, unless the relay has lately won for this server. The other way follows after ``HEAD_START_S``, or
-as soon as the first has failed. A wrong certificate on the direct way only loses the race, and is no error: another
-network can have a different machine at the same private address.
+The two ways race. The direct way starts first, unless the relay has lately won the race for this server. The other way
+starts after ``HEAD_START_S``, or as soon as the first has failed. A wrong certificate on the direct way only loses the
+race, and is no error: another network can have a different machine at the same private address.
 
-All failures are Unavailable, never Denied. Only a server inside the cluster's own TLS may refuse a user, not a proxy or
-the relay.
+All failures are Unavailable, never Denied. Denied would mean that the user has no right, and only a server that the
+cluster's own TLS has verified may say so, not a proxy or the relay.
 """
 
 import os
@@ -32,7 +32,7 @@ RELAYED_WITHIN_S: Final = 10.0  # connecting through the relay takes up to five 
 
 
 async def dial(host: str, port: int, *, tls: ssl.SSLContext | None, timeout_s: float) -> Transport:
-    """``transport.connect``, also through the relay if ``tls`` has a route. Raises Unavailable."""
+    """Connect to a server. If ``tls`` is a ``RoutedTls``, which names a relay, try that way too. Raises Unavailable."""
     if not isinstance(tls, RoutedTls):
         return await connect(host, port, tls=tls, timeout_s=timeout_s)
     return await _Race((host, port), tls, timeout_s).run()

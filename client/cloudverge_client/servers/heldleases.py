@@ -4,11 +4,12 @@ For this mount, each unit is in one of three states:
 
 - *held*: this mount has the lease, and may read and change the unit.
 - *foreign*: another mount has the lease. This mount must ask before it reads.
-- *shared*: the unit is in neither table. This mount may read it, but not change it.
+- *shared*: no mount is known to have the lease. This mount may read it, but not change it.
 
 Messages of the metaserver can overtake each other, be lost and arrive twice. So every message about a unit carries a
-version, and only the newest one counts. A recall is compared with the newest grant of a lease, never with another
-recall, because two recalls of one unit may arrive in the wrong order.
+version, and only the newest one counts. A recall's number is its version. A *grant* here is a reply that gives a right
+to a unit, not a share. A recall is compared with the newest grant, never with another recall, because two recalls of
+one unit may arrive in the wrong order.
 
 Example: Ann's laptop is granted /docs with version 5, but that reply is slow. Bob wants /docs, and the laptop answers
 recall 6 first. When the reply with version 5 arrives, it is ignored. Otherwise both would believe that they hold /docs.
@@ -33,15 +34,14 @@ class HeldLeases:
         # Unit -> the version at which another mount got it.
         self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}
         self.version = 0  # the mount knows all leases of others up to this version
-        # True for a guest that holds single units; others may hold files and names in its folders.
+        # True for a guest that got only single units instead of the whole space. Other mounts may then hold single
+        # files and names inside the folders that the guest holds.
         self.is_by_parts = False
         # The single folders and files that a guest may read without the right to the whole space.
         self._readable: set[InodeId] = set()
         self._granted: dict[InodeId, int] = {}  # unit -> the version of its newest grant
-        self._returned: dict[
-            InodeId, int
-            # Unit -> the version of the newest recall that was answered, or of the newest lease that was released.
-        ] = {}
+        # Unit -> the version of the newest recall that was answered, or of the newest lease that was released.
+        self._returned: dict[InodeId, int] = {}
 
     def may_change(self, unit: InodeId) -> bool:
         """Whether this mount alone has the unit."""
@@ -130,10 +130,11 @@ class HeldLeases:
         return self.held.get(unit, number) < number
 
     def released(self, units: Iterable[InodeId], known: int = 0) -> int:
-        """Release units that no recall names. Returns the version up to which their leases end, at least ``known``.
+        """Release units that no recall names. Returns a version, at least ``known``: only leases up to it are released.
 
-        ``known`` is the newest version that the mount has heard of. It is needed because the mount does not know the
-        version of a unit that it has kept or created, and a delayed grant with that version must not bring it back.
+        ``known`` is the newest version that the mount has heard of. The mount does not know the version of a unit that
+        it has created, or kept after a recall. Without ``known``, a delayed grant of such a unit would look newer than
+        the release, and the mount would hold the unit again.
         """
         versions = {unit: self.held.pop(unit, 0) for unit in units}
         newest = max((known, *versions.values()))
@@ -142,7 +143,7 @@ class HeldLeases:
         return newest
 
     def rest(self, known: int = 0) -> int:
-        """Release all units, and stop reading. Returns the version up to which the leases end, as ``released`` does."""
+        """Release all units, and stop reading. Returns the version of the release, as ``released`` does."""
         newest = self.released(list(self.held), known)
         self._readable.clear()
         self.foreign.clear()

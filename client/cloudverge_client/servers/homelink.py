@@ -1,4 +1,4 @@
-"""The link to the metaserver that is the home of our space, in a cluster with several metaservers.
+"""The ``Link`` (a connection that reopens itself) to our space's home, in a cluster with several metaservers.
 
 Any metaserver names the home, and the link connects there. If it cannot, the metaserver that it has reached forwards
 the requests: the link makes a *detour*, and tries the direct way again after growing pauses. When a metaserver fails,
@@ -37,7 +37,7 @@ _DETOUR_GROWTH: Final = 8
 class HomeLink(Link):
     """A ``Link`` that follows its space to the home metaserver.
 
-    ``address`` gives the metaserver that the cluster has named, and ``further`` the HOST:PORT of those in the ticket.
+    ``address`` returns the first metaserver, and ``further`` the HOST:PORT of the others in the identity ticket.
     ``admit`` gets the id of the database history of each new connection before its first call, and raises if the link
     must not use that connection.
     """
@@ -114,8 +114,8 @@ class HomeLink(Link):
     async def _connect(self, address: Address, timeout_s: float, *, ahead: bool = False) -> Connection:
         """Connect to ``address`` or another metaserver, the least recently tried first.
 
-        If all fail, it raises a refusal of our ticket if there was one, else the error of ``address``. It ignores
-        ``ahead``, because only the answer to HELLO shows whether a metaserver is the home.
+        If all fail, it raises a refusal of our ticket if there was one, else the error of ``address``. It waits for the
+        answer to HELLO even with ``ahead``, because only that answer shows whether a metaserver is the home.
         """
         self._detour_until, self._detour_s = 0.0, FIRST_DETOUR_S
         named = self.named()

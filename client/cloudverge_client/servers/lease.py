@@ -1,4 +1,4 @@
-"""Calculates the times of a lease for its owner. Pure: time is passed in.
+"""Calculates when the session lease ends, and when the mount must renew it. Pure: time is passed in.
 
 A lease counts from before its request was sent, so that it never ends later here than on the server. The clock is
 CLOCK_BOOTTIME, which also runs while the machine sleeps. So a laptop that wakes up knows that its lease has expired.
@@ -45,5 +45,5 @@ class Lease(NamedTuple):
 
 
 def holder_lives(earlier_end: float, later_end: float) -> bool:
-    """Whether the owner of a lease is alive: it has renewed the lease if the end is later than a moment ago."""
+    """Whether another device is alive, given two reports of when its lease ends. A later end shows a renewal."""
     return later_end > earlier_end + 0.5

@@ -13,7 +13,7 @@ Example: Ann's laptop holds /docs, and Bob's desktop wants to save report.odt th
 The laptop gets a recall, commits its changes in /docs, and releases the folder. The desktop's reply then arrives. It
 applies Ann's changes first, and only then uses its lease.
 
-A mount that uses the space alone holds all of it, and ``is_free`` is all that its operations ask.
+A mount that uses the space alone holds all of it, so its operations only check ``is_free``, and no single unit.
 
 A right counts only while the session is valid by the clock of this machine, because the metaserver may give it to
 another mount afterwards. While the servers are away, the mount works with what it has, and needs no rights.
@@ -55,7 +55,8 @@ PATIENCE_S: Final = 20.0  # an operation fails after it has waited this long for
 RETRY: Final = RetryPolicy(0.5)
 REPORT_RETRY: Final = RetryPolicy(0.1)
 NEW_LOCK_S: Final = 60.0
-# How long a guest's lookup waits before it is told that another mount keeps the name for a pending rename.
+# How long a guest's lookup waits before it is told that another mount keeps the name, for a rename that waits for an
+# upload.
 LOOKUP_WAIT_S: Final = 1.0
 CROWDED: Final = UNITS_MAX * 9 // 10  # a mount that holds this many units waits before it takes more
 # The kinds of a recall. After LET_READ, the mount may go on reading the units, and after GIVE_UP it may not.
@@ -97,7 +98,7 @@ class LeaseHolder(Protocol):
         """Learn that the space has reached ``seq``, by these ``changes``."""
 
     def others_changed(self) -> None:
-        """Called when ``Leases.others`` has changed, or after a grant, which shows whether the mount is alone."""
+        """Called when ``Leases.others`` has changed, or after a granted lease, which shows if the mount is alone."""
 
 
 class _Request:
@@ -240,8 +241,9 @@ class Leases(SoleUse):
                 raise NameComing
             if not earlier.once or self._is_paused(*change, *read):
                 return ()
-            # The earlier request may have been answered before this call began, so its permission to read once is too
-            # old for us. All callers that have waited share the next request, or some would starve.
+            # The earlier request has only got permission to read the committed state once. The metaserver may have
+            # given it before this call began, and the holder may have committed more since, so ask again. All callers
+            # that have waited share that next request, or some would starve.
             if (later := self._under_way.get(wanted)) is not None:
                 await later.ended.wait()
                 return later.once
@@ -268,8 +270,8 @@ class Leases(SoleUse):
         looked_up, read = read & change, read - change
         wait_s = LOOKUP_WAIT_S if looked_up else LEASE_WAIT_S / 4
         parts: tuple[InodeId, ...] = ()
-        # A guest cannot tell in which folders its files are. So it asks for the whole space, and names the inodes that
-        # it needs as ``parts``.
+        # A guest is not told the home folders of its files, so it cannot name their units. It asks for the whole space,
+        # and names the inodes that it needs as ``parts``.
         if self.session.confined and change:
             parts, change = tuple(map(InodeId, change)), frozenset((WHOLE_SPACE,))
         elif self.session.confined:
@@ -302,18 +304,23 @@ class Leases(SoleUse):
                 raise NameComing
 
     async def _take(self, reply: AcquireReply) -> bool:
-        """Apply the changes that precede a grant (rule L8), and then take its rights. Returns whether there are any."""
+        """Take the rights that the reply grants, after applying the changes committed before it (rule L8).
+
+        Returns False if the reply grants nothing, or belongs to an earlier term.
+        """
         self.waits_for = reply.waits_for
         if not (reply.change or reply.read or reply.once):
             return False
         await self._holder.take_in(reply.seq, reply.changes)
-        # Wait for the answer to a recall, or new changes would add to what it must commit.
+        # If a recall is being answered, do not use the new rights yet. New changes would add to what the mount must
+        # commit before it can answer.
         while self._pause is not None:
             self._has_paused_grant = True
             self._work_arrived.notify()
             await self._pause.wait()
         if reply.term != self.term:
-            # Drop the grant: the new term may have got our list of leases already, without these units.
+            # Drop these rights. A new term has begun, and the metaserver may have rebuilt its leases from our list
+            # already, which lacks these units.
             return False
         self.session.note_use(reply.used_bytes, reply.used_inodes, reply.seq)
         self.seq = max(self.seq, reply.seq)
@@ -363,7 +370,7 @@ class Leases(SoleUse):
                     await self._request_ended.wait()
 
     async def other_work_waits(self, can_wait: Callable[[Recall], bool]) -> None:
-        """Return when the recall that is being answered holds up other work: a grant, or a recall that cannot wait."""
+        """Return when the recall that is being answered holds up a new lease, or a recall that cannot wait."""
         await self._work_arrived.until(
             lambda: self._has_paused_grant or not all(map(can_wait, self._recalls))
         )
@@ -394,7 +401,8 @@ class Leases(SoleUse):
     def give_back(self, recall: Recall, unused: Units, kept: Units) -> Units:
         """Give up the ``unused`` units, and those of the recall except for ``kept``. Returns all units still held.
 
-        The answer must list all of these, because the metaserver may have granted us the whole space meanwhile.
+        The answer to the recall must list all units still held. The metaserver may have granted us the whole space
+        meanwhile, and must then know which parts of it we keep.
         """
         units = recall.units
         # A guest is not told which units others have, so each recall ends all its reading.
@@ -531,7 +539,8 @@ class Leases(SoleUse):
 
     def begin_term(self, term: int) -> None:
         """Begin a new term, in which the metaserver has forgotten all leases. The next EVENTS request lists ours."""
-        # The metaserver's machine was rolled back, so its new versions would look outdated.
+        # A lower term means that the metaserver's machine was rolled back. Its new versions of leases can be lower than
+        # those that we know, and would be ignored as outdated.
         if term < self.term:
             self._newest = 0
             self.known.forget_versions()

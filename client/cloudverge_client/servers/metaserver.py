@@ -1,7 +1,8 @@
 """Typed calls to the metaserver.
 
 Each call says whether it may be repeated after a lost connection. CHUNK_ALLOCATE and IDS may not: the server would
-grant chunks or numbers twice, which is harmless but wasteful. All others are idempotent by the rules of the protocol.
+grant chunks or numbers twice, which is harmless but wasteful. SNAPSHOT is not repeated either. All others are
+idempotent by the rules of the protocol.
 """
 
 from typing import TypeVar
@@ -107,11 +108,11 @@ class MetaClient:
         return await self._ask(FrameType.SNAPSHOT, request, m.SnapshotsReply, again=False)
 
     async def retention(self, request: m.Retention) -> m.RetentionReply:
-        """Get or set for how long the past is kept."""
+        """Get or set for how long automatic snapshots and the trash are kept."""
         return await self._ask(FrameType.RETENTION, request, m.RetentionReply)
 
     async def purge(self, request: m.Purge) -> m.Empty:
-        """Remove files from the past."""
+        """Remove files from the history."""
         return await self._ask(FrameType.PURGE, request, m.Empty)
 
     async def purge_step(self, request: m.Purge) -> m.PurgeStep:
@@ -127,7 +128,7 @@ class MetaClient:
         return await self._ask(FrameType.FEED, request, m.FeedReply)
 
     async def events(self, request: m.Events) -> m.EventsReply:
-        """Wait for news about a shared space."""
+        """Wait for recalls and for changes by other mounts (a long poll)."""
         return await self._ask(
             FrameType.EVENTS, request, m.EventsReply, timeout_s=request.wait_s + WAIT_SPARE_S
         )

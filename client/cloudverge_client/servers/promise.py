@@ -20,14 +20,16 @@ class Promise:
         return max(1, min(self._level, used + self._room)) if self._level else 0
 
     def claimed(self, level: int, used: int) -> None:
-        """Note that a renewal asks for this level. The mount stays below it until the answer arrives."""
+        """Note that a renewal of the session asks for this level. The mount stays below it until the answer arrives."""
         self._level = min(self._level, max(1, level))
         self._room = min(self._room, level - used)
         self._grown_since_claim = 0
 
     def told(self, level: int, used: int) -> None:
-        """Take the level from the metaserver's answer. Commits since the claim count against it, as it may predate
-        them.
+        """Take the level from the metaserver's answer to a renewal.
+
+        What this mount has committed since ``claimed`` is subtracted from the reservation, because the answer's
+        ``used`` may not include it.
         """
         self._level, self._room = level, level - used - self._grown_since_claim
 

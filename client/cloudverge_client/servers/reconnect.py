@@ -1,10 +1,14 @@
 """Keeps a connection to one server: opens it when needed, renews its token, and reconnects after a failure.
 
+The *token* is the ticket in HELLO, the request that authenticates a connection. A *link* here is a ``Link``, not a
+public web address.
+
 If the connection is lost during a call, only calls marked as idempotent are sent again. After a failed connect, the
 link waits before the next try, up to two seconds. Meanwhile, calls fail at once instead of connecting again.
 
-The link to the metaserver reports successes and failures to a ``Contact``. While the servers are away, it sends only
-calls marked with ``probes``. All others fail at once.
+The link to the metaserver reports successes and failures to a ``Contact``, which decides whether the servers are away.
+While they are, it sends only calls marked with ``probes``, which find out whether the servers are back. All others fail
+at once.
 """
 
 import ssl
@@ -120,7 +124,8 @@ class Link:
         try:
             answer = await self._send(kind, message, body, timeout_s, probes)
         except Unavailable as error:
-            # No failure to report: the link did not try to connect, and the server may be back.
+            # The call fell into the pause after a failed connect, so the link did not try to connect. Report no
+            # failure, because the server may be back.
             if is_pausing:
                 raise
             if (probes or not contact.is_away) and (error.code == Code.UNREACHABLE or not self.connected):
@@ -156,8 +161,8 @@ class Link:
             return connection
         if not (ahead and connection.is_idle):
             return await self._ready()
-        # Do not take the lock ``_opening`` here. That would suspend an fsync before its append is sent, and its commit
-        # could then not be sent at the same time as the append.
+        # Do not take the lock ``_opening`` here. Waiting for it would suspend a small fsync before its bytes are sent
+        # to the chunkserver, and its proposal could then not travel to the metaserver at the same time.
         asked_at = trio.current_time()
         await connection.greet_ahead(self._hello, timeout_s=self._connect_timeout_s)
         self._greeted_at = asked_at

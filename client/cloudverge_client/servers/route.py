@@ -3,8 +3,8 @@
 The one address is a public HTTPS URL for the whole cluster. The *relay* there forwards WebSocket tunnels to the
 servers, for devices that cannot connect to them directly.
 
-A route travels with the TLS settings (``RoutedTls``). So everything that can connect can also use the relay, and the
-relay is never used without the cluster's own TLS inside.
+The ``Route`` is an attribute of the TLS settings (``RoutedTls``). So everything that can connect can also use the
+relay, and the relay is never used without the cluster's own TLS inside.
 """
 
 import ssl
@@ -51,7 +51,7 @@ class Route:
 
     ``url`` is the one address. ``auth`` is the address at which the user has signed in, which can be the same.
     ``is_guess`` says that we do not know yet whether ``url`` has a relay, or is a plain auth server. ``given`` is an
-    address that the user has named, such as the end of an SSH tunnel.
+    address of the metaserver that the user has named, such as the end of an SSH tunnel.
     """
 
     url: str

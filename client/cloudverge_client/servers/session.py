@@ -104,8 +104,8 @@ class Session:
         self.is_stopped = False  # true if this mount accepts no more changes
         self._vet = vet  # checks the reply to each opening before its incarnation is used, and may raise
         self._reply: SessionReply | None = None
-        # The ids of the cluster and its database history, after a start without servers and until the session is
-        # opened.
+        # The stored ids of the cluster and of its database history. Set only from ``resume``, a start without the
+        # servers, until the session is opened.
         self._resumed: tuple[str, str] | None = None
         self.quota_bytes = self.quota_inodes = 0
         self._bytes_promise, self._inodes_promise = Promise(), Promise()
@@ -158,7 +158,7 @@ class Session:
 
     @property
     def state(self) -> str:
-        """EXCLUSIVE with a valid lease, DORMANT without it; NONE for a session that only reads."""
+        """For the status: DORMANT if the lease has expired or is lost, else NONE if read-only, else EXCLUSIVE."""
         if self.offline or self.trouble:
             return "DORMANT"
         return "NONE" if self._granted.read_only else "EXCLUSIVE"
@@ -247,7 +247,7 @@ class Session:
         async with self._asking:
             asked_at = self._clock()
             reply = await self._meta.open_session(self._request)
-            # Cleared first, so that ``_vet`` sees the database history of this server, not the stored one.
+            # Clear ``_resumed`` first, so that ``_vet`` sees the database history of this server, not the stored one.
             resumed, self._resumed = self._resumed, None
             try:
                 if self._vet is not None:
@@ -302,7 +302,7 @@ class Session:
                 await self._lease.retry.pause()
             except CloudVergeError as error:
                 await self._lost(error)
-            # The renewal that has just ended also settles the doubts that arose during it.
+            # Forget calls of ``doubt`` during the renewal that has just ended, so that they cause no further one.
             self._doubted = trio.Event()
             self._tried.set()
             self._tried = trio.Event()
@@ -326,8 +326,8 @@ class Session:
     def _pause_s(self) -> float:
         """Seconds until the next renewal.
 
-        A session for reading renews more often, to notice changes by others and the end of its right. One for writing
-        hears of these by its long poll, so it can slow down while the space does not change.
+        A session for reading renews more often, to notice changes by others and the end of its right. A session for
+        writing learns both from the long poll in ``Leases``, so it can slow down while the space does not change.
         """
         if self.trouble:
             return REOPEN_EVERY_S
@@ -342,7 +342,7 @@ class Session:
             await self._ask(wants=False)
 
     async def ask_promise(self) -> None:
-        """Renew now, and claim a larger part of the quota."""
+        """Renew the session now, and ask for a larger reservation of quota."""
         asked = self._asked
         async with self._asking:
             if self._asked == asked:  # no other task has asked since this call began
@@ -526,7 +526,7 @@ class Session:
             self._peak_bytes = max(self._peak_bytes, used_bytes)
 
     def _restart_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:
-        """As ``note_use``, for a new session, which may begin at a lower seq after a restored database."""
+        """Like ``note_use``, but accept a lower seq too, which a new session can have after a database restore."""
         self.used_bytes, self.used_inodes, self._used_seq = used_bytes, used_inodes, seq
 
     def _note_free(self, free_bytes: int, used_bytes: int) -> None:
@@ -535,7 +535,7 @@ class Session:
         self._peak_bytes = self.used_bytes
 
     def _limit_promise(self, claimed_bytes: int, claimed_inodes: int) -> None:
-        """Stay below the claimed level of the quota until the reply to the claim arrives."""
+        """Until the renewal is answered, use no more quota than it asks to reserve."""
         self._bytes_promise.claimed(claimed_bytes, self.used_bytes)
         self._inodes_promise.claimed(claimed_inodes, self.used_inodes)
 

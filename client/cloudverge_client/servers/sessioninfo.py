@@ -54,7 +54,7 @@ class Rights(Protocol):
     def quota_inodes(self) -> int: ...
     @property
     def promised_bytes(self) -> int:
-        """The used bytes up to which this mount has a reservation. 0 means that only the quota limits it."""
+        """How high this mount's reservation lets ``used_bytes`` rise. 0 means that only the quota limits it."""
 
     @property
     def promised_inodes(self) -> int: ...
@@ -78,9 +78,10 @@ class Rights(Protocol):
         """Ask the metaserver now for a larger reservation. Raises CloudVergeError."""
 
     def on_claim(self, claims: Callable[[bool], tuple[int, int]]) -> None:
-        """Register the function that says before each renewal up to which use, in bytes and inodes, to reserve.
+        """Register the function that chooses the reservation which each renewal of the session asks for.
 
-        Its argument is True if a larger reservation than the present one is needed.
+        It returns the values that ``used_bytes`` and ``used_inodes`` should be allowed to reach. Its argument is True
+        if a larger reservation than the present one is needed.
         """
 
     def note_use(self, used_bytes: int, used_inodes: int, seq: int) -> None:

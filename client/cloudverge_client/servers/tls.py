@@ -17,7 +17,7 @@ RECEIVE_BYTES = 256 * 1024
 BATCH_BYTES = 256 * 1024
 JOIN_BYTES = 64 * 1024  # frames up to this size are joined, which saves records and calls
 
-_LOST = (ssl.SSLError, ValueError)  # ValueError: OpenSSL's buffers were closed under a reader
+_LOST = (ssl.SSLError, ValueError)  # ValueError: OpenSSL's buffers were closed while a task was reading
 
 
 class Wire(Protocol):
@@ -130,7 +130,7 @@ class TlsTransport:
         return self._wire.is_readable()
 
     def close(self) -> None:
-        """See ``Transport``. Frames have a length, so TLS does not need a closing message."""
+        """See ``Transport``. It sends no TLS close_notify: each frame states its length, so a cut is noticed anyway."""
         self._wire.close()
 
 

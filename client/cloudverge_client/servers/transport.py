@@ -1,6 +1,6 @@
 """Bytes over TCP: the narrow interface to the network. It receives into a buffer and sends buffers.
 
-With a TLS context, a transport is encrypted and its server is verified. Otherwise, connecting fails (see
+With a TLS context, a transport is encrypted, and connecting fails unless the server can be verified (see
 ``tlserrors``).
 
 ``PlainTransport`` calls a non-blocking socket directly and suspends only if the kernel would block. A trio socket call

@@ -43,7 +43,7 @@ def addition_in_words(each: Addition) -> str:
 
 
 def advice_about(found: Additions) -> list[str]:
-    """Advice on what the user must check by hand: changes that cannot be undone here, and lists that are cut."""
+    """Advice on what the user must check by hand: changes that revoking does not undo, and incomplete lists."""
     advice = []
     if len(found.endable) < len(found.additions):
         advice.append(

@@ -19,10 +19,11 @@ TOGETHER_S: Final = 120.0
 SAVE_S: Final = 5.0  # the longest time for which a save may leave a name without a file
 NEW: Final = ("added", "saved", "restored")
 
-# Programs keep these beside an open document or folder.
+# The names of helper files, such as lock and swap files, that programs keep beside an open document or folder.
 _COMPANION: Final = re.compile(r"\.~lock\..*#|~\$.*|\..*\.sw[px]|\.#.*|\.DS_Store", re.DOTALL)
 _TEMPORARY: Final = re.compile(r"#.*#|.*(~|\.(tmp|temp|part|partial|crdownload)|-wal|-shm|___)", re.DOTALL)
-# Real files have such names, too. So these count as temporary only if the file is also used like a temporary one.
+# Real files can have the following names, too. So such a file counts as temporary only if it is also used that way, for
+# example if it is removed within seconds of its creation.
 _MAYBE_TEMPORARY: Final = re.compile(rf"\..*|.*(\.lock|-journal)|4913|{_TEMPORARY.pattern}", re.DOTALL)
 _NO_PATH: Final = re.compile(r"\(inode \d+\)")
 _CLONED: Final = re.compile(r"(?:^|, )cloned from inode (\d{1,20})")
@@ -171,7 +172,7 @@ class _Folding:
 
 
 def _was_temporary(first: Step, removal: Step) -> bool:
-    # An upload does not count: it begins with "linked", not with "created".
+    # An uploaded file is never fleeting, because its step begins with "linked", not with "created".
     is_fleeting = first.entry.action == "created" and removal.last_s - first.first_s <= SAVE_S
     return first.verb == "added" and _is(_MAYBE_TEMPORARY if is_fleeting else _TEMPORARY, removal.path)
 

@@ -1,4 +1,4 @@
-"""The warning before a user is deleted, for ``cv admin user delete`` and the page. Pure."""
+"""The warning before a user is deleted, for ``cv admin user delete`` and the web page. Pure."""
 
 from collections.abc import Iterator, Sequence
 from typing import NamedTuple
@@ -18,7 +18,7 @@ class Paragraph(NamedTuple):
 
 
 def consequences(name: str, plan: Deletion) -> Iterator[Paragraph]:
-    """What the deletion hands over, and what it ends."""
+    """Paragraphs on what the deletion of the user ``name`` hands over to others, and what it ends."""
     transfer = plan.transfer
     if transfer:
         yield _received(name, plan, transfer)

@@ -9,11 +9,12 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.typed import Ambiguous
 
 RATES: Final = ("upload", "download")
-# Below these, saving a document or renewing a session would fail.
+# The lowest allowed limits, in bytes or bytes per second. Below these, saving a document or renewing a session would
+# fail.
 LEAST: Final = {"cache": 1 << 20, "unsent": 64 << 20, "upload": 16 << 10, "download": 16 << 10}
-# A smaller disk cache is off, because its two open segment files do not fit.
+# A limit below this turns the disk cache off, because the two files to which the cache appends would not fit.
 USED_CACHE_BYTES: Final = 64 << 20
-# A test compares these texts with the defaults of ``filedata``.
+# A test compares these texts with the real defaults, which are in the package ``filedata``.
 DEFAULTS: Final = {
     "cache": "2.0 GiB",
     "unsent": "free space less 2.0 GiB",

@@ -1,6 +1,6 @@
 """Names by which people tell their spaces and shared folders apart. Pure.
 
-These names can change when a share is added. Sync clients need lasting names, and get those from auth instead.
+These names can change when a share is added. Sync apps need lasting names, and get those from auth instead.
 """
 
 from collections import Counter
@@ -13,8 +13,8 @@ def names_of(places: Sequence[Space | Grant], user: str, *, bare_teams: bool = F
     """A distinct name for each space or shared folder.
 
     Names that would be equal are extended by the path and the space, if auth tells these, or else by a number. The name
-    of another user's team includes its owner, as in mounts and apps. With ``bare_teams``, it does so only if two names
-    would be equal.
+    of another user's team includes its owner, as in mounts and apps. With ``bare_teams``, the owner is added only if
+    two names would be equal.
     """
     forms = [_forms(each, user, bare_teams) for each in places]
     names = [each[0] for each in forms]

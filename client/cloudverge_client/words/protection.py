@@ -17,9 +17,10 @@ Status = Mapping[str, Any]
 
 
 class BackupState(NamedTuple):
-    """The state of the backups in words.
+    """The state of the off-site backups in words.
 
-    ``is_problem`` says that backups are set up, but do not work. Having none is the administrator's choice.
+    ``is_problem`` says that backups are set up, but do not work. Having no backups is not a problem in this sense, but
+    the administrator's choice.
     """
 
     text: str
@@ -78,7 +79,7 @@ def _age(age_s: float) -> str:
 
 
 def _progress(backup: Status) -> str:
-    if not backup["wanted_bytes"]:  # the run has not counted yet
+    if not backup["wanted_bytes"]:  # the backup run has not yet counted the bytes to send
         return _("one is being made")
     sent, wanted = size_in_words(backup["sent_bytes"]), size_in_words(backup["wanted_bytes"])
     return _("one is being made (%(sent)s of %(wanted)s)", sent=sent, wanted=wanted)

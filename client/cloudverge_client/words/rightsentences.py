@@ -1,6 +1,7 @@
 """A sentence for each entry in the logs of auth: the log of a space's rights, and the log of accounts. Pure.
 
-The stored entries cannot be reworded, because hashes cover them. So this module parses the texts that auth writes.
+The stored entries cannot be reworded, because the log's hashes, which reveal tampering, would no longer match. So this
+module parses the texts that auth writes.
 """
 
 import re
@@ -166,7 +167,7 @@ class Naming(NamedTuple):
         )
 
     def is_reader(self, user: str, entry: LogEntry) -> bool:
-        """Whether this is the reader, and not known to be a deleted user with that name."""
+        """Whether ``user`` in this entry is the person who reads the log, not a deleted user who had that name."""
         found = self.people.get(user)
         return user == self.reader and not (found and found.since > (seconds_of(entry.at) or 0))
 

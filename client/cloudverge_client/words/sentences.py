@@ -15,7 +15,9 @@ from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.translation import N_, _, grouped, ngettext
 
 _TOKEN: Final = re.compile(r"(\S+) \(token: (.*)\)", re.DOTALL)
-# These kinds of steps can alternate without ending each other's sentence, as when a folder is copied over an older one.
+# A step (see ``filesteps``) is one thing that happened to one file or folder. Successive steps of one kind share a
+# sentence, such as "added 5 files", which a step of another kind ends. Only these kinds can alternate without ending
+# each other's sentence, as when a folder is copied over an older one.
 _ALTERNATING: Final = {"added", "changed", "adjusted", "changed a vault"}
 _NAME: Final = "\0"  # holds the place of the name in a sentence; no path contains it
 # Each verb has two forms: a plain one, and one that names the folder of several objects.
@@ -105,7 +107,8 @@ def _kind(step: Step) -> str:
 def _turns(files: Sequence[LogEntry]) -> dict[int, int]:
     """For each entry's seq, the seq of the next entry by another device on the same path.
 
-    A sentence must not span that entry, or it would hide which device changed the file last.
+    A sentence must not combine steps from before and after that other entry, or it would hide which device changed the
+    file last.
     """
     found, newer = dict[int, int](), dict[str, LogEntry]()
     for entry in files:
@@ -119,9 +122,10 @@ def _grouped(steps: Sequence[Step], turns: dict[int, int], after_cuts: set[int])
     groups, growing = list[list[Step]](), dict[str, list[Step]]()
     end = ID_MAX
     for step in steps:
-        # The log can leave out older entries of a large change (``is_cut``). A deletion before such a gap is a separate
-        # one, so a new sentence begins. In a large copy, the entry before the gap is the new folder, which belongs to
-        # it.
+        # Begin new sentences after another device's change of one of these paths, or after a gap in deletions. A gap is
+        # where the log has left out the older entries of a large change (``is_cut``). A deletion that is listed before
+        # the gap was a separate action. Other steps continue across a gap: in a large copy, the entry before it is the
+        # creation of the copy's top folder.
         if step.entry.seq > end or (step.verb == "deleted" and step.entry.seq in after_cuts):
             growing, end = {}, ID_MAX
         kind, end = _kind(step), min(end, turns[step.entry.seq])

@@ -10,7 +10,7 @@ from cloudverge_client.metadata.momentnames import exact_time, is_repeated, micr
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.translation import ngettext, pgettext
 
-# Released versions export these names from this module.
+# Earlier releases defined these names in this module, so they stay importable from here.
 from cloudverge_protocol.typed import EXPECTED as EXPECTED
 from cloudverge_protocol.typed import NONE as NONE
 from cloudverge_protocol.typed import parse_count as parse_count
@@ -51,9 +51,10 @@ def show_when(told: float | str | None, never: str = "") -> str:
 
 
 def show_state(began_s: float, ended_s: float, taken: Collection[str] = ()) -> str:
-    """The shortest time text that identifies a state: its beginning, rounded up, but before its end.
+    """A short time text that selects a file's version or a snapshot which was current from ``began_s`` to ``ended_s``.
 
-    Texts in ``taken`` are avoided, because they already name something else.
+    It is ``began_s``, rounded up to a second. If that is not before ``ended_s``, it would select the next version, so
+    milliseconds or microseconds are shown. The texts in ``taken``, the names of snapshots, are avoided.
     """
     for at_us in roundings(began_s):
         moment = datetime.fromtimestamp(at_us / 1e6, UTC).astimezone()

@@ -1,7 +1,7 @@
 """Names of files for programs that know only UTF-8: Nextcloud's apps, and readers of zip files. Pure.
 
-Each byte B that is not UTF-8 becomes the private character U+EF00 + B. If a name has such a character itself, that is
-treated as three such bytes. So no two names get the same form.
+Each byte B that is not UTF-8 becomes the private character U+EF00 + B. If a name contains such a private character
+already, each of its three UTF-8 bytes is escaped in that way. So no two names get the same form.
 """
 
 import re
