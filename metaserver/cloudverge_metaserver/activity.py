@@ -30,7 +30,10 @@ class Activity:
         self._extended: dict[asyncio.Timeout, float] = {}  # the lengthened pauses, with their usual lengths
 
     def note(self) -> None:
-        """Something has happened that may give work to a job, or change the answer to a renewal."""
+        """Record an event that may give work to a job, or change the answer to a mount that renews its session.
+
+        Pauses that were lengthened end after their usual length at the latest.
+        """
         self.count += 1
         self.is_quiet = False
         self._last_s = time.monotonic()
@@ -53,6 +56,6 @@ class Activity:
                     await kicked.wait()
                 finally:
                     self._extended.pop(pause, None)
-        # Much may have become due while this process was stopped.
+        # A pause that ends far too late means that the process was suspended. Much may have become due meanwhile.
         if kicked.is_set() or time.monotonic() > began_s + pause_s + OVERSLEPT_S:
             self.note()

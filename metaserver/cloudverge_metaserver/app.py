@@ -2,7 +2,8 @@
 
 Start: join the metaservers of the database (``joining``), read the keys of the cluster, then listen. The jobs for the
 whole cluster begin when this metaserver leads. A process that is killed leaves nothing behind except database
-transactions, which PostgreSQL ends, and its row in the roster, which the next metaserver deletes.
+transactions, which PostgreSQL ends, and its row in the *roster*, the table of running metaservers, which the next
+metaserver deletes.
 """
 
 import asyncio
@@ -189,7 +190,7 @@ async def started(settings: MetaSettings) -> AsyncIterator[Endpoints]:
         activity = database.activity = _activity(settings, roster)
         _keep_running(stack, joined.lock.run, roster.watch)
 
-        # Refuse a database that is an older copy, before anything acts on it.
+        # Refuse a database that was rolled back to an older copy, before anything acts on it.
         mark_file = MarkFile(settings.mark_file) if settings.mark_file else None
         continuity = Continuity(database, ids.history, mark_file, _stop, roster.admit)
         await continuity.begin()
@@ -315,7 +316,10 @@ async def _keys_of_auth(
 
 
 async def _authority(stack: AsyncExitStack, joined: Joined, join_token: str) -> Authority:
-    """Create the client for auth. A further metaserver stops if auth is in another database history than it is."""
+    """Create the client for auth.
+
+    A metaserver other than the first stops if auth is in another database history, as after a restore.
+    """
     authority = Authority(
         joined.settings.auth_url, join_token, joined.settings.tls_ca, partial(_for_auth, joined.roster)
     )
@@ -335,7 +339,10 @@ async def _authority(stack: AsyncExitStack, joined: Joined, join_token: str) -> 
 
 
 def _for_auth(roster: Roster) -> dict[str, str]:
-    """The addresses of a further metaserver that serves. Those of the first one are settings of auth."""
+    """This metaserver's addresses, to report to auth.
+
+    Empty until it serves, and for the first metaserver, whose addresses are in auth's settings.
+    """
     own = roster.member(roster.run)
     if own is None or not own.name or own not in roster.serving:
         return {}
@@ -346,7 +353,10 @@ def _links(
     stack: AsyncExitStack, joined: Joined, desk: TicketDesk, servers: Servers, tls: ssl.SSLContext | None
 ) -> Links:
     def may_delete(server: ServerId) -> bool:
-        """A leader that was frozen may have been replaced, and must not carry out deletions that it decided before."""
+        """Whether this metaserver may delete or clean replicas on a server.
+
+        A leader whose process was suspended may have been replaced, and must not carry out its old decisions.
+        """
         return joined.roster.is_current and servers.is_admitted(server)
 
     links = Links(lambda: _hello(desk, joined.ids), tls, may_delete)
@@ -369,7 +379,7 @@ def _several(roster: Roster) -> tuple[Member, ...]:
 async def _announce(
     settings: MetaSettings, roster: Roster, endpoints: Endpoints, authority: Authority
 ) -> None:
-    """Tell the others where this metaserver listens, and give them a moment to reach it."""
+    """Tell the other metaservers where this one listens, and give them a moment to reach it."""
     host, http = bracketed(settings.advertise_host or settings.host), urlsplit(endpoints.http)
     frame_port = urlsplit(f"//{endpoints.frames}").port
     await roster.announce(f"{http.scheme}://{host}:{http.port}", f"{host}:{frame_port}")
@@ -377,7 +387,7 @@ async def _announce(
         async with asyncio.timeout(REACHED_WITHIN_S):
             await roster.until(lambda: roster.member(roster.run) in roster.serving)
     if _for_auth(roster):
-        with suppress(CloudVergeError):  # the next poll would tell auth only some seconds after the start
+        with suppress(CloudVergeError):  # this request tells auth our addresses now, and not at the next poll
             await authority.ended()
 
 
@@ -551,7 +561,10 @@ async def _first_keys(keys: PublishedKeys) -> None:
 
 
 async def _first_revocations(revocations: Revocations) -> None:
-    """Fetch the revocations from before the start. If auth is away, no ticket can be older than a minute anyway."""
+    """Fetch the revocations from before the start.
+
+    A failure is only logged, because identity tickets are short-lived, so revoked ones expire soon anyway.
+    """
     try:
         await revocations.poll()
     except CloudVergeError as error:

@@ -199,7 +199,7 @@ async def is_left_behind(joined: Joined, authority: Authority) -> bool:
 
 
 class Welcoming:
-    """The job that gives each new metaserver a rank, which lets it get work, once the leader can reach its ports.
+    """The job that admits each new metaserver to work, by giving it a *rank*, once the leader can reach its ports.
 
     Without this check, a metaserver behind a firewall would become the home of spaces that nobody could then use.
     """

@@ -1,8 +1,9 @@
 """What ``cv up --retention`` needs from the database before it changes the policy of the cluster.
 
-``python -m cloudverge_metaserver.policycheck DSN_FILE OLD`` prints the policy that holds with the setting ``OLD``, and
-the default one. With ``OLD NEW``, it prints the number of states that the change would delete, and that of files and
-folders in the trash. Only ``--overrule NEW`` changes something: the time that an administrator has set for the trash.
+``python -m cloudverge_metaserver.policycheck DSN_FILE OLD`` prints the retention that is in force if ``--retention`` is
+``OLD``, and the default retention. With ``OLD NEW``, it prints how many automatic snapshots, and how many entries of
+the trash, a change from ``OLD`` to ``NEW`` would delete. Only ``--overrule NEW`` writes to the database: it overrules
+the time that an administrator has set for the trash.
 """
 
 import argparse

@@ -1,4 +1,4 @@
-"""Starts background jobs early. It is built first, so each part gets it through its constructor."""
+"""The events with which other parts of the metaserver wake background jobs before their next regular pass."""
 
 import asyncio
 
@@ -29,7 +29,7 @@ class Wakeups:
         self.repair.set()
 
     def copies_changed(self) -> None:
-        """A space keeps another number of copies, or chunks have other places."""
+        """A space's number of copies has changed, or the set of usable copies of some chunks has."""
         self.copies.set()
         self.look_at_all_chunks()
 

@@ -6,8 +6,9 @@ that a session cannot exceed these quotas by more than a small amount (see ``lim
 even with several spaces of the same owner.
 
 An open chunk counts with its maximum size, so the empty open chunks of Ann's laptop can take the rest of the quota.
-Bob's desktop then gets small chunks from a reserve, and may have a few of them open even when the reserve is used up.
-Sealing the laptop's chunks instead would let any device, even a guest's, interrupt all other writers.
+Bob's desktop then gets small chunks from a reserve beyond the quota (``RESERVE_BYTES``), and may have a few of them
+open even when the reserve is used up. Sealing the laptop's chunks instead would let any device, even a guest's,
+interrupt all other writers.
 """
 
 import random
@@ -50,7 +51,7 @@ from cloudverge_protocol.messages import (
 
 ALLOCATE_MAX: Final = 16
 PINNED_MAX: Final = 256  # the most pinned chunks of one session
-SMALL_CHUNKS_PER_PIN: Final = 16  # this many sealed small chunks count as one
+SMALL_CHUNKS_PER_PIN: Final = 16  # for ``PINNED_MAX``, this many sealed small chunks count as one
 LOCATE_MAX: Final = 10_000
 SERVERS_MAX: Final = 1_000
 OVER_QUOTA_BYTES: Final = 2 * CHUNK_BYTES
@@ -128,8 +129,8 @@ _APPENDABLE: Final = f"""
 def limit_within(quota_bytes: int, used_bytes: int, unreferenced_bytes: int) -> int:
     """The maximum size of a new chunk; 0: no chunk.
 
-    All committed and all possible uncommitted bytes count. Some more are allowed, so that programs can
-    overwrite files in a full space.
+    ``unreferenced_bytes``: what pinned chunks have, or may still get, beyond their committed bytes. These count like
+    ``used_bytes``. A little more than the quota is allowed, so that programs can overwrite files in a full space.
     """
     if not quota_bytes:
         return CHUNK_BYTES
@@ -173,7 +174,7 @@ class _Held(NamedTuple):
         )
 
     def leaves_room(self, admitted: Admitted) -> bool:
-        """Whether the session can still allocate whole chunks."""
+        """Whether the session is at most halfway to ``PINNED_MAX``, and the quotas allow a chunk of full size."""
         return self.pinned <= PINNED_MAX // 2 and self.largest_chunk(admitted) == CHUNK_BYTES
 
     def with_pin(self, unreferenced_bytes: int) -> "_Held":
@@ -197,7 +198,7 @@ class _Held(NamedTuple):
 
 
 async def held_by(connection: Connection, admitted: Admitted) -> _Held:
-    """What counts for the limits of this session's chunks."""
+    """Read the present use from which the limits for this session's new chunks are computed."""
     _, _, owner, owner_quota_bytes, _ = admitted.limits
     held = await connection.fetchrow(
         _HELD,
@@ -330,9 +331,10 @@ class Chunks:
         return ChunkGrant(chunk, FIRST_EPOCH, placement.limit, places, ticket)
 
     async def locate(self, identity: Identity, message: ChunkLocate) -> ChunkLocateReply:
-        """The places of replicas. Chunks of other spaces are left out.
+        """The addresses of the servers that have these chunks. Chunks of other spaces are left out.
 
-        A session that may read only with range tickets gets no places here. It gets them together with those tickets.
+        A session that may read only with range tickets gets no addresses here. It gets them together with those
+        tickets.
         """
         check_space(identity, message.space)
         if not identity.sees_past:

@@ -10,7 +10,8 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import NoRoom
 
-# A wait below this is worth a retry, because mounts wait a little longer than this for free space.
+# If chunks will leave the full disks within this time, a mount that was refused a new chunk is told to retry. Mounts
+# wait a little longer than this for free space.
 SOON_S: Final = 15.0
 
 State = Literal["up", "full", "draining", "read-only", "away", "unknown"]
@@ -76,7 +77,10 @@ async def all_buckets(database: Database, servers: Servers) -> list[Bucket]:
 
 
 async def explain_full_disks(connection: Connection, servers: Servers, error: NoRoom) -> bool:
-    """Add to the error why the buckets do not help now; returns whether chunks are about to leave the disks."""
+    """Add to an error about full disks why no bucket has relieved them.
+
+    Returns whether chunks are about to leave the disks.
+    """
     is_soon = False
     for bucket in await read_buckets(connection, servers):
         if bucket.state != "up":

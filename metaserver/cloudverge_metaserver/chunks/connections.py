@@ -27,8 +27,8 @@ Address = tuple[str, int]
 class Links:
     """The connections to all chunkservers. ``call`` sends requests, and ``read`` fetches bytes.
 
-    ``is_admitted``: whether a server's chunks are known to belong to this database. Until then, requests that delete or
-    clean are refused, because a wrong database would delete contents that it does not know (I15).
+    ``is_admitted`` tells whether a server's chunks are known to belong to this database. If not, requests that delete
+    or clean are refused, because a wrong database would delete contents that it does not know (I15).
     """
 
     def __init__(

@@ -16,8 +16,9 @@ from cloudverge_metaserver.database.database import Database
 STEP: Final = cap(20_000, tiny=5)  # chunks in one statement
 SILENT_S: Final = SILENT_AFTER_S
 SEALED_WITHIN_S: Final = (
-    # For this time after a start, the replicas of DAMAGED chunks still count. Such a chunk may only be waiting for its
-    # servers to answer, and for the next attempt to seal it.
+    # A chunk is DAMAGED if its seal has found no replica that is long enough. For this time after the metaserver's
+    # start, its replicas still count as copies, because the chunk may only be waiting for its servers to answer, and
+    # for the next attempt to seal it.
     20.0
 )
 
@@ -91,13 +92,13 @@ class Lack(NamedTuple):
 
 
 class ChunkCounts(NamedTuple):
-    """Chunks and their live bytes by the name of the state.
+    """The number of chunks, and of their bytes in use, for each name of a ``ChunkState``.
 
     Of the chunks with data, ``unavailable`` have no copy on a running chunkserver, or only partial copies that lack a
     block of a present file. ``incomplete`` are these, and those with fewer copies than they should have; copies on
     servers that are being emptied do not count. ``missing_bytes``: the size of the
-    missing copies. ``unreadable_spaces`` have files in unavailable chunks. ``is_known`` is false while servers count
-    as running that have not been heard yet.
+    missing copies. ``unreadable_spaces`` have files in unavailable chunks. ``is_known`` is false just after a start or
+    a database outage, while some servers count as running although no heartbeat has arrived from them since.
     """
 
     chunks: dict[str, int]

@@ -46,7 +46,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 OBJECT: Final = ServerId(0)
 ASK_WITHIN_S: Final = 60.0
 VERIFY_WITHIN_S: Final = 700.0
-UPGRADED_WITHIN_S: Final = 600.0  # a server that does not know the request is asked again after this time
+UPGRADED_WITHIN_S: Final = 600.0  # a server that is too old for digests is asked again after this time
 
 # SQL about a chunk ``c``.
 HAS_DIFFERING_COPY: Final = "exists (select from meta.differing_copies d where d.chunk = c.chunk offset 0)"
@@ -248,8 +248,8 @@ class Digests:
         fullest = min(good.values(), key=digests.unused_bytes, default=expected)
         async with self._database.connection() as connection:
             await connection.execute(_AGREES, chunk, [copy.holder for copy in right])
-            # Cleaning has freed other ranges since the digest was stored. Renew it, or cleaned copies could not be
-            # compared.
+            # Cleaning has freed more ranges since the digest was stored. Renew the digest, or cleaned copies could not
+            # be compared with it.
             if fullest.unused != expected.unused:
                 await connection.execute(_STORE, chunk, "", digests.pack(fullest))
         await self._reject(row, wrong)

@@ -1,9 +1,9 @@
 """Calculates the durable length of chunks from receipts. Pure.
 
-The durable length of an OPEN chunk is the length for which all its replicas have given receipts. For a SEALED chunk,
-it is the final length. A receipt counts if its MAC is correct, its server has a replica, and its epoch is that of the
-chunk. Other receipts are ignored without an error: an honest mount may send some from before a seal, and an attacker
-must learn nothing. The log records forged ones.
+The durable length of an OPEN chunk is the length for which all its replicas have given receipts. For a SEALED chunk, it
+becomes the final length once R replicas have that length. A receipt counts if its MAC is correct, its server has a
+replica, and its epoch is that of the chunk. Other receipts are ignored without an error: an honest mount may send some
+from before a seal, and an attacker must learn nothing. The log records forged ones.
 """
 
 from collections.abc import Iterable, Mapping
@@ -16,7 +16,7 @@ from cloudverge_protocol.receipts import receipt_is_genuine
 
 
 class ChunkState(IntEnum):
-    """The values of meta.chunks.state."""
+    """The values of meta.chunks.state. DAMAGED: it cannot be sealed yet, as no reachable replica is long enough."""
 
     OPEN = 1
     SEALED = 2
@@ -25,7 +25,12 @@ class ChunkState(IntEnum):
 
 
 class ReplicaState(IntEnum):
-    """The values of meta.replicas.state."""
+    """The values of meta.replicas.state.
+
+    OPEN: its chunk is not sealed. GOOD: it is whole, and its server has confirmed the seal. UNTOLD: it is whole, but
+    the confirmation is missing. BAD: it has damaged blocks. STALE: it does not count as a copy, for example because it
+    missed the seal. DOOMED: it is to be deleted.
+    """
 
     OPEN = 1
     GOOD = 2
@@ -49,8 +54,8 @@ class ChunkFacts:
     committed_end: int
     sealed: int | None
     pinned_by: Incarnation | None
-    is_cleaned: bool = False  # the disk space of bytes without references has been freed
-    is_sealing: bool = False  # its final length is not known yet
+    is_cleaned: bool = False  # cleaning has examined the chunk, so its unused bytes may be gone
+    is_sealing: bool = False  # a seal has begun, and has not decided the final length yet
     # The highest receipted length of each replica.
     receipted: dict[ServerId, int] = field(default_factory=dict)
     keys: Mapping[ServerId, bytes] = field(default_factory=dict)  # the receipt key of each replica's server

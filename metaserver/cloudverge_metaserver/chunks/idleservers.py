@@ -1,8 +1,9 @@
 """Keeps the heartbeats of idle chunkservers in memory (docs/decisions/0040-idle-clusters.md).
 
-Storing each heartbeat would keep the database of an unused cluster writing. So the ``last_seen`` of an idle server is
-set to 'infinity' once, and every query counts it as running. When its heartbeats stop, the true time is stored before
-the server would count as silent. So no query takes a dead server for a running one for longer than usual.
+Storing each heartbeat would keep the database of an unused cluster writing. A server is *idle* if its heartbeats report
+no change while the cluster is unused. Its ``last_seen`` in ``meta.servers`` is set to 'infinity' once, and every query
+counts it as running. When its heartbeats stop, the true time is stored before the server would count as silent. So no
+query takes a dead server for a running one for longer than usual.
 """
 
 import asyncio
@@ -20,7 +21,8 @@ from cloudverge_wire.clusterclock import uptime_s
 _log = structlog.get_logger("cloudverge.metaserver")
 
 MISSED_AFTER_S: Final = 8.0  # less than ``servers.SILENT_AFTER_S``
-# The age that is stored for a server that only a former leader has heard. It is above ``servers.SILENT_AFTER_S``.
+# A former leader may have left a server's row idle. If this leader has not heard that server, its last heartbeat is
+# stored as this old. That is above ``servers.SILENT_AFTER_S``, so the server counts as silent.
 UNKNOWN_S: Final = 11.0
 SHORTEST_PAUSE_S: Final = 1.0
 
@@ -43,7 +45,7 @@ class IdleServers:
         self._doubted = asyncio.Event()
 
     def hear(self, server: ServerId) -> bool:
-        """Take a heartbeat without news. Returns False if it must be stored."""
+        """Note a heartbeat that reports no change. Returns False if it must be stored, as the server is not idle."""
         if server not in self._idle:
             return False
         self._heard_s[server] = uptime_s()
@@ -56,7 +58,7 @@ class IdleServers:
 
     @asynccontextmanager
     async def beginning(self, server: ServerId) -> AsyncIterator[None]:
-        """In this context, the caller stores that the server is idle."""
+        """Make a server idle. Inside the ``async with``, the caller must set its ``last_seen`` to 'infinity'."""
         async with self._turn:
             self._heard_s[server] = uptime_s()
             yield
@@ -68,8 +70,8 @@ class IdleServers:
         self._idle.discard(server)
 
     def distrust_rows(self) -> None:
-        """Have all rows checked again, because a crash or failover of PostgreSQL may have lost recent changes
-        of them.
+        """Stop counting any server as idle, because a crash or failover of PostgreSQL may have lost recent changes of
+        ``last_seen``.
         """
         self._idle.clear()
         self._doubted.set()

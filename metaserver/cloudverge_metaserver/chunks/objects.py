@@ -8,7 +8,12 @@ from typing import Final
 
 
 class ObjectState(IntEnum):
-    """The values of meta.objects.state."""
+    """The values of meta.objects.state.
+
+    SENDING: the object may exist, but nothing relies on it. SENT: it waits to be verified. STORED: it is verified. BAD:
+    it is missing or damaged. RETURNING: it is good, and its chunk is getting replicas on disks again. DOOMED: the
+    database knows no such chunk, so the object is to be deleted.
+    """
 
     SENDING = 1
     SENT = 2
@@ -27,7 +32,8 @@ def _has_object(*states: ObjectState, join: str = "") -> str:
 HAS_ALL_COPIES: Final = _has_object(ObjectState.STORED, ObjectState.RETURNING)
 # Repair makes no replicas for a chunk with a verified object, unless the chunk is RETURNING to the disks.
 NEEDS_NO_REPLICAS: Final = _has_object(ObjectState.STORED)
-# The gateways ``g`` that readers may need. A damaged object still has good blocks.
+# Joins each object ``o`` that readers may need with its gateways ``g``. That includes a damaged object, which can still
+# have good blocks.
 GATEWAYS: Final = f"""meta.objects o join meta.servers g on g.bucket = o.bucket and g.removed_at is null
     and o.state in ({ObjectState.STORED:d}, {ObjectState.BAD:d}, {ObjectState.RETURNING:d})"""
 # Schedules a check of the object of chunk $1, because the chunk has got a replica again. ``moving`` removes that

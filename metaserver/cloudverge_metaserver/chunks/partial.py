@@ -1,4 +1,7 @@
-"""Chunks with lost blocks (``meta.partial_chunks``), as SQL about a replica ``r``."""
+"""SQL conditions about a replica ``r`` of a chunk with *lost* blocks, which no running server has.
+
+``meta.partial_chunks`` lists these chunks.
+"""
 
 from typing import Final
 

@@ -1,8 +1,8 @@
 """Selects the servers for a new replica. Pure: the state of the servers and a random function are passed in.
 
-Servers that are full, silent or being removed are left out. Servers that have just failed the caller are left out,
-too, if there are enough others. Among the rest, the choice is random, weighted by free space and by the number of
-open chunks. If possible, each replica is on another host, then in another rack, then on another disk.
+Servers that are full, silent or being removed are left out. Servers with which the requesting mount has just had
+failures are left out, too, if there are enough others. Among the rest, the choice is random, weighted by free space and
+by the number of open chunks. If possible, each replica is on another host, then in another rack, then on another disk.
 """
 
 from collections.abc import Callable, Collection, Sequence
@@ -21,7 +21,7 @@ MEDIANS_MAX: Final = 8  # A server's free space counts for at most this many tim
 
 @dataclass(frozen=True, slots=True)
 class ServerState:
-    """A chunkserver. ``free_bytes`` excludes the space promised since its last heartbeat."""
+    """A chunkserver. ``free_bytes`` excludes the maximum sizes of chunks allocated since its last heartbeat."""
 
     server: ServerId
     host: str
@@ -34,7 +34,7 @@ class ServerState:
     silent: bool = False
     disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
     is_disk_stale: bool = False  # ``disk`` may be outdated, because a reboot changes the names of disks.
-    is_at_limit: bool = False  # it is full although its disk has room
+    is_at_limit: bool = False  # it has reached its configured size limit, although its disk has free space
     # The bytes to free on this server before its own limit allows a chunk. Servers of earlier releases report 0.
     over_limit_bytes: int = 0
 
@@ -67,7 +67,7 @@ class ServerState:
 
 @dataclass(frozen=True, slots=True)
 class Placement:
-    """The servers of a new chunk, in the order of its chain, and its maximum size."""
+    """The servers of a new chunk, in the order in which they pass on appended bytes, and its maximum size."""
 
     servers: tuple[ServerState, ...]
     limit: int
@@ -138,7 +138,7 @@ def _apart(candidates: list[ServerState], others: Sequence[ServerState]) -> list
 
 
 def _draw(candidates: list[ServerState], point: float) -> ServerState:
-    # A server may claim any free space, and must not get all chunks by that.
+    # Cap the weights, so that a server cannot attract all chunks by reporting a huge free space.
     most = MEDIANS_MAX * median(s.free_bytes for s in candidates)
     weights = [max(1, min(most, s.free_bytes)) / (1 + s.open_chunks) for s in candidates]
     rest = point * sum(weights)

@@ -1,8 +1,8 @@
-"""Range tickets: rights to exact byte ranges of chunks, for sessions confined to one folder, and for readers.
+"""Range tickets: rights to exact byte ranges of chunks, for guests and for members who may only read.
 
 Small files of different folders share blocks of a chunk with each other, and with deleted and replaced contents. So
-such a session must not get whole chunks or blocks. It names parts of files. For those that it may read now, it gets
-tickets with a list of (offset, length) in one chunk each. The chunkserver sends only these bytes.
+such a session must not get whole chunks or blocks. It asks for parts of files (*spans*). For those that it may read
+now, it gets tickets with a list of (offset, length) in one chunk each. The chunkserver sends only these bytes.
 
 Both the parts in a request and the ranges in a ticket are limited (a token has 4 KiB). Parts that do not fit are left
 out at the end, and the mount asks for them again.
@@ -56,7 +56,7 @@ class RangeTickets:
     async def tickets(
         self, identity: Identity, spans: Sequence[Span], now_s: float
     ) -> tuple[RangeTicket, ...]:
-        """For each run of bytes in the spans, in order, a ticket that covers it. Several runs may share one ticket."""
+        """For each contiguous range of a chunk that the spans use, a ticket. Several ranges may share one ticket."""
         if len(spans) > SPANS_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {SPANS_MAX} spans at once")
         scope = Scope(identity.root)
@@ -96,7 +96,7 @@ def _is_sane(span: Span) -> bool:
 
 
 async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]) -> list[Extent]:
-    """The extents in these spans, cut to the spans, from the first ones on, at most RANGES_MAX."""
+    """The extents of these spans, clipped to the spans. Beyond ``RANGES_MAX``, the later ones are left out."""
     keys: dict[tuple[InodeId, int], list[Span]] = {}
     for span in dict.fromkeys(spans):
         first, last = region_of(span.offset), region_of(span.offset + span.length - 1)

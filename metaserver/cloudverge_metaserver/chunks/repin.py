@@ -4,10 +4,10 @@ For example, Ann saves a large file again after a small change. Her mount wants 
 before. They must not be freed between its decision and its commit, so it pins their chunks first.
 
 A pinned chunk is neither cleaned nor deleted. Cleaning, deleting and pinning all begin under the lock of the space, and
-a chunk of which cleaning may free a page is not pinned. Nor is a chunk that lacks a copy or a block: the mount then
-uploads the bytes again, which gives the file healthy copies.
+pinning is refused for a chunk of which cleaning may free a page. It is also refused for a chunk that lacks a copy or a
+block: the mount then uploads the bytes again, which gives the file healthy copies.
 
-Chunks that do not exist and chunks of other sessions are left out of the answer alike.
+The answer leaves out chunks that do not exist, and also those of other sessions.
 """
 
 from typing import Final
@@ -53,8 +53,10 @@ class Repinning:
         self._database = database
 
     async def pin(self, identity: Identity, message: ChunkPin) -> ChunksPinned:
-        """Pin the chunks that are healthy, as far as that leaves the session enough of its limits for its next
-        allocation.
+        """Pin the requested chunks that are healthy.
+
+        Pinned chunks count towards the session's limits. So a chunk is left out if the session could not allocate a new
+        chunk of full size afterwards.
         """
         check_writer(identity)
         wanted, lengths = [chunk for chunk in set(message.chunks) if 0 < chunk <= ID_MAX], {}

@@ -1,8 +1,9 @@
 """Reads chunks and replicas from the database, for transactions on a space and for readers of bytes.
 
 Replicas for readers are sorted: the one that will most probably answer correctly comes first. Replicas that will be
-deleted are left out. Incomplete ones are left out unless the chunk has no better one. Gateways come after the servers
-with disks, and are listed only if the chunk relies on its object in a bucket.
+deleted are left out. STALE ones, such as those that missed the seal, are listed only for a DAMAGED chunk, which has no
+better one. Gateways come after the servers with disks, and are listed only if the chunk relies on its object in a
+bucket.
 """
 
 from collections.abc import Collection, Iterable
@@ -55,7 +56,7 @@ _PLACES: Final = f"""
 async def load_chunks(
     connection: Connection, space: SpaceId, chunks: Iterable[ChunkId]
 ) -> dict[ChunkId, ChunkFacts]:
-    """The chunks that belong to ``space``."""
+    """Read the facts of these chunks. Chunks of other spaces are left out."""
     wanted = [chunk for chunk in set(chunks) if 0 < chunk <= ID_MAX]
     if not wanted:
         return {}
@@ -84,14 +85,14 @@ def facts_of(record: asyncpg.Record) -> ChunkFacts:
 
 
 def write_receipts(statement: Statement, receipts: Iterable[Receipt]) -> None:
-    """Add receipts that raise the stored length of a replica."""
+    """Add to ``statement`` an update that raises each replica's stored length to that of its receipt."""
     statement.add_rows(_REPLICAS, [(r.chunk, r.server, r.length) for r in receipts])
 
 
 async def chunk_places(
     connection: Connection, space: SpaceId, chunks: Collection[ChunkId]
 ) -> dict[ChunkId, ChunkPlaces]:
-    """The places of those chunks that belong to ``space``, by chunk."""
+    """The addresses of the servers that have each of these chunks. Chunks of other spaces are left out."""
     if not chunks:
         return {}
     found: dict[ChunkId, tuple[bool, int, list[Place]]] = {}

@@ -4,7 +4,7 @@ A seal has three steps:
 
 1. Under the space's lock, the chunk's epoch is raised and ``sealing`` set. From now on, no ticket to append is
    signed.
-2. Every replica is told to stop, and answers which length it can prove.
+2. The server of each replica is told to refuse appends, and answers up to which length it has verified bytes.
 3. Under the lock again, the decision of ``sealplan`` is stored. Only then are the replicas told the final length.
 
 If the process dies in between, a background job seals the chunk again. Replicas that were not told the final length
@@ -14,9 +14,9 @@ The answer to the writer has the durable length. This is the final length if all
 length before the seal, because bytes above it are on fewer than R servers until repair has copied them, and the writer
 still has them.
 
-A writer that has not asked for the seal may still append. So step 3 waits until at least one server has stored the new
-epoch on its disk, and will refuse appends even after a restart. The wait also ends when the writer's tickets have
-expired.
+If the metaserver seals a chunk on its own, the writer does not know it, and may still append. So step 3 waits until at
+least one server has stored the new epoch on its disk, and will refuse appends even after a restart. The wait also ends
+when the writer's tickets have expired.
 
 Two metaservers may seal one chunk at the same time. The one with the lower epoch gives up.
 """
@@ -93,7 +93,7 @@ class _Begun:
 
 
 def no_chunk(chunk: ChunkId) -> ChunkFault:
-    """The one answer for chunks that do not exist and for those of other sessions."""
+    """The error for a chunk that does not exist or belongs to another session. A caller cannot tell these apart."""
     return ChunkFault(Code.NO_CHUNK, "there is no such chunk of this session")
 
 
@@ -211,7 +211,7 @@ class Sealer:
         return int(durable)
 
     async def stop(self, place: Place, chunk: ChunkId, epoch: Epoch) -> messages.ReplicaState | None:
-        """Stop appends on one server; returns the length that it can prove, or None if it cannot be reached."""
+        """Stop appends on one server; returns the state of its replica, or None if the request fails."""
         return await self._say(place, chunk, epoch, -1)
 
     async def tell(self, chunk: ChunkId, epoch: Epoch, length: int, places: list[Place]) -> list[ServerId]:

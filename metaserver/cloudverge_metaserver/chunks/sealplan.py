@@ -1,12 +1,12 @@
 """Decides the final length of a chunk, and which replicas remain. Pure.
 
-The durable length, for which all replicas have given receipts, is a promise. So the final length is never below it,
-nor below the end of a committed extent. If all reachable servers can prove more bytes, these are kept, too, because
-the writer may have receipts that it has not sent yet. A damaged replica does not lower the final length while another
-one is good. If none is good, the greatest length that one can prove counts. Replicas that are shorter than the final
-length are dropped. If all are shorter, the chunk is DAMAGED, and nothing is decided until one of them is long enough.
-But if one is long enough with its damaged blocks, the chunk is sealed without a good replica, so that repair can copy
-the good blocks.
+The writer relies on the durable length, for which all replicas have given receipts. So the final length is never below
+it, nor below the end of a committed extent. If all reachable servers can *prove* more bytes, which means that they have
+them undamaged, these are kept, too, because the writer may have receipts that it has not sent yet. A damaged replica
+does not lower the final length while another one is good. If none is good, the greatest length that one can prove
+counts. Replicas that are shorter than the final length are dropped. If all are shorter, the chunk is DAMAGED, and
+nothing is decided until one of them is long enough. But if one is long enough when its damaged blocks are counted, the
+chunk is sealed without a good replica, so that repair can copy the good blocks.
 """
 
 from collections.abc import Collection, Mapping

@@ -7,17 +7,17 @@ a server has restarted, or because the metaserver itself was away. So a server i
 - *lost*: it has been silent for ``lost_after_s``. Repair makes its replicas anew on other servers.
 - *unknown*: this metaserver has just started or regained its database, and has not heard the server since.
 
-A heartbeat makes the server up again. Silence counts only while the metaserver and its database could have heard a
-heartbeat (``steady_s``). Independently of this, the operator can *drain* a server, which moves its chunks to others,
-and then remove it (``serverremoval``).
+A heartbeat makes the server up again. Silence counts only for the time in which the metaserver has been running and has
+reached its database without a break (``steady_s``). Independently of this, the operator can *drain* a server, which
+moves its chunks to others, and then remove it (``serverremoval``).
 
 For example, the storage node in Ann's basement loses power at 12:00. After 10 s it is silent, and new chunks go to
 other servers. At 12:05 it is lost, and repair begins. Had the metaserver restarted at 12:04, it would wait until 12:09.
 
 A server is identified by its uuid. It keeps its id when it registers again, after a restart or with another address.
-The receipt key of its first registration is stored and never given out. It proves that later registrations and
-heartbeats come from the same server. The server's token cannot prove this, because servers can share a token, and an
-attacker on one of them must not take the place of another.
+Its *receipt key*, the secret with which it signs receipts, is stored at its first registration and never given out. It
+proves that later registrations and heartbeats come from the same server. The server's token cannot prove this, because
+servers can share a token, and an attacker on one of them must not take the place of another.
 
 A server is *admitted* once this metaserver has checked that the server's chunks belong to this database. Until then
 nothing is deleted there (I15).
@@ -53,15 +53,16 @@ MISSED: Final = 3
 HEARD_AFTER_S: Final = 2 * HEARTBEAT_S  # Within this time, every running server has sent a heartbeat.
 SILENT_AFTER_S: Final = MISSED * HEARTBEAT_S + 1.0
 # Servers report freed space late, so history and backup holds are not deleted early while space is being freed. But a
-# user who deletes and writes all the time must not keep the servers full that way. So the two times alternate: wait for
-# up to 60 s, then allow early deletions for 15 s in any case.
+# user who deletes and writes all the time must not keep the servers full that way. So while the servers are full, two
+# phases alternate: for 60 s, early deletions wait whenever space is being freed, and for 15 s they do not.
 WAIT_WHILE_FREEING_S: Final = 60.0
 GIVE_WAY_ANYWAY_S: Final = 15.0
 LOST_AFTER_S: Final = 300.0  # a server that was restarted or updated comes back sooner
 # How long ``recent`` may use the last reading of all servers. Background jobs renew it sooner, unless the cluster is
 # quiet.
 RECENT_S: Final = 10.0
-# A change of the free space by less than this share is no news, because other programs change it all the time.
+# A heartbeat counts as unchanged if its free space differs by less than this share, because other programs change that
+# all the time.
 FREE_NOISE: Final = 0.01
 _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
@@ -92,9 +93,10 @@ _HAS_ANOTHER: Final = """
     select $2 <> '' and exists (select from meta.servers where node = $2 and uuid <> $1 and removed_at is null)
         and not exists (select from meta.servers where node = $2 and uuid = $1 and removed_at is null)
 """
-# Registers a gateway on the cluster's own machine. It has the bucket's key from the cluster's ``secrets``, so its proof
-# is stored unchecked, even if the database was restored from before the bucket was added. If the gateway has a new uuid
-# because its data folder was made anew, its old row is deleted: a gateway has no contents to lose.
+# Registers a gateway on the cluster's own machine. It has the bucket's key from the cluster's folder ``secrets``. So
+# its proof of having that key ($2) is stored unchecked, even if the database was restored from before the bucket was
+# added. If the gateway has a new uuid because its data folder was made anew, its old row is deleted: a gateway has no
+# contents to lose.
 _OWN_GATEWAY: Final = """
     with former as (
         delete from meta.servers where bucket is not null and node = '' and folder = $3 and folder <> '' and uuid <> $4
@@ -235,7 +237,7 @@ class Servers:
     ) -> None:
         self._activity = activity or Activity()
         self.idle = IdleServers(database)
-        # For each server, the last heartbeat that had news, and so counted as activity of the cluster.
+        # For each server, the last heartbeat that reported a change, and so counted as activity of the cluster.
         self._noted: dict[ServerId, Heartbeat] = {}
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
@@ -320,13 +322,13 @@ class Servers:
             raise Denied(Code.FORBIDDEN, "this heartbeat is not proven to be from its server")
 
     async def check_node(self, node: str) -> None:
-        """Raise Denied(UNAUTHORIZED) if the token of this storage node has ended."""
+        """Raise Denied(UNAUTHORIZED) if the token of this storage node has been revoked."""
         async with self._database.connection() as connection:
             if await connection.fetchval(_REMOVED, "", node):
                 raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
     async def beat(self, server: ServerId, said: Heartbeat) -> None:
-        """Take a heartbeat; raises Refused(NOT_FOUND) for a server that has never registered."""
+        """Record a heartbeat; raises Refused(NOT_FOUND) for a server that has never registered."""
         has_news = server not in self._noted or not said.is_like(self._noted[server])
         is_idle = self._activity.is_quiet and not has_news
         if is_idle and self.idle.hear(server):
@@ -373,9 +375,9 @@ class Servers:
     async def shortage(self) -> Shortage | None:
         """Describe the lack of free space for new contents; None if there is enough.
 
-        Deleted history is gone for good, whereas writers can wait. So one full server among many, which may belong to
-        somebody else, causes no shortage. Servers that are away do not count as full. And there is no shortage while a
-        bucket has free space, even if that bucket is away.
+        A shortage leads to early deletions of history. Deleted history is gone for good, whereas writers can wait. So
+        one full server among many, which may belong to somebody else, causes no shortage. Servers that are away do not
+        count as full. And there is no shortage while a bucket has free space, even if that bucket is away.
         """
         disks = _disks(rows := await self.all())
         if not any(disk.is_low for disk in disks):
@@ -418,7 +420,7 @@ class Servers:
         self._freed_at_s = time.monotonic()
 
     def will_report_more(self) -> bool:
-        """Whether the next heartbeats will report more free space."""
+        """Whether space was freed so recently that the heartbeats may not have reported it yet."""
         return time.monotonic() < self._freed_at_s + HEARD_AFTER_S
 
     async def snapshot(self, connection: Connection) -> list[ServerRow]:
@@ -527,7 +529,7 @@ async def _admit_gateway(connection: Connection, said: Registration) -> None:
 
 
 def _room(record: asyncpg.Record, unheard_s: float, steady_s: float) -> Room:
-    """The free space of a server. A silent server does not reduce the space of others on its disk."""
+    """The free space of a server. The open chunks of a silent server do not reduce that of others on its disk."""
     promised = record["promised"]
     return Room(
         max(0, record["free_bytes"] - promised),

@@ -26,16 +26,19 @@ NEEDED_SHARE: Final = 0.15
 NEEDED_BYTES_MIN: Final = CHUNK_BYTES + (1 << 20)  # a chunkserver without space for a chunk refuses writes
 WARNING_BYTES: Final = 10 << 30
 WARNING_SHARE: Final = 0.25
-# No history is deleted for a server that is further above its own limit than this. That happens only if the operator
-# has lowered the limit, perhaps by mistake. What a large deletion frees is known only roughly, so all history could go
-# without bringing the server below its limit.
+# A server can have a size limit of its own. No history is deleted for a server that exceeds it by more than this. That
+# happens only if the operator has lowered the limit, perhaps by mistake. What a large deletion frees is known only
+# roughly, so all history could go without bringing the server below its limit.
 OVER_LIMIT_BYTES_MAX: Final = 2 * CHUNK_BYTES
 TIGHT_SHARE: Final = 0.25  # a disk is tight if less than this share of it is free
 
 
 @dataclass(frozen=True, slots=True)
 class Disk:
-    """The chunkservers that share one disk. ``free_bytes`` excludes the reserve and the claims of open chunks."""
+    """The chunkservers that share one disk.
+
+    ``free_bytes`` excludes the space that they must leave free, and what their open chunks may still take.
+    """
 
     servers: tuple[ServerState, ...]
     size_bytes: int
@@ -68,7 +71,7 @@ class Disk:
     def is_tight(self) -> bool:
         """Whether cleaning frees small amounts, too.
 
-        It must do so on every disk for which history is deleted early (I33).
+        A low disk always counts as tight. Otherwise history that is deleted early might free nothing there (I33).
         """
         return self.is_low or self.free_bytes < TIGHT_SHARE * self.size_bytes
 
@@ -109,7 +112,10 @@ class Shortage:
 
     @property
     def refusing(self) -> list[Disk]:
-        """The disks that have no space for a chunk; none while ``lacking_bytes`` is 0. Open chunks count as full."""
+        """The disks that have no space for a chunk; none while ``lacking_bytes`` is 0.
+
+        Open chunks count with their maximum size.
+        """
         return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
 
     @property
@@ -127,7 +133,10 @@ class Shortage:
 
     @property
     def to_measure(self) -> set[tuple[ServerId, ...]]:
-        """The groups of servers whose history decides whether ``refusing`` could take a chunk again."""
+        """The groups of servers for which to measure whether deleting history would let them take a chunk.
+
+        These are the servers of each disk in ``refusing``, and singly those of them that exceed their own limit.
+        """
         alone = {(each.server,) for disk in self.refusing for each in disk.servers if each.over_limit_bytes}
         return alone | {disk.ids for disk in self.refusing}
 

@@ -33,7 +33,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 PIECE_BYTES: Final = 1024 * 1024  # of one READ
 AHEAD: Final = 2  # pieces to fetch while one is being sent
 READ_WITHIN_S: Final = 10.0
-KNOWN_MAX: Final = 4096  # places and tickets in memory for one file
+KNOWN_MAX: Final = 4096  # the most chunk locations, and the most tickets, in memory for one file
 TICKET_KEPT_S: Final = 20.0
 ZEROES: Final = memoryview(bytes(PIECE_BYTES))
 
@@ -105,7 +105,7 @@ def verified(reply: ReadReply, body: memoryview, offset: int, length: int) -> me
 
 @dataclass
 class _Reading:
-    """A file that is being read, with the places and tickets of its chunks."""
+    """A file that is being read, with the servers and tickets for its chunks."""
 
     space: SpaceId
     inode: Inode
@@ -120,7 +120,10 @@ class Contents:
         self._database, self._links, self._desk, self._suspect = database, links, desk, suspect
 
     async def find(self, space: SpaceId, ino: InodeId) -> Inode:
-        """A regular file that still has a name; raises Refused(NOT_FOUND)."""
+        """Read the inode of a file.
+
+        Raises Refused(NOT_FOUND) unless it is a regular file with a name, and Unavailable while it is being uploaded.
+        """
         async with self._database.connection() as connection:
             record = await connection.fetchrow(_INODE, space, ino)
         inode = inode_of(record) if record is not None else None
@@ -160,7 +163,8 @@ class Contents:
             record = await connection.fetchrow(_INODE, space, inode.ino)
             row = await connection.fetchrow(_REGION, space, inode.ino, region)
         now = inode_of(record) if record is not None else None
-        # If the region has no row, the last change of the file may have deleted it. So it counts as changed then.
+        # A region without a row is a hole, but a change since the download began may have made that hole. So it is
+        # given the inode's present version, and counts as changed if the inode has changed at all.
         if now is None or not now.nlink or _changed(inode, now, row["version"] if row else now.version):
             raise Refused(Code.STALE, "the file was changed while it was read")
         extents = unpack_extents(row["packed"]) if row else ()

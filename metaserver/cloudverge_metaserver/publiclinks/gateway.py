@@ -1,7 +1,8 @@
 """The handlers of public links: a page about a file, its password form, and the download.
 
 The secret in the path is the only right that the visitor shows. So it is written to no log, auth checks it for every
-request, and every link that does not open a file gets the same page. ``linkrules`` decides about passwords and counts.
+request, and all unknown, ended or otherwise unusable links get the same page. ``linkrules`` handles passwords, and
+decides which requests count towards a link's limit of downloads.
 
 The web server has a richer page for the same links. It gets ``/l/SECRET?facts`` and the bytes from here.
 """

@@ -2,7 +2,7 @@
 
 The pages work in any browser, without scripts and external resources, and are readable without styles and by screen
 readers. All links that do not open a file get ``ABSENT``, byte for byte the same. The headers forbid caches, frames
-and search engines, and keep the address (which contains the secret) from other sites.
+and search engines, and keep browsers from sending the page's address, which contains the link's secret, to other sites.
 """
 
 import base64

@@ -1,8 +1,8 @@
 """Sends a file to a client, and stops when the client is too slow, leaves, or loses the right to it.
 
-One piece is sent at a time, in small slices. The next slice is sent when the connection has taken the ones before. A
-client that takes no data for ``STALLED_S`` is disconnected. Meanwhile the right is checked every ``LOOK_EVERY_S``.
-When it has ended, the connection is aborted, and unsent data is thrown away.
+The file is sent in small slices. The next slice is sent when the connection has taken the ones before. A
+client that takes no data for ``STALLED_S`` is disconnected. Every ``LOOK_EVERY_S``, the sender checks whether the link
+has expired or been revoked. If so, the connection is aborted, and unsent data is thrown away.
 
 So a complete body is the whole file. A body that was cut is shorter than its Content-Length.
 """
@@ -40,7 +40,10 @@ class Slots:
         self._taken: Counter[str] = Counter()
 
     def take(self, link: str, address: str) -> bool:
-        """Start a download, if the limits allow another one. Behind a proxy, all visitors have a local address."""
+        """Count a new download; returns False if the limits allow none.
+
+        Local addresses have no limit of their own, because all visitors behind a proxy have one.
+        """
         is_local = address.startswith("127.") or address in ("", "::1")
         if self._total >= AT_ONCE or self._taken[link] >= AT_ONCE_OF_LINK:
             return False

@@ -36,7 +36,8 @@ async def all_extents(
 ) -> AsyncIterator[list[asyncpg.Record]]:
     """Yield the extents of a space, or only ``of_file``, as lists of rows with ino, region and packed extents.
 
-    ``pause_factor``: the pause for each second of work. ``of_past``: read the extents of the history instead.
+    ``pause_factor``: the seconds to pause for each second of work. ``of_past``: read the extents of the history
+    instead.
     """
     query, last = _PAST if of_past else _PRESENT, (of_file, -1, 0)
     while not of_file or last[0] == of_file:

@@ -1,11 +1,11 @@
 """Keeps the contents of deleted files for as long as a backup of the database needs them.
 
-A backup contains names and places of contents, not the contents. ``cv backup`` notes it in ``meta.backups`` before it
-reads the database, so everything that was in use then is kept from the start.
+A metadata backup has the names of files and the places of their contents, but not the contents. ``cv backup`` notes it
+in ``meta.backups`` before it reads the database, so everything that was in use then is kept from the start.
 
 If the disks lack free space, daily backups can lose their holds (see ``makingroom``). They can still be restored, but
-without the contents of files that were deleted since. The hold that a restore of the database leaves (see
-``database.restored``) can end in the same way.
+without the contents of files that were deleted since. A restore of the database adds a backup hold for a week, so that
+it can be repeated (``database.restored``). That hold can end early, too.
 
 Complete backups, with contents, are made by ``cv offsite``. This module only reads their state, and tells whether the
 loss of one disk would take all copies.
@@ -22,9 +22,9 @@ _NEWEST: Final = """
     select coalesce(extract(epoch from meta.date_of(max(taken_at))), 0)::float8 from meta.backups
     where finished_at > taken_at
 """
-# The target and the error text may contain paths that only administrators should see, and a ticket does not say who is
-# one. So this query does not read them. A run that was killed stores no error: it counts as failed when its
-# ``running_at`` is a minute old.
+# The target and the error text may contain paths that only administrators should see, and an identity ticket does not
+# say who is one. So this query returns neither. A backup run that was killed stores no error: it counts as failed when
+# ``running_at``, which it renews while it works, is a minute old.
 _COMPLETE: Final = """
     select true as is_set_up,
         extract(epoch from now() - o.set_at)::float8 as set_up_for_s,
@@ -72,7 +72,7 @@ def needed_since(unused_at: str, which: str = "true") -> str:
 
 
 async def newest_backup_s(database: Database) -> float:
-    """When the newest complete backup was taken, in seconds since 1970; 0: never."""
+    """When the newest finished backup of the database was taken, in seconds since 1970; 0: never."""
     async with database.connection() as connection:
         return float(await connection.fetchval(_NEWEST))
 
@@ -87,7 +87,8 @@ async def complete_backups(database: Database) -> CompleteBackups:
 def is_on_one_disk(rows: Sequence[ServerRow]) -> bool | None:
     """Whether all chunkservers share one disk; None: not known.
 
-    The name of a disk changes with each boot, so an old name that differs from the others proves no second disk.
+    The name that a server reports for its disk changes with each boot. So different names prove a second disk only if
+    their servers are running.
     """
     disks = {row.state.drive for row in rows}
     if len(disks) == 1 and all(disks):

@@ -5,12 +5,13 @@ of the chunk (``ReplicaClean``) by punching holes into its file. Nothing else ch
 places, so neither extents nor mounts notice it. Chunks without any used byte are deleted as a whole (``deadchunks``).
 
 No index leads from a chunk to its files. So one pass reads all extents of a space, and finds the used pages of many
-chunks. It only runs if that frees a good part of the space.
+chunks. A pass runs only if enough bytes are unused (``Worth``).
 
 A page that no extent uses stays unused, if its chunk is sealed and not pinned:
 
-* No late ``write`` can refer to it. A pass first sets ``kept_bytes``, and from then on commits refuse the chunk unless
-  it is pinned. It can be pinned again only if the pass finds no unused page (``has_all_pages``).
+* No ``write`` operation that arrives later can refer to it. A pass first sets the chunk's column ``kept_bytes``, and
+  from then on commits refuse the chunk unless it is pinned. It can be pinned again only if the pass finds no unused
+  page (``has_all_pages``).
 * No copy of a file can refer to it, because a copy takes its ranges from extents that exist at its commit.
 
 The extents and the chunks are read in one database snapshot. The unused pages are stored in the database, and freed
@@ -18,7 +19,8 @@ some time later, because reads that are under way may still use older extents. A
 error, never zeroes. A backup that was taken before a page was found unused may need it, so the page is kept for as long
 as the backup keeps contents.
 
-A server that is away frees the pages after its return. The pages of a chunk in a bucket wait for ``returning``.
+A server that is away frees the pages after its return. The pages of a chunk in a bucket are freed only after
+``returning`` has brought the chunk back to the disks.
 """
 
 import asyncio
@@ -55,9 +57,9 @@ PAUSE_FACTOR: Final = 5  # each pause is this many times as long as the work bef
 CLEAN_WITHIN_S: Final = 60.0
 
 _UNUSED: Final = "coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes + c.past_bytes"
-# The chunks that are worth cleaning. The first size condition repeats that of the partial index, and $3 can be
-# stricter. After random writes, the unused pages are scattered and must be freed one by one, which is slow. So cleaning
-# waits until a larger share of the chunk is unused.
+# The chunks that are worth cleaning. The first size condition repeats that of the index ``chunks_unclean``, so that
+# PostgreSQL uses it. The share $3 can be stricter. After random writes, the unused pages are scattered and must be
+# freed one by one, which is slow. So cleaning waits until a larger share of the chunk is unused.
 _UNCLEAN: Final = f"""c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0
     and ({_UNUSED}) * 8 > c.sealed_length and ({_UNUSED}) > $3::float8 * c.sealed_length"""
 _SPACES: Final = f"""
@@ -72,7 +74,7 @@ _BEGIN: Final = f"""
     ) c where m.chunk = c.chunk
     returning m.chunk, m.sealed_length, m.kept_bytes - m.live_bytes + m.past_bytes as unused, c.had_all_pages
 """  # noqa: S608
-# If the metaserver stops before this, the next pass finds the same pages.
+# Stores the unused pages that a pass has found. If the metaserver stops before this, the next pass finds them again.
 _STORE: Final = """
     with found as (
         select * from unnest($2::bigint[], $3::bytea[], $4::bigint[], $6::bigint[]) k(chunk, pages, unused, size)
@@ -205,7 +207,7 @@ class Cleaning:
     async def _find(self, space: SpaceId, chunk_share: float, pause_factor: int) -> None:
         """Find and store the unused pages of the space's emptiest chunks.
 
-        From then on, no late ``write`` may use them.
+        From then on, commits refuse ``write`` operations that refer to these chunks.
         """
         async with self._database.on_space(space) as connection:
             rows = await connection.fetch(_BEGIN, space, CHUNKS_MAX, chunk_share)

@@ -1,10 +1,10 @@
 """Deletes chunks to which nothing refers, and replicas that are not needed.
 
-A chunk is deleted when it is sealed, is not pinned, no backup needs it, and it has had no live bytes for the grace
-period, because reads under way may need it. While a chunkserver is getting full, the grace period is short. Under the
-space's lock, the chunk becomes DELETED and its replicas DOOMED. Doomed replicas are removed as soon as their servers
-can be reached. The row of the chunk stays for a day after the last of them, so that late requests get a clear answer.
-``bucketjob`` deletes the objects of DELETED chunks.
+A chunk is deleted when it is sealed, is not pinned, no backup needs it, and no extent has referred to it for a *grace
+period*, in which reads that are under way can finish. While a chunkserver is getting full, the grace period is short.
+Under the space's lock, the chunk becomes DELETED, and its replicas are marked for deletion (DOOMED). Doomed replicas
+are removed as soon as their servers can be reached. The row of the chunk stays for a day after the last of them, so
+that late requests get a clear answer. ``bucketjob`` deletes the objects of DELETED chunks.
 """
 
 import time

@@ -1,9 +1,10 @@
 """Removes all data of a deleted space, and reports this to auth.
 
 Auth reports a space some days after its deletion, and has already revoked all rights to it. First, the space is
-closed: its lease is removed, and its epoch is set to a value that no ticket has, so no ticket can add anything. Then
+closed: its membership epoch is set to a value that no ticket has, so no ticket can add anything. Then
 everything is removed in short steps, each under the space's lock. If the job is interrupted, it starts again and
-finds less to do. The closed row stays for a day, so that a late ticket cannot create the space again.
+finds less to do. The space's row in ``meta.spaces`` stays for a day, so that a late ticket cannot create the space
+again.
 
 The chunks become DELETED at once, even if they are pinned or OPEN, because nobody may read or append to them.
 """

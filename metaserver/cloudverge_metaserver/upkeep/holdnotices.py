@@ -42,7 +42,8 @@ class DeviceHold(NamedTuple):
 async def old_holds(database: Database, viewer: Identity | None) -> list[DeviceHold]:
     """The device holds older than a week that ``viewer`` may see. With None, the viewer is the operator, who sees all.
 
-    Members see the holds of their own devices and machine tokens. A guest or a token sees only those under its grant.
+    Members see the holds of their own devices and machine tokens. A guest, which can be a machine with a token, sees
+    only those of its own grant.
     """
     async with database.connection() as connection:
         if viewer is None:

@@ -1,8 +1,8 @@
 """Runs the background jobs, and seals abandoned chunks.
 
-Each job runs in passes: at once when kicked, otherwise at intervals. If a pass may have left work, another one
-follows. All jobs start from the state in the database, so nothing is lost when a process dies. Jobs that two
-metaservers must not do at the same time have ``exclusive_on``.
+Each job runs in passes: at once when its event ``kicked`` is set, otherwise at intervals. If a pass may have left work,
+another one follows. All jobs start from the state in the database, so nothing is lost when a process dies. Jobs that
+two metaservers must not do at the same time have ``exclusive_on``.
 """
 
 import asyncio
@@ -103,8 +103,8 @@ class Abandoned:
     """The job that seals the chunks that no writer will seal.
 
     These are OPEN chunks whose writer is gone, away or has finished, or whose server is being drained. It also retries
-    interrupted seals and DAMAGED chunks. Only sealed chunks are repaired, so the chunks of a sleeping laptop must not
-    stay OPEN until it returns.
+    interrupted seals, and those of DAMAGED chunks, for which no reachable replica was long enough. Only sealed chunks
+    are repaired, so the chunks of a sleeping laptop must not stay OPEN until it returns.
     """
 
     def __init__(self, database: Database, sealer: Sealer) -> None:

@@ -1,8 +1,8 @@
-"""Deletes the chunks of changes that a restore or ``cv new-history`` has given up.
+"""Deletes the chunks that the database has forgotten, because it was set back to an earlier state.
 
-These chunks were written after the backup was taken, so the database does not know them, but they use disk space. They
-stay for a week, so that a newer backup can still be restored. Without such a decision of the operator, a chunk that the
-database does not know is never deleted (I15).
+The operator has restored a backup, or accepted a rollback with ``cv new-history``. The chunks that were written after
+that state still use disk space. They stay for a week, so that a newer backup can still be restored. Without one of
+these two decisions of the operator, a chunk that the database does not know is never deleted (I15).
 """
 
 import time

@@ -1,8 +1,8 @@
 """Deletes old oplog entries, oldest first, a few at a time.
 
 Entries are kept for 90 days, so that a device can be offline for so long. Invariants: ``spaces.feed_from`` is the
-oldest seq that exists, and a feed that needs an older one is refused. Entries that are not in the audit log yet are
-kept, however old they are.
+oldest seq that exists, and a mount that asks for older entries is refused. Entries that are not in the audit log yet
+are kept, however old they are.
 """
 
 from typing import Final

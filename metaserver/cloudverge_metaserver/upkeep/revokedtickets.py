@@ -1,8 +1,9 @@
 """Refuses tickets from before a revocation, and informs the chunkservers.
 
 Three measures work together. ``check`` compares requests on open connections with the revocations in memory. The
-space's row stores the new epoch, for batches and for other metaservers. Chunkservers are informed at once, and again
-with each heartbeat, so that a server that was away knows as soon as it returns.
+space's row stores the new membership epoch, so that commits and other metaservers can refuse older tickets.
+Chunkservers are informed at once, and again with each heartbeat, so that a server that was away knows as soon as it
+returns.
 """
 
 import asyncio
@@ -57,7 +58,8 @@ class Barring:
     async def _keep(self, raised: dict[SpaceId, Epoch]) -> None:
         """Store the raised epochs, and the present owners of these spaces.
 
-        The owner is otherwise learned from tickets, and after an owner has left, nobody may ask for a new ticket.
+        The metaserver otherwise learns a space's owner from identity tickets. After an owner has left, it is possible
+        that nobody uses the space, so that no ticket with the new owner arrives.
         """
         owners = [self._revocations.owners.get(space) for space in raised]
         async with self._database.connection() as connection:
@@ -65,7 +67,7 @@ class Barring:
         self._owners_changed()
 
     async def bar_servers(self, removed: tuple[ServerId, ...]) -> None:
-        """Have the chunkservers refuse the tickets that these servers hold."""
+        """Have the chunkservers refuse the tickets that were given to these removed servers."""
         await self._tell_chunkservers({}, removed)
 
     async def _tell_chunkservers(

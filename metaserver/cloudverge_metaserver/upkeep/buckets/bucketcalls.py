@@ -60,7 +60,7 @@ class Calls:
     async def mark(self, gateway: Place, expected: str, new: str) -> str:
         """Return the database mark that the bucket had.
 
-        If it was ``expected``, then ``new`` replaces it, unless empty.
+        If it equals ``expected``, and ``new`` is not empty, the gateway replaces it by ``new``.
         """
         request = BucketMark(self._ticket(gateway), expected, new)
         return (

@@ -70,7 +70,7 @@ class BucketChanges:
     async def change(
         self, name: str, after_s: float | None, settle_s: float | None, limit: int | None
     ) -> None:
-        """Add a bucket, or change the given rules. One that was being emptied is used again."""
+        """Add a bucket, or change those of its settings that are not None. This also cancels a drain."""
         async with self._database.transaction() as connection:
             await connection.execute(_ADD, name)
             await connection.execute(_CHANGE, name, after_s, settle_s, limit)
@@ -104,7 +104,7 @@ class BucketChanges:
             await connection.execute(_DRAIN, name)
 
     async def remove(self, name: str, *, dead: bool) -> None:
-        """Forget an empty bucket and its gateways; with ``dead``, also one that has objects."""
+        """Forget a bucket and its gateways. Unless ``dead`` is set, the bucket must have been drained."""
         await self.find(name)
         async with self._database.transaction() as connection:
             await connection.execute(ONE_AT_A_TIME)

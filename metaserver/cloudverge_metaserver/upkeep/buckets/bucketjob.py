@@ -31,7 +31,8 @@ EVERY_S: Final = 2.0
 # The search for objects to rewrite is rare, because it reads all of meta.unused_pages.
 REWRITE_EVERY_S: Final = 10.0
 
-# ``deadchunks`` has decided that no file and no backup needs a DELETED chunk.
+# The objects to delete: those of DELETED chunks, which no file and no backup needs (``deadchunks``), and DOOMED ones,
+# whose chunks the database does not know (``bucketlisting``).
 _DEAD: Final = f"""
     select o.chunk from meta.chunks c cross join lateral (
         select chunk from meta.objects where chunk = c.chunk and bucket = $1 offset 0
@@ -79,8 +80,8 @@ class BucketJob:
         pressure = pressure._replace(size_bytes=await self._moving.lacking_bytes(pressure, buckets))
         may_rewrite = not pressure.servers and time.monotonic() > self._rewritten_at_s + REWRITE_EVERY_S
         self._rewritten_at_s = time.monotonic() if may_rewrite else self._rewritten_at_s
-        # A drain passes its chunks through the disks. While these are tight, and another bucket is the destination, it
-        # waits, so that it leaves the space to new contents.
+        # A drain passes its chunks through the disks. It waits while disks are getting full and another bucket is there
+        # to take the chunks, so that it leaves the disk space to new contents.
         may_drain = not pressure.servers or not any(bucket.state == "up" for bucket in buckets)
         more = False
         for bucket in buckets:
@@ -111,7 +112,8 @@ class BucketJob:
     async def _delete_dead(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
         """Delete the objects of deleted and unknown chunks; returns whether there were any.
 
-        An object that may not be deleted, yet or by this database, only loses its row. A later listing finds it again.
+        An object stays in the bucket, and only loses its row, if its waiting time is not over or this database does not
+        own the bucket. A later listing finds it again.
         """
         async with self._database.connection() as connection:
             chunks = [

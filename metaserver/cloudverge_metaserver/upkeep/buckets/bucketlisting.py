@@ -1,9 +1,10 @@
-"""Compares the list of objects with the listings of the buckets, a page at a time. It changes only the database.
+"""Compares ``meta.objects`` with the buckets' own listings of their objects, a page at a time. It changes only the
+database.
 
 A listing can be outdated, so an object that it lacks is looked up directly before it counts as missing. An object
-without a row gets one, and is then deleted together with its chunk. If the database does not know the chunk, the object
-was made after a backup that has been restored. Like such replicas (``lostchunks``), it stays for a week, so that a
-newer backup can still be restored.
+without a row gets one, and is then deleted together with its chunk. If the database does not know the chunk, the
+database was restored from a backup that is older than the object. Like the replicas of such chunks (``lostchunks``),
+the object stays for a week, so that a newer backup can still be restored.
 """
 
 from typing import Final

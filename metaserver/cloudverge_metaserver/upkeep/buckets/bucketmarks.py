@@ -1,7 +1,8 @@
 """Writes a database mark into a bucket before changing it, and notices a mark that this database does not know.
 
-Such a database mark was written by a later state of the cluster, or by a copy of it. This database must then not change
-the bucket, because it would delete objects that the other one needs (I19).
+An unknown database mark means that the database was rolled back after it wrote the mark, or that a copy of the cluster
+has written it. This database must then not change the bucket, because it would delete objects that the later state or
+the copy needs (I19).
 
 For example, an operator starts a clone of the cluster's machine for a test. Whichever of the two changes the bucket
 first keeps it. The other one finds an unknown database mark, and only reads from then on (``database.witnesses``).
@@ -46,7 +47,7 @@ class BucketMarks:
         self._known: dict[str, _Known] = {}
 
     async def watch(self, bucket: str, gateways: Sequence[Place]) -> None:
-        """Renew or check the database mark. Call this in each pass, so that an idle cluster notices a witness, too."""
+        """Renew or check the database mark. Call this in each pass, so that even an idle cluster sees a foreign one."""
         known = self._known.setdefault(bucket, _Known())
         if known.has_later_changes:
             await self._renew_if_due(bucket, gateways)

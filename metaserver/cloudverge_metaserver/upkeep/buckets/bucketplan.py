@@ -12,11 +12,12 @@ from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import ReplicaState
 
 FREE_SHARE: Final = (
-    # Chunks leave a tight disk until this share of it is free. That leaves space for what is written while the next
-    # chunks wait for their move.
+    # Chunks leave a disk that is getting full until this share of it is free. That leaves space for what is written
+    # while the next chunks wait for their move.
     0.5
 )
-SCRUB_ALL_WITHIN_S: Final = 100 * 30 * 24 * 3600.0  # 1 % a month, because providers charge for downloads
+# Verify only 1 % of the objects a month, because providers charge for downloads.
+SCRUB_ALL_WITHIN_S: Final = 100 * 30 * 24 * 3600.0
 
 
 class Pressure(NamedTuple):
@@ -29,7 +30,8 @@ class Pressure(NamedTuple):
 def pressure_on(rows: Iterable[ServerRow]) -> Pressure:
     """Find the disks from which chunks should move to a bucket early. Servers on one disk share its free space.
 
-    A full disk counts even if it is not tight: a quarter of a small disk can be less than one chunk.
+    These are the disks with less than a quarter free, and those with a full server. The second test is for small disks,
+    where a quarter can be less than one chunk.
     """
     disks: dict[str, list[ServerRow]] = defaultdict(list)
     for row in rows:
@@ -46,7 +48,7 @@ def pressure_on(rows: Iterable[ServerRow]) -> Pressure:
 
 
 def lacks_bytes(stored: ReplicaState, replicas: Sequence[ReplicaState]) -> bool:
-    """Whether one of the replicas has bytes that the object has left out as unused."""
+    """Whether one of the replicas has bytes that the chunk's object in a bucket (``stored``) has left out as unused."""
     for replica in replicas:
         for start, end in stored.unused:
             size = min(end, replica.length) - start
@@ -56,5 +58,5 @@ def lacks_bytes(stored: ReplicaState, replicas: Sequence[ReplicaState]) -> bool:
 
 
 def scrub_every_s(objects: int) -> float:
-    """The time between two checks of objects in a bucket with so many."""
+    """The time between two routine checks, of one object each, in a bucket with this number of objects."""
     return SCRUB_ALL_WITHIN_S / max(1, objects)

@@ -4,11 +4,11 @@
 2. A gateway reads the replicas, and uploads the object (SENT).
 3. After a delay (the bucket's ``settle_s``), a gateway reads all of it back. Some stores confirm a PUT before it is
    durable.
-4. In one transaction, the object becomes STORED and the replicas DOOMED.
+4. In one transaction, the object becomes STORED, and the replicas are marked for deletion (DOOMED).
 
 Replicas go only in step 4, straight after a complete check, and only if this database owns the bucket. Steps 3 and 4
-also serve for objects that are suspected of damage, were found after a restore, or are scrubbed. An object is
-compared with the chunk's digest before it is replaced, and before it takes the place of the replicas.
+also serve for objects that are suspected of damage, were found after a restore, or are due for a routine check. An
+object is compared with the chunk's digest before it is replaced, and before it takes the place of the replicas.
 """
 
 import asyncio
@@ -146,7 +146,7 @@ class Moving:
         self._pauses: dict[str, tuple[float, float]] = {}
 
     async def lacking_bytes(self, pressure: Pressure, buckets: Sequence[Bucket]) -> int:
-        """How much more must leave the tight disks than is on its way already."""
+        """The bytes that must still leave the disks of ``pressure``, beyond those that are already uploaded."""
         lacking = 0
         if pressure.servers:
             names = [bucket.name for bucket in buckets if bucket.is_ours and not bucket.draining]
@@ -262,7 +262,8 @@ class Moving:
     async def _lacks_bytes(self, gateway: Place, row: asyncpg.Record, sources: Sequence[Place]) -> bool:
         """Whether the replicas have bytes that the object has left out as unused.
 
-        That happens when a restore brings back files that had been deleted by the time the object was written.
+        That happens when a restore of the database brings back files that had been deleted by the time the object was
+        written.
         """
         (stored,) = await self._calls.states(gateway, [row["chunk"]])
         if not stored.is_cleaned:

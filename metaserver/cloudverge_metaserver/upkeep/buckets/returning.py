@@ -1,8 +1,8 @@
 """Brings chunks back from a bucket to the disks: to empty the bucket, or to write an object anew without unused bytes.
 
-The object becomes RETURNING, and ``repair`` makes the replicas. Once they are verified, nothing relies on the object
-(SENDING). Then it is deleted, or the disks clean the chunk and ``moving`` uploads it again. So an object is never
-replaced while it is the only copy.
+The object becomes RETURNING, and ``repair`` makes the replicas. Once they are verified, the object goes back to the
+state SENDING, in which nothing relies on it. Then it is deleted, or the disks clean the chunk and ``moving`` uploads it
+again. So an object is never replaced while it is the only copy.
 """
 
 from collections.abc import Sequence
@@ -26,7 +26,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 DRAINED_AT_ONCE: Final = 32
 REWRITTEN_AT_ONCE: Final = 4
-# After this time, a chunk that has not returned stops counting for the limits above, so that it blocks no others.
+# After this time, a chunk that has not returned stops counting towards ``DRAINED_AT_ONCE`` and ``REWRITTEN_AT_ONCE``,
+# so that it blocks no others.
 STUCK_AFTER_S: Final = 600.0
 
 _BEGIN: Final = f"""

@@ -52,7 +52,7 @@ class Comparing:
         return len(chunks) == AT_ONCE and any(done)
 
     def is_within_round(self) -> bool:
-        """Whether more chunks wait than one pass takes."""
+        """Whether the job is partway through its list of chunks, so that the next pass continues there."""
         return self._up_to < ID_MAX or bool(self._differing_after)
 
     async def _look_at_differing(self) -> None:

@@ -1,8 +1,8 @@
 """Checks that the metadata does not contradict itself (``cv fsck``), while the cluster is running.
 
-Each space is read in one database snapshot. Wrong counters, such as of links or used bytes, can be corrected. A counter
-stays wrong by the same amount, whatever mounts do meanwhile, so the difference is added later, under the space's lock.
-All other faults are reported only.
+Each space is read in one database snapshot. Wrong counters, such as of links or used bytes, can be corrected. The check
+notes by how much a counter is wrong. Commits only add to and subtract from counters, so that difference stays the same,
+and is added later, under the space's lock. All other faults are reported only.
 """
 
 import asyncio
@@ -126,7 +126,10 @@ class Finding(NamedTuple):
 
 @dataclass
 class Progress:
-    """The state of a check. ``spaces`` are still to be checked. ``reading``: None if it reads no contents."""
+    """The state of a check.
+
+    ``spaces``: how many are still to be checked. ``reading``: None if the check reads no file contents.
+    """
 
     repairs: bool
     spaces: int = 0
@@ -137,7 +140,7 @@ class Progress:
     unreadable_files: int = 0
     reading: ReadProgress | None = None
     rollback: str = ""
-    lost_in_history: int = 0  # chunks
+    lost_in_history: int = 0  # chunks with lost blocks that only the history may need
 
 
 class Consistency:
@@ -186,7 +189,7 @@ class Consistency:
             progress.is_running = False
 
     async def check(self, space: SpaceId, progress: Progress) -> None:
-        """Check one space, and correct its numbers if the check ``repairs``."""
+        """Check one space, and correct its wrong counters if ``progress.repairs`` is set."""
         async with self._database.snapshot() as connection:
             await connection.execute(_PLANNER)
             found = await _Snapshot(connection, space).check()
@@ -278,7 +281,7 @@ class Consistency:
 
 @dataclass
 class _Found:
-    """The faults of a space, and by how much its numbers are wrong."""
+    """The faults of a space, and by how much its counters are wrong."""
 
     space: SpaceId
     files: int = 0
@@ -300,7 +303,7 @@ class _Found:
             self.counted |= {fault} if counted else set()
 
     async def mend(self, connection: Connection) -> None:
-        """Add the differences. The space's lock must be held."""
+        """Correct the wrong counters. The caller must hold the space's lock."""
         if self.links:
             columns = [list(column) for column in zip(*self.links, strict=True)]
             await connection.execute(_MEND_LINKS, self.space, *columns)
@@ -311,7 +314,7 @@ class _Found:
 
 
 class _Snapshot:
-    """One state of a space."""
+    """Checks one space, through a connection that sees a single database snapshot."""
 
     def __init__(self, connection: Connection, space: SpaceId) -> None:
         self._connection, self._found = connection, _Found(space)
@@ -369,7 +372,10 @@ def _note_extents(
     lost: set[int],
     mixed: set[int],
 ) -> None:
-    """Count the bytes in use of each chunk. ``lost`` and ``mixed`` get the files with faults."""
+    """Count the bytes in use of each chunk.
+
+    ``lost`` gets the files with an extent that is in no chunk, and ``mixed`` those with overlapping extents.
+    """
     for row in rows:
         extents = unpack_extents(row["packed"])
         for extent in extents:

@@ -1,7 +1,8 @@
 """``cv fsck --read-data``: has every copy on a disk or in a bucket read completely, and compared with its digest.
 
-It only reports. A server that finds damage tells the metaserver by itself, which then starts the repair. Blocks that
-are known to be lost are not reported for each copy. Instead, ``cv fsck`` names the files that need them.
+This module repairs nothing. A server that finds damage tells the metaserver by itself, which then starts the repair.
+Blocks that are known to be missing from all copies are not reported for each copy. Instead, ``cv fsck`` names the files
+that need them.
 """
 
 import asyncio
@@ -83,8 +84,8 @@ class ReadProgress:
 def copy_in_words(chunk: int, server: int, bucket: str, place: str | None = None) -> str:
     """Name a copy so that an operator can find it.
 
-    The chunk's id is in hex, as in the names of its files and its object. ``place`` is shown because the number of a
-    storage node can differ from the number in the name of its folder.
+    The chunk's id is in hex, as in the names of its files and its object. ``place``, the server's folder and host, is
+    shown because the number of a storage node can differ from the number in the name of its folder.
     """
     node = f"storage node {server} ({place})" if place else f"storage node {server}"
     return f"chunk {chunk:016x} " + (f"in the bucket {bucket}" if bucket else f"on {node}")

@@ -56,7 +56,7 @@ class Inventory:
         self._is_listing = False
 
     async def run(self) -> bool:
-        """Compare the next replicas, or after them the next objects; returns whether the round goes on."""
+        """Compare the next replicas, or after them the next objects in buckets; returns whether the round goes on."""
         if not self._is_listing and await self._compare_replicas():
             return True
         self._is_listing = self._listing is not None and await self._listing.run()

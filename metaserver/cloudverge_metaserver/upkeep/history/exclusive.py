@@ -14,8 +14,8 @@ A page is *released* when the last row that uses it is deleted, and *freed* when
 disk. Both measuring (``find_exclusive``) and choosing what to delete (``select_oldest``) start from the exclusive
 pages. So a full disk never costs a snapshot or a trash entry that uses none of them.
 
-For a quota (``find_counted``), each page that only the trash and automatic snapshots use counts once, whatever its
-copies, the backups and ``cleaning`` do with it.
+For a quota (``find_counted``), each page that only the trash and automatic snapshots use counts once. It does not
+matter how many copies the page has, whether a backup needs it, or whether ``cleaning`` would free it.
 
 The pages of a chunk are stored as the bits of an integer. All functions need a connection that sees one state of the
 database.
@@ -55,7 +55,7 @@ COPIES: Final = f"""greatest(
 MAY_BE_FREED: Final = f"""c.past_bytes > 0 and c.pinned_by is null and {COPIES} > 0
     and not {needed_since("clock_timestamp()", "not b.automatic")}"""
 # How many bytes of the chunk ``cleaning`` would estimate as unused once all history is gone. The estimate can be too
-# low, because the counters count a shared range once for each file that uses it.
+# low, because ``live_bytes`` counts a shared range once for each file that uses it.
 _LOOKS_UNUSED: Final = """coalesce(c.kept_bytes + c.past_bytes, c.sealed_length, c.durable_length)
     - c.live_bytes + c.past_bytes as looks_unused, c.kept_bytes is not null as is_cleaned"""
 # The estimated bytes of the chunk ``c`` that have become unused since ``cleaning`` last searched it.
@@ -125,8 +125,9 @@ class Exclusive(NamedTuple):
 class Selection(NamedTuple):
     """History that is chosen for deletion: automatic snapshots (``moments``), and ``files`` in the trash.
 
-    All of it ended by the time ``until_s``. Deleting it releases ``size_bytes``, of which ``cleaning`` will free
-    ``freed_bytes``. Both count all copies. ``freed`` has the bytes that will be freed in one copy of each chunk.
+    All of it was replaced or deleted by the time ``until_s``. Deleting it releases ``size_bytes``, of which
+    ``cleaning`` will free ``freed_bytes``. Both count all copies. ``freed`` has the bytes that will be freed in one
+    copy of each chunk.
     """
 
     moments: set[int]
@@ -150,7 +151,10 @@ async def find_counted(connection: Connection, space: SpaceId) -> Exclusive:
 
 
 def end_of_pause(began_s: float, ended_s: float) -> float:
-    """When a space may be measured again, so that a large one cannot keep the metaserver busy. Pure."""
+    """When a space may be measured again, after a measurement from ``began_s`` to ``ended_s``. Pure.
+
+    A slow measurement causes a long pause, so that a large space cannot keep the metaserver busy.
+    """
     return ended_s + PAUSE_FACTOR * (ended_s - began_s - QUICK_S)
 
 
@@ -173,7 +177,7 @@ async def _find(
     for chunk, bits in past.items():
         own = bits & ~kept[chunk]
         unused_bytes = max(0, chunks[chunk]["length"] - (bits | kept[chunk]).bit_count() * PAGE_BYTES)
-        uncleaned = min(chunks[chunk]["uncleaned"], unused_bytes)  # the counters can be too high
+        uncleaned = min(chunks[chunk]["uncleaned"], unused_bytes)  # the estimate can be too high
         freed_bytes = min(own.bit_count() * PAGE_BYTES + uncleaned, looks_unused[chunk])
         if not kept[chunk] or freed_bytes > least_share * chunks[chunk]["length"]:
             pages[chunk] = own

@@ -12,8 +12,9 @@ chunkservers have deleted it.
 
 Bytes do not count if a present file, a named snapshot or a manual backup keeps them anyway, or if their chunk is
 pinned. Nor do they count if their chunk is neither in a bucket nor on a disk that is low on space.
-History is measured by its ``exclusive`` pages, and holds by the unused pages that ``cleaning`` has found. The other
-sizes are estimates from the counters of the chunks, which can be far too high.
+History is measured by the pages that nothing else uses (``exclusive``), and holds by the unused pages that ``cleaning``
+has found. The other sizes are estimated from the byte counters in ``meta.chunks``, such as ``live_bytes``, and can be
+far too high.
 """
 
 import time
@@ -39,7 +40,7 @@ from cloudverge_protocol.ids import ServerId, SpaceId
 
 _LENGTH: Final = "coalesce(c.sealed_length, c.durable_length)"
 _NOT_PRESENT: Final = f"({_LENGTH} - c.live_bytes + c.past_bytes)"
-# A cheap fingerprint of each space's history. While it stays the same, the exclusive pages need no new measurement.
+# Some cheap sums about each space's history. While they stay the same, the history needs no new measurement.
 _HISTORIES: Final = f"""
     select c.space, sum(c.past_bytes * {COPIES}), sum(c.live_bytes), sum(c.kept_bytes), sum(c.found_bytes),
         array(select number from meta.snapshots n where n.space = c.space order by 1)
@@ -48,8 +49,8 @@ _HISTORIES: Final = f"""
 # The bytes that only daily backups hold: one row for each backup, and a first row without a name for the total, in
 # which each chunk counts once. ``counted`` is the part of the total that is known exactly.
 # The size is estimated from the counters until ``cleaning`` has found the unused pages of a chunk, and for chunks that
-# an earlier release has cleaned. ``kept_bytes`` falls as soon as pages are found unused, so it is used only when no
-# found pages wait to be freed.
+# an earlier release has cleaned. ``kept_bytes``, the bytes in use at the last cleaning, falls as soon as pages are
+# found unused, although they are still on the disk. So it is used only when no found pages wait to be freed.
 _HELD: Final = f"""
     with unused as (
         select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,
@@ -158,7 +159,7 @@ class Measuring:
         )
 
     def forget(self, space: SpaceId) -> None:
-        """Measure this space again the next time, without a pause."""
+        """Drop the cached result for this space, so that the next call of ``everything`` measures it again."""
         self._known.pop(space, None)
 
     async def _history(

@@ -45,7 +45,7 @@ from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-# The most selections for one space in one pass. One is enough unless very many files must go.
+# How often one pass may select and delete history in one space. Once is enough unless very many files must go.
 STEPS_MAX: Final = 20
 
 _END_HOLD: Final = """
@@ -84,8 +84,8 @@ class MakingRoom:
         with_history = not is_kept and not checked.is_stopped
         shortage, barely = await self._curable(whole, with_history=with_history)
         if shortage is None:
-            # No deletion seems to help now. But that can change when the servers report space that is being freed, so a
-            # wait that has begun goes on.
+            # No deletion seems to help now. But that can change when the servers report space that is being freed. So
+            # if the job was waiting for that space, it goes on waiting for their next heartbeats.
             self._wait = Wait(now_s, now_s) if whole and self._wait.lasts(now_s) else Wait()
             plan = Plan()
         else:
@@ -113,15 +113,16 @@ class MakingRoom:
             return False
         if barely:
             return await self._delete_at_once(barely, plan.spaces)
-        # No space loses its last day while another one has older history to give.
+        # Go through all spaces for history older than a day first, and only then take newer history.
         return await self._delete_history(servers, plan.spaces, plan.wanted_bytes, (DAY_S, -math.inf))
 
     async def _curable(
         self, whole: Shortage | None, *, with_history: bool
     ) -> tuple[Shortage | None, list[ServerId]]:
-        """Returns the part of the shortage that deleting can end, and the servers that this only just helps.
+        """Returns the part of the shortage that deleting can end, and the servers whose history must go in one step.
 
-        The history on these servers must go in one step, because a deletion in several steps could free too little.
+        These servers have barely enough history to regain space for a chunk. A deletion in several steps could free too
+        little, because ``cleaning`` skips a chunk in which only a small rest has become unused.
         """
         self._measuring_alone = {
             servers: self._measuring_alone.get(servers) or Measuring(self._database)
@@ -137,7 +138,8 @@ class MakingRoom:
         shortage, stepwise = whole.where_freeing_helps(at_once), whole.where_freeing_helps(in_steps)
         if shortage is None or (stepwise and stepwise.copy_counts == shortage.copy_counts):
             return stepwise, []
-        # Writers still have space, as on a draining server, so they do not depend on the full servers.
+        # Another server, for example a draining one, has space for a chunk. So the full servers are not the only way to
+        # let writers go on, and no deletion in one step is needed.
         if shortage.free_bytes >= CHUNK_BYTES:
             return shortage, []
         return shortage, sorted(whole.with_room_after(at_once) - whole.with_room_after(in_steps))

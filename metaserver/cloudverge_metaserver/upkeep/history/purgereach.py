@@ -15,11 +15,12 @@ The request names some inodes, the *roots*. There are two kinds of purge (``Reac
    it had elsewhere. A full purge takes those that it had inside.
 3. The earlier inodes of these files' items. Emptying the trash takes only those since the item's last restore.
 
-Most inodes lose all their history (``Reach.whole``). An inode that has had several items is divided instead
-(``Reach.partly``) if one of its other items *stands*: it keeps the states from its time with that item. In a full
-purge, only inodes of stage 3 are divided in this way. An item then stands if the inode still has it, had it as one of
-several hard links, or had contents under it that it never had under the purged items. When the trash is emptied, an
-item stands if it exists, or stays in the trash and was deleted after the inode got it.
+Most inodes lose all their history (``Reach.whole``). Some lose only a part (``Reach.partly``): the files that were
+moved out, in a full purge, and the *divided* inodes. An inode that has had several items is divided if one of its other
+items *stands*, which means that this item must keep its versions. The inode then keeps the states from its time with
+that item. In a full purge, only inodes of stage 3 are divided. An item then stands if the inode still has it, had it as
+one of several hard links, or had contents under it that it never had under the purged items. When the trash is emptied,
+an item stands if it exists, or stays in the trash and was deleted after the inode got it.
 
 Example: Ann saves report.odt (inode 7). Her editor renames inode 7 to report.odt~, which is another item, and writes
 inode 8 as report.odt. Later she deletes report.odt~.
@@ -66,7 +67,7 @@ _EXIST: Final = (
 _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
-# Describes the names ``d`` as they were at the seq $3, when the user confirmed the purge.
+# Describes the names ``d`` as they were at the seq $3 (``Purge.until``). Later changes are not purged.
 # ``is_now``: the name existed then. ``has_ended``: the name was gone, and the inode has got no later one.
 # ``has_moved``: the name was gone, and a later inode has its item in another folder.
 _CHILDREN: Final = f"""
@@ -143,7 +144,7 @@ _CONTENTS: Final = f"""
         where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
     ) i on true limit {NAMES_MAX + 1}
 """  # noqa: S608
-# Those of the files $2 that are in the trash under several names (hard links), including names that its list hides.
+# Those of the files $2 that are in the trash under several names (hard links). Names in deleted folders count, too.
 _LINKED_IN_TRASH: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino) d
     where d.deleted and ({WAS_LAST.format("d")} or not exists (
@@ -197,7 +198,8 @@ class Reach:
 
     # True for a full purge, which also changes named snapshots. False when the trash is emptied.
     snapshots: bool
-    # The requested inodes, and the sources of restored folders that lie outside them. The oplog names these.
+    # The requested inodes. If a purged folder was restored from a deleted folder elsewhere, that source is added. The
+    # purge writes all of these into the oplog.
     roots: set[InodeId]
     # The inodes that lose all their history. Folders also lose the past names in them.
     whole: set[InodeId] = field(default_factory=set)
@@ -210,7 +212,8 @@ class Reach:
     spared: set[InodeId] = field(default_factory=set)
     # The files of ``partly`` that stay in the trash under another name, and so must keep their last state.
     listed: set[InodeId] = field(default_factory=set)
-    # Purged folders that keep their own rows, because another step follows, or because only a period is purged.
+    # Purged folders that keep their own rows, because another step follows, or because only their time under a former
+    # path is purged (``Purge.period``).
     staying: set[InodeId] = field(default_factory=set)
     folders: set[InodeId] = field(default_factory=set)  # the roots, and all purged folders below them
     # For each file or subfolder that has or had a name in a purged folder: the purged folders with such a name.
@@ -220,11 +223,14 @@ class Reach:
     last: Cursor | None = None  # the last of these names; None if no further step is needed
 
     def takes(self, parent: InodeId, item: int, ino: InodeId) -> bool:
-        """Whether this name of an inode of ``whole`` or ``partly`` loses its past."""
+        """Whether the name of ``ino`` in ``parent`` is purged. ``ino`` must be in ``whole`` or ``partly``."""
         return ino in self.whole or parent in self.whole or item in self.partly[ino]
 
     def divide(self, ino: InodeId, items: Iterable[int], standing: Collection[int]) -> None:
-        """Move an inode from ``whole`` to ``partly`` if any of its items stands. It loses only its other ``items``."""
+        """Move an inode from ``whole`` to ``partly`` if ``standing``, its items that keep their versions, is not empty.
+
+        The inode then loses only its time with the other ``items``.
+        """
         if standing:
             self.whole.discard(ino)
             self.earlier.discard(ino)
@@ -241,8 +247,8 @@ class Reaching:
     async def find(self) -> Reach:
         """Find what this step removes.
 
-        Raises ProtocolFault for too many files, and Refused(NOT_EMPTY) if the request has a ``period`` and would remove
-        history from outside it.
+        Raises ProtocolFault for too many files, and Refused(NOT_EMPTY) if the request has a ``period``, the seqs in
+        which the inodes had the named path, and would remove history from outside it.
         """
         message = self._message
         roots, snapshots = set(map(present, message.inodes)), message.snapshots
@@ -358,7 +364,7 @@ class Reaching:
         """Stand in for ``Purge.items``, which older clients do not send.
 
         These clients have not shown the user the earlier names of a file. So their purge adds only the inodes from
-        which a root was restored. Such an inode has the same item and birth time as the root.
+        which a root was restored. Such an inode has the same item and creation time (``btime_ns``) as the root.
         """
         rows = await self._fetch(_INODES, await self._numbers(_ITEMS, roots))
         births = {row[0]: row[1] for row in await self._fetch(_BIRTHS, {row["ino"] for row in rows})}
@@ -384,8 +390,9 @@ class Reaching:
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
         others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
-        # An entry of the trash does not stand for an inode that is its restored copy (``is_later``). Deleting that
-        # entry later would not reach the copy, so the states that were left for it could never be removed.
+        # An item in the trash does not count as standing for an inode that got the item by a later restore
+        # (``is_later``). Deleting that entry of the trash would not reach this inode, so states that were spared now
+        # could never be removed.
         standing = {
             (row["ino"], row["item"])
             for row in others

@@ -4,11 +4,12 @@ A full purge (``cv purge``) also changes named snapshots. Emptying the trash is 
 the other entries of the trash as they are. ``purgereach`` decides which inodes lose what, and explains the terms.
 
 A large purge goes in steps, one request each. A step:
-1. finds its ``Reach`` in one state of the database;
-2. names the roots in the oplog, for the audit log, if it is the first step;
-3. removes the earlier words of the files from the search index;
-4. deletes the rows of the history, in the order of ``_steps``. Rows that have ended since the user confirmed
-   (``Purge.until``) stay. When the trash is emptied, rows that a named snapshot needs only leave the trash;
+1. finds its ``Reach``, the inodes that lose history, in one database snapshot;
+2. writes the requested inodes (the *roots*) into the oplog, for the audit log, if it is the first step;
+3. removes the words of the files' earlier versions from the search index;
+4. deletes the rows of the history, in the order of ``_steps``. Rows that were replaced or deleted after the seq
+   ``Purge.until`` stay. For ``cv purge``, the mount reads that seq after it has sent its own changes. When the trash is
+   emptied, rows that a named snapshot needs only leave the trash;
 5. writes PURGED into the oplog, so that mounts and web servers drop what they have cached of the history.
 
 No contents are overwritten. ``deadchunks`` and ``cleaning`` free them later, if no other file or backup needs them.
@@ -62,9 +63,9 @@ _NAMES_OF_ITEMS: Final = f"""
     {_NAMES} and ((ino, coalesce(item, ino)) in (select * from unnest($3::bigint[], $4::bigint[]))) is true
 """  # noqa: S608  # "is true" makes PostgreSQL hash the pairs, instead of joining them
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
-# The rows of the inodes $2 from times for which they have no name left. The last state of a deleted file stays if the
-# file is in $3 (``Reach.listed``), or has a name in a deleted folder. Restoring that folder needs this state, even if
-# the file itself was deleted later.
+# The rows of the inodes $2 that were valid only while the inode had names which the history no longer has. The last
+# state of a deleted file stays if the file is in $3 (``Reach.listed``), or has a name in a deleted folder. Restoring
+# that folder needs this state, even if the file itself was deleted later.
 _NAMELESS: Final = f"""{_OF} and not (p.deleted and p.ino = any($3::bigint[])) and not exists (
     select from meta.names_of_inode($1, p.ino) n
     where n.version < p.until and n.until > p.version or n.deleted and p.deleted and not exists (
@@ -97,7 +98,7 @@ _DELETED_BY_OTHERS: Final = """
         select from meta.oplog o where o.space = $1 and o.seq = ended.seq and o.session = $4 offset 0
     )
 """
-# Whether one of these items exists, or was deleted after the seq $3.
+# Whether one of the items $2 exists, or was deleted after the seq $3.
 _HAS_RETURNED: Final = """
     select exists (select from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
         where last.is_now or last.deleted and last.until > $3)
@@ -240,7 +241,7 @@ async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:
 def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:
     """Yield the deletions of one step in their order: a table of the history, an SQL condition, and its arguments."""
     contents = [table for table in TABLES if table != "dentries"]
-    # The roots come last, so that the user can still name them if the purge is interrupted.
+    # The roots come last, so that the user can repeat an interrupted purge with the same path.
     roots = reach.roots & reach.whole
     for part in _parts(reach.whole - roots - reach.staying):
         yield from ((table, _OF, part) for table in contents)

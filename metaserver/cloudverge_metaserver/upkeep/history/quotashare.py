@@ -1,11 +1,13 @@
 """Keeps the history of a space within its share of the quota (I33). ``thinning`` runs it.
 
-History may take half of a quota. Named snapshots stay, and do not count. One file can take the whole quota, and its
-earlier version must survive when it is replaced or restored. So the states of the last day may take one quota more, and
-for a day after a restore, all states may take two more.
+History may take half as much as the quota. Named snapshots stay, and do not count. One file can take the whole quota,
+and its earlier version must survive when it is replaced or restored. So there are two exceptions. With a quota of 10
+GiB, history older than a day is deleted above 5 GiB, but that of the last day only above 15 GiB. For a day after a user
+has restored files, both limits are 25 GiB.
 
-The counters of the chunks tell cheaply that a history is small enough. They cannot tell which files share bytes, so
-``exclusive`` measures a larger history, and selects what goes.
+The database counts for each chunk how many bytes the history refers to (``past_bytes``). These counters give a cheap
+estimate, which is too high if files share bytes. If the estimate exceeds the limit, the module ``exclusive`` measures
+the history from its extents, and selects what goes.
 """
 
 import math
@@ -31,7 +33,7 @@ _WAS_RESTORED: Final = "select copied_back_at > now() - interval '1 day' from me
 
 
 class _Use(NamedTuple):
-    """The size of a history, as the counters estimate it, and two limits.
+    """The estimated size of a space's history without its named snapshots, and the two limits for it.
 
     Above ``limit_bytes``, history older than a day is deleted. Above ``last_day_limit_bytes``, newer history is, too.
     """
@@ -50,11 +52,14 @@ class QuotaShare:
         self._pause_until_s: dict[SpaceId, float] = {}
 
     def forget_snapshots(self, space: SpaceId) -> None:
-        """Count the snapshots of this space again, because a user may have deleted one."""
+        """Drop the cached size of this space's named snapshots, because a user may have deleted one."""
         self._snapshots_bytes.pop(space, None)
 
     async def may_be_exceeded(self, space: SpaceId) -> bool:
-        """Whether the counters say that the history may be too large, so that the costly ``excess`` should run now."""
+        """Whether the cheap estimate of the history exceeds its limit, so that the costly ``excess`` should run now.
+
+        Returns False during the pause that follows a measurement.
+        """
         if time.monotonic() < self._pause_until_s.get(space, 0.0):
             return False
         async with self._database.snapshot() as connection:

@@ -22,9 +22,9 @@ from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 
-# An amount is noticeable from this share of the free space, or of the space that is lacking.
+# An amount is *noticeable* if it is at least this share of the free space (for ``Wait``: of the lacking space).
 NOTICEABLE: Final = 0.05
-REPORTED_AFTER_S: Final = 9.0  # the heartbeats of the servers have reported freed space by then
+REPORTED_AFTER_S: Final = 9.0  # freed space shows in the servers' heartbeats within this time
 WAIT_MAX_S: Final = 900.0
 # The size of the first step, for each server that is low on space. It is larger than the usual fluctuation of the free
 # space, so that ``stepcheck`` can see the gain.
@@ -39,8 +39,9 @@ class Freeable(NamedTuple):
     ``held_bytes``: deleted contents that only daily backups still keep. ``holds``: how much of this each backup keeps,
     the oldest backup first. ``history``: the trash and the earlier states of each space, without named snapshots.
     ``released_bytes``: contents that nothing keeps any more, and that the background jobs have yet to free.
-    These sizes include estimates. ``counted_bytes``: what ending all holds and deleting all history frees, from counted
-    pages alone. ``rest_bytes``: how much less is freed at worst if the history goes in steps.
+    These sizes include estimates. ``counted_bytes``: what ending all holds and deleting all history frees, without any
+    estimates. ``rest_bytes``: how much less is freed at worst if the history goes in steps, because ``cleaning`` skips
+    a chunk in which the last step leaves only a little unused.
     """
 
     held_bytes: int
@@ -88,7 +89,10 @@ class Wait(NamedTuple):
     report_s: float = REPORTED_AFTER_S
 
     def after_seeing(self, released_bytes: int, wanted_bytes: int, now_s: float) -> "Wait":
-        """The state after a measurement. Released space counts if it is a noticeable part of ``wanted_bytes``."""
+        """Return this wait, updated for the news that the jobs have yet to free ``released_bytes``.
+
+        Only a noticeable part of ``wanted_bytes`` is worth waiting for.
+        """
         if 0 < NOTICEABLE * wanted_bytes <= released_bytes:
             began_s = self.began_s if now_s < self.freed_s + self.report_s else now_s
             return self._replace(began_s=began_s, freed_s=math.inf)
@@ -115,7 +119,7 @@ def plan_room(shortage: Shortage, freeable: Freeable, proven_bytes: int = 0) -> 
     if None in sources and freeable.holds:  # users cannot see these contents any more, so they go first
         least = NOTICEABLE * max(freeable.holds.values())
         return Plan(warns=True, hold=next(name for name, size in freeable.holds.items() if size >= least))
-    # A step that leaves writers refused would cost history without helping them.
+    # Free at least enough for a new chunk. A smaller step would cost history, and writes would still be refused.
     for_a_chunk = min(shortage.lacking_bytes, shortage.for_a_chunk_bytes * len(shortage.servers))
     smallest = max(noticeable, FIRST_STEP_BYTES * len(shortage.servers), for_a_chunk)
     return Plan(

@@ -1,6 +1,10 @@
 """Stores the steps of ``makingroom``, and compares them with what the servers report. ``stepcheck`` decides.
 
-The steps are in the database, so that neither a restart nor another metaserver deletes more history (I36).
+A *step* is one early deletion of history, or the end of one backup hold, to free a full disk. No more history may go
+until the disk has gained enough of that space. The steps are in the database, so that this rule also binds a restarted
+or another metaserver (I36).
+
+A *pool* is a group of chunkservers that share their free space, usually those on one disk.
 """
 
 import math
@@ -37,8 +41,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 SHOWN_AFTER_S: Final = 90.0  # btrfs and ZFS show freed space only after their next commits
 
-# The fields of ``Gauge``. Servers of earlier releases report no ``available_bytes``. It is then estimated from two
-# other numbers, of which one excludes the server's reserve, and the other its open chunks.
+# The fields of ``Gauge``. Servers of earlier releases report no ``available_bytes``. It is then estimated as the larger
+# of ``disk_free_bytes`` and ``free_bytes + open_bytes``.
 _GAUGES: Final = """
     select server, disk, disk_free_bytes - open_bytes > free_bytes, capacity_bytes,
         coalesce(available_bytes, greatest(disk_free_bytes, free_bytes + open_bytes)), stored_bytes, freed_bytes
@@ -54,7 +58,7 @@ _STORE: Final = """
         is_limited = $2, expected_bytes = $3, usable_bytes = $4, freed_bytes = $5, held_bytes = $6, stored_bytes = $7,
         state = $8, retries = $9, is_doubtful = $10
 """
-# The operator may have deleted the row meanwhile, so this must not insert it again.
+# Stores the result of ``judge``. This only updates, because ``allow_retry`` may have deleted the step's row meanwhile.
 _JUDGED: Final = """
     update meta.room_steps set usable_bytes = $2, freed_bytes = $3, held_bytes = $4, stored_bytes = $5, state = $6,
         retries = $7, is_doubtful = $8
@@ -70,7 +74,11 @@ _BY_SERVER: Final = f"""
 
 
 class Checked(NamedTuple):
-    """What the stored steps allow next. ``proven_bytes``: the size of the steps whose gain was just confirmed."""
+    """What the stored steps allow next.
+
+    ``is_stopped``: a step has failed on a disk that still lacks space.
+    ``proven_bytes``: the size of the steps whose gain was just confirmed.
+    """
 
     may_delete: bool = True
     may_end_holds: bool = True
@@ -90,8 +98,8 @@ class RoomSteps:
 
     def __init__(self, database: Database, servers: Servers) -> None:
         self._database, self._servers = database, servers
-        # A restart begins these waits anew. That only delays the report of a failed step, because no history is deleted
-        # while a step waits.
+        # For each step, the wait for its space to be freed. A restart begins these waits anew. That only delays the
+        # report of a failed step, because no history is deleted while a step waits.
         self._waits: dict[Step, Wait] = {}
 
     async def check(self, shortage: Shortage | None) -> Checked:
@@ -122,7 +130,7 @@ class RoomSteps:
         return Checked(not blocking, may_end_holds, is_stopped, proven)
 
     async def baseline(self, connection: Connection, servers: Sequence[ServerId]) -> Baseline:
-        """Take the readings with which a deletion for these servers will be compared. Call this before it."""
+        """Measure the pools of these servers before a deletion, so that its gain can be computed later."""
         gauges, readings = await self._gauges(connection), {}
         for pool in pools_of(gauges):
             if {*pool.servers} & {*servers} and (
@@ -180,7 +188,7 @@ async def expect_pages(connection: Connection, baseline: Baseline, freed: Mappin
 
 
 async def expect_holds(connection: Connection, baseline: Baseline) -> None:
-    """Store the step that has ended holds since the baseline was taken."""
+    """Store a step that should free the bytes whose backup holds have ended since ``baseline`` was taken."""
     new = []
     for pool, reading in baseline.readings.items():
         held = await held_bytes(connection, pool.servers)
@@ -189,7 +197,7 @@ async def expect_holds(connection: Connection, baseline: Baseline) -> None:
 
 
 async def allow_retry(connection: Connection) -> None:
-    """Forget the steps that have failed. This is the operator's decision."""
+    """At the operator's request, forget all steps that are not waiting, so that failed ones stop no deletion."""
     await connection.execute(_FORGET_FAILED)
     await end_stop_warning(connection)
 

@@ -15,12 +15,14 @@ step until it has gained half of what was expected:
     FAILED ----- the space arrives later, for example when a snapshot has expired ---> a retry
     DISTURBED -- the disk is so full that it refuses writers ------------------------> a retry
 
-A gain that comes late, or is too large, proves little: a job may remove its temporary file just then, and make it again
-an hour later. So such a step is *doubtful*, and is compared with the disk again before the next one. A step is
-DISTURBED instead of FAILED if the mounts of those who wrote meanwhile can have taken the space, on the same disk. Its
-retry waits until the disk refuses writers, because then their mounts can hardly disturb the measurement again.
+A gain that comes late, or is too large, proves little: another program on that disk may remove its temporary file just
+then, and make it again an hour later. So such a step has ``is_doubtful``, and is compared with the disk again before
+the next one. A step is DISTURBED instead of FAILED if users have written meanwhile, and the caches of their mounts, if
+they are on the same disk, can have taken the freed space. Its retry waits until the disk refuses writers, because then
+their mounts can hardly disturb the measurement again.
 
-A FAILED step has one retry until a step has surely freed space. Only the operator allows more, never time alone.
+A *retry* allows one more deletion. A FAILED step gets a single retry, and the count begins anew only after a step has
+surely freed space. Only the operator allows more, never time alone.
 """
 
 from collections import defaultdict
@@ -64,7 +66,7 @@ class Pool(NamedTuple):
 
 
 class Reading(NamedTuple):
-    """The state of a pool. Writers change only ``stored_bytes``, so what they store cannot hide a gain.
+    """The sizes of a pool at one time. New chunks raise only ``stored_bytes``, so writers cannot hide a gain.
 
     ``usable_bytes``: the free space plus what the servers store. It falls if the disk keeps what they free.
     ``freed_bytes``: all that the servers have ever freed. It stands still on a file system without holes.
@@ -96,7 +98,10 @@ class Need(Enum):
 
 
 class Step(NamedTuple):
-    """A deletion that should free ``expected_bytes`` in a pool. ``retries``: since the last sure gain."""
+    """A deletion that should free ``expected_bytes`` in a pool.
+
+    ``before``: the pool before the deletion. ``retries``: their number since a step last surely freed space.
+    """
 
     pool: Pool
     expected_bytes: int
@@ -125,7 +130,10 @@ class Step(NamedTuple):
         return Need.LACKS_ROOM if is_lacking else Need.NONE
 
     def lets_holds_end(self, held_bytes: int, need: Need) -> bool:
-        """Whether backup holds may end although this step blocks deletions. A purge must still free the disk (I23)."""
+        """Whether backup holds may end although this step blocks deletions.
+
+        If none could end, daily backups would keep the files that a user purges to free the disk (I23).
+        """
         has_grown = held_bytes - self.before.held_bytes >= MEASURABLE_BYTES
         return self.state != State.WAITING and (has_grown or need == Need.REFUSES_WRITERS)
 
@@ -151,7 +159,8 @@ def reading_of(pool: Pool, gauges: Sequence[Gauge], held_bytes: int) -> Reading 
     available = [each.available_bytes for each in members if not each.is_silent]
     if not available:
         return None
-    # The servers report at different moments. While they are written to, the mean fits the sum of what they store.
+    # The servers report the free space of their common disk at different times, so the numbers differ during writes.
+    # Their mean corresponds best to the sum of the stored bytes, which were reported at those same times.
     stored = sum(each.stored_bytes for each in members)
     on_disk = sum(available) // len(available) + stored
     usable = members[0].capacity_bytes if pool.is_limited else on_disk
@@ -159,7 +168,10 @@ def reading_of(pool: Pool, gauges: Sequence[Gauge], held_bytes: int) -> Reading 
 
 
 def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | None:
-    """The step after a reading; None if it is forgotten. ``is_overdue``: the wait for its space is over."""
+    """Return the step, updated for the new reading ``now``; None if it need not be stored any longer.
+
+    ``is_overdue``: the space of the step should have arrived by now.
+    """
     if step.state == State.WAITING:
         return _judge_waiting(step, now, is_overdue=is_overdue)
     if step.state == State.GAINED:
@@ -174,7 +186,8 @@ def judge(step: Step, now: Reading, need: Need, *, is_overdue: bool) -> Step | N
     has_arrived = 2 * (now.usable_bytes - step.before.usable_bytes) >= step.expected_bytes
     if step.state == State.FAILED and has_arrived and not step.retries:
         return _retry(step)
-    # Lower the baseline when holds end, or ``lets_holds_end`` would not notice the new holds after a later purge.
+    # Lower ``before.held_bytes`` when backup holds end, or ``lets_holds_end`` would not notice the new holds after a
+    # later purge.
     return step._replace(before=step.before._replace(held_bytes=min(step.before.held_bytes, now.held_bytes)))
 
 
@@ -210,7 +223,8 @@ def _has_gained(step: Step, now: Reading, more_bytes: int = 0) -> bool:
 def _failed(step: Step, now: Reading) -> Step:
     """The step as FAILED, or as DISTURBED if the caches of writers can explain the missing gain.
 
-    Its baseline is adjusted, because what the servers free later belongs to other deletions, and must not count.
+    What the servers have freed so far is subtracted from ``before.usable_bytes``. From then on, ``judge`` looks only at
+    the usable bytes, because what the servers free later belongs to other deletions.
     """
     before = step.before
     written = max(0, now.stored_bytes - before.stored_bytes + now.freed_bytes - before.freed_bytes)
@@ -237,7 +251,7 @@ def with_new_steps(old: Sequence[Step], new: Sequence[Step]) -> list[Step]:
             steps = [each for each in steps if each not in same]
             whole = step
             for small in (each for each in same if each.state == State.WAITING and each.pool == step.pool):
-                if not step.is_measurable:  # a large step must not depend on a baseline that may be weeks old
+                if not step.is_measurable:  # only small steps are added up: ``small.before`` may be weeks old
                     whole = small._replace(expected_bytes=small.expected_bytes + step.expected_bytes)
             steps.append(whole._replace(retries=max((each.retries for each in same), default=0)))
     return steps

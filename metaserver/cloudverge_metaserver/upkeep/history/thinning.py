@@ -67,7 +67,7 @@ _NOTE: Final = """
 """
 # Updates the space after moments were removed. ``moment_seq`` becomes the seq of the newest remaining moment, even if
 # that is a named snapshot, so that commits keep the rows that it needs. If the newest moment was removed, the next
-# change records one at once, because no moment may have the present files.
+# change records one at once, because the present state of some files may be in no remaining moment.
 _LAST: Final = """
     update meta.spaces set moment_seq = coalesce(
         (select max(seq) from meta.moments where space = $1), case when moment_due < 'infinity' then 0 else -1 end
@@ -110,8 +110,8 @@ _FREE: Final = """
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
-# Short-lived files that are in the trash although they were not deleted: the next save has continued their item. See
-# ``commit.history``.
+# Young inodes that are in the trash only because a program, such as git, saves by deleting a file and writing it anew.
+# A later inode has continued their item, so they can leave the trash. See ``commit.history``.
 _SUPERSEDED: Final = f"""
     select ino from meta.past_dentries d where space + 0 = $1 and is_brief and deleted and exists (
         select from {SUCCESSOR.format("d")} n where n.generation = d.generation offset 0
@@ -120,7 +120,8 @@ _SUPERSEDED: Final = f"""
 _HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS}) or exists ({_SUPERSEDED})"
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
 _NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
-# The rows of the files $2 in the trash. Their names in deleted folders stay, so that users learn what is missing.
+# The rows of the files $2 in the trash. Their names in deleted folders stay, so that a restore of such a folder can
+# report which files are missing.
 _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
     "dentries": f"""{_NAMES} and not exists (
         select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
@@ -135,8 +136,9 @@ class Thinning:
         self._database, self._policy = database, policy
         self._room = MakingRoom(database, servers, partial(self.delete_early, Reason.DISKS))
         self._quota = QuotaShare(database)
-        # Both kinds of deletion wait for running restores, for a limited time. Each has its own timer, because a pass
-        # in which nothing has expired resets the first, and must not prolong the wait of a full disk.
+        # The deletion of expired history and early deletions both wait, for a limited time, while a user restores
+        # files. Each has its own timer: a pass in which nothing has expired resets ``_expiry_waits``, and that must not
+        # prolong the wait of a full disk.
         self._expiry_waits, self._room_waits = RunningRestores(), RunningRestores()
         self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
 
@@ -156,8 +158,8 @@ class Thinning:
         return await self._room.run()
 
     def holds_up_cleaning(self) -> bool:
-        """Whether ``cleaning`` must wait, because ``makingroom`` is deleting history that must be cleaned in
-        one pass.
+        """Whether ``cleaning`` must wait, because ``makingroom`` is in the middle of a large deletion. Cleaning halfway
+        through could leave too few unused pages in a chunk to clean it again.
         """
         return self._room.is_deleting_at_once
 
@@ -205,7 +207,7 @@ class Thinning:
                 await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
 
     async def forget(self, space: SpaceId, kept: Retention, now_s: float, *, is_urgent: bool = False) -> bool:
-        """Remove what ``kept`` does not keep. Returns False if the work must wait for a restore."""
+        """Remove what has expired under the retention ``kept``. Returns False if the work must wait for a restore."""
         if not await self._is_due(space, kept, now_s):
             self._expiry_waits.stop_waiting(space)
             return True
@@ -245,7 +247,7 @@ class Thinning:
             )
 
     async def _close(self, space: SpaceId, low: int, high: int) -> None:
-        """Delete the rows that were true only between these two moments."""
+        """Delete the rows that were valid only within the gap between the seqs ``low`` and ``high``."""
         for table in TABLES:
             at = low
             # Go through the gap in windows, or each deletion would read all the rows that stay again.
@@ -287,7 +289,7 @@ async def _forget_moments(
 async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
     """Take the rows that match ``which`` (as in ``remove``) out of the trash.
 
-    The snapshots that have them keep them.
+    The rows are not deleted, so snapshots still show them.
     """
     query, done = _OUT.format(table=table, which=which, most=AT_ONCE), ""
     while done != "UPDATE 0":
@@ -296,7 +298,7 @@ async def take_out(database: Database, table: str, which: str, space: SpaceId, *
 
 
 async def remove(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
-    """Delete the rows of the history that match ``which``, and subtract their bytes from the counters of the chunks.
+    """Delete the rows of the history that match ``which``, and subtract their bytes from each chunk's bytes in use.
 
     ``which`` is an SQL condition about the row ``p``, with ``space`` as $1 and ``arguments`` from $2 on.
     """

@@ -1,8 +1,8 @@
 """Changes the number of copies that spaces keep (``cv copies``).
 
-The setting is stored in the space, and copied to each of its chunks. The request does that for the first chunks. A job
-does it for the rest of a very large space, and after a crash. ``repair`` then makes the missing copies, and removes
-others after it has verified the rest.
+The setting is stored in the space, and copied to each of its chunks. ``set_copies`` updates the first chunks at once. A
+job updates the rest of a very large space, also after a crash. ``repair`` then makes the missing copies, or removes
+surplus ones after it has verified those that stay.
 """
 
 from collections.abc import Callable, Collection
@@ -29,8 +29,9 @@ _SPACES: Final = f"""
     ) c on c.space = s.space order by s.space
 """  # noqa: S608  # our own text
 _SET: Final = "update meta.spaces set replicas = $2 where space = $1"
-# Copies the number of a space to some of its chunks. With a lower number, a sealed chunk may have enough replicas at
-# once, so its durable length is raised here. Commits that wait for that length would otherwise wait for ever.
+# Gives the next $3 chunks of the space $1 its wanted number of replicas. With a lower number, a sealed chunk may have
+# enough replicas at once, so its durable length is raised here. Commits that wait for that length would otherwise wait
+# for ever.
 _FOLLOW: Final = f"""
     update meta.chunks c set wanted_replicas = s.replicas, durable_length = case
         when c.state = {ChunkState.SEALED} and s.replicas <= (

@@ -123,7 +123,7 @@ class Suspicions:
             return
         _log.warning("replica is damaged", server=server, chunk=chunk, bad_blocks=len(verified.bad))
         if row["sealed_length"] is None:
-            await self._sealer.seal(SpaceId(row["space"]), chunk)  # leaves this replica out
+            await self._sealer.seal(SpaceId(row["space"]), chunk)  # so that repair can copy it
         async with self._database.on_space(SpaceId(row["space"])) as connection:
             await connection.execute(_BAD, chunk, server)
         self._found()

@@ -1,10 +1,11 @@
-"""Finds the copies of a file, and the files below a folder that lack some (``cv doctor``).
+"""For ``cv doctor``: shows where the copies of a file are, or which files below a folder have too few copies.
 
 The chunkservers are asked about their copies now, so an outdated database does not make a file look healthy. If no
 server has a good copy of a chunk, all its copies are verified block by block. Bytes are lost only where every copy is
 damaged, and a file lacks copies only if one of its own blocks does.
 
-A restored database can also refer to bytes that were cleaned after its backup. They count as lost.
+A database that was restored from a backup can also refer to bytes that cleaning has freed since that backup. They count
+as lost.
 
 For a folder, the chunks of its space are looked at, those with the fewest known copies first, up to ``ASKED_MAX``. If
 one lacks copies or bytes, all extents of the space are read. ``cv fsck`` looks at all chunks.
@@ -129,7 +130,7 @@ class HealthOut(pydantic.BaseModel):
 
 
 class Copy(NamedTuple):
-    """One copy of a chunk, as its server describes it; None: the server does not answer."""
+    """One copy of a chunk. ``state`` is its server's description of it, or None if the server does not answer."""
 
     place: Place
     state: messages.ReplicaState | None
@@ -152,7 +153,7 @@ class Chunk(NamedTuple):
 
     @property
     def lacks_copies(self) -> bool:
-        """Whether there are fewer good copies than there should be. An object counts as all of them."""
+        """Whether there are fewer good copies than there should be. A good object in a bucket is enough."""
         return sum(self.wanted if copy.bucket else 1 for copy in self.copies if copy.is_good) < self.wanted
 
     @property
@@ -198,7 +199,8 @@ class FileHealth:
             async with self._database.connection() as connection:
                 numbers = [row["chunk"] for row in await connection.fetch(_IN_USE, space, last, ASKED_MAX)]
             chunks = await self._copies_of(numbers, away)
-            # cv restore-backup asks this before repair had the time to find copies that have moved.
+            # Search for copies that the database does not list. Repair does that, too, but ``cv restore-backup`` calls
+            # this method before repair has had the time.
             hopeless = [number for number, each in chunks.items() if not any(c.is_good for c in each.copies)]
             if hopeless:
                 await MovedCopies(self._database, self._servers, self._links, self._desk).find(hopeless)
@@ -212,7 +214,10 @@ class FileHealth:
     async def _affected(
         self, space: SpaceId, file: int, chunks: Mapping[ChunkId, Chunk], used: Mapping[ChunkId, set[int]]
     ) -> dict[InodeId, int]:
-        """The files that lack copies, and how many of their bytes are lost. ``used``: the blocks of ``file``."""
+        """The files that lack copies, and how many of their bytes are lost.
+
+        ``file``: the only file to look at, or 0 for the whole space. ``used``: the blocks that this file uses.
+        """
         lost = {
             number: await self._blocks(number, each, used.get(number))
             for number, each in chunks.items()
@@ -291,7 +296,7 @@ class FileHealth:
         return used
 
     async def _extents(self, space: SpaceId, file: int) -> AsyncIterator[tuple[InodeId, Extent]]:
-        """All extents of a file, or of the whole space (0)."""
+        """All extents of ``file``, or of the whole space if ``file`` is 0."""
         async with self._database.snapshot() as connection:
             async for rows in all_extents(connection, space, 1.0, file):
                 for ino, extents in await asyncio.to_thread(_unpacked, rows):

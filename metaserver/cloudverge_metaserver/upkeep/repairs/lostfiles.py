@@ -1,4 +1,6 @@
-"""Finds the present files that need a lost block, so that the alarm names them, and ends when they are replaced.
+"""Finds the present files that need a *lost block*: a block of a chunk that no running server has.
+
+The warning in ``cv status`` names these files, and ends when they are replaced or deleted.
 
 No index leads from a chunk to its files. So all extents of a space are read, but only if a chunk's list of lost blocks
 has changed, or files have begun or stopped using such a chunk.

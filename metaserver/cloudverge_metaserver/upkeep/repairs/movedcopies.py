@@ -2,8 +2,8 @@
 
 Repair or an operator may have moved copies since the backup. If no running server has a good listed copy of a chunk,
 all chunkservers are asked for others. A chunk that was open at the time of the backup may be found sealed. The buckets
-are asked, too, because chunks may have moved there. An object that is found counts at once, but the replicas that are
-listed stay until it is verified.
+are asked, too, because chunks may have moved there. An object that is found counts as the chunk's copies at once. But
+the replicas that the database lists are removed only after the object is verified.
 """
 
 import time
@@ -62,7 +62,8 @@ _FOUND_OBJECT: Final = f"""
         changed_at = clock_timestamp(),
         due_at = excluded.due_at
 """  # noqa: S608
-# Lists a copy that was found. For a chunk that is not sealed, it becomes an OPEN replica, which the seal will ask.
+# Lists a copy that was found. For a chunk that is not sealed, it becomes an OPEN replica, so that the next attempt to
+# seal the chunk asks its server, too.
 _FOUND: Final = f"""
     insert into meta.replicas as r (chunk, server, state, position)
     select chunk, $2, case when state = {ChunkState.SEALED} then {ReplicaState.GOOD} else {ReplicaState.OPEN} end,
@@ -94,8 +95,8 @@ async def _held(
 class MovedCopies:
     """Finds complete copies on servers that the database does not list, and lists them.
 
-    It remembers for each server, and not only for each chunk, what it has asked, because after a restore, the server
-    with the copy may register late.
+    It remembers which server it has asked for which chunk. Remembering only the chunk would not do: after a restore,
+    the server with the copy may register late, and must then be asked at once.
     """
 
     def __init__(self, database: Database, servers: Servers, links: Links, desk: TicketDesk) -> None:

@@ -1,8 +1,8 @@
 """Seals open chunks for repair, whatever their writer does.
 
-Only sealed chunks are copied, and only they are read by the scrubber. A writer notices a dead server with its next
-append, which may never come, and a writer that appends a line every minute fills its chunk only after weeks. After the
-seal, the next append fails, and the writer goes on with a new chunk.
+Only sealed chunks are copied, and only they are read by the chunkservers' periodic check for damage. A writer notices a
+dead server with its next append, which may never come, and a writer that appends a line every minute fills its chunk
+only after weeks. After the seal, the next append fails, and the writer goes on with a new chunk.
 """
 
 import asyncio
@@ -23,9 +23,9 @@ _log = structlog.get_logger("cloudverge.metaserver")
 AT_ONCE: Final = 64
 OPEN_AT_MOST_S: Final = 24 * 3600.0
 
-# $1: servers that are gone; $2: those that answer; $3: those that take copies. A seal without a server to copy from, or
-# without one to copy to, would gain nothing, and bytes that the writer has not committed yet would wait for the copy.
-# ``jobs.Abandoned`` finishes seals that have begun.
+# $1: servers that are gone; $2: those that answer; $3: those that take copies. A chunk that has lost a replica is
+# sealed only if there is a server to copy from, and one to copy to. Otherwise the seal would gain nothing, and the
+# writer's last bytes could not become durable until a copy is made. ``jobs.Abandoned`` finishes seals that have begun.
 _DUE: Final = f"""
     select c.space, c.chunk from meta.chunks c cross join lateral (
         select array_agg(r.server) as holders,

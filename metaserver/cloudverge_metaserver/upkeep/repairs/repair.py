@@ -3,11 +3,11 @@
 Each chunkserver makes one copy at a time, so repair becomes faster with their number. A chunkserver that does not
 answer gets no more work in the same pass.
 
-Replicas that were not told the final length are told now, and ``openchunks`` seals open chunks that have lost a server.
-Then the job carries out the decisions of ``repairplan``. A replica is removed only after R others have been verified
-completely (REPLICA_VERIFY). With nothing else to do, it takes the chunks that ``spreading`` finds. A chunk in a bucket
-needs no replicas, unless it is to come back. If no running server has a whole replica, ``salvage`` copies the blocks
-that are left.
+Each pass first sends the final length to replicas that have missed it at the seal (UNTOLD), and ``openchunks`` seals
+open chunks that have lost a server. Then the job carries out the decisions of ``repairplan``. A replica is removed only
+after R others have been verified completely (REPLICA_VERIFY). With nothing else to do, it takes the chunks that
+``spreading`` finds, such as those with all replicas on one disk. A chunk in a bucket needs no replicas, unless it is
+RETURNING to the disks. If no running server has a whole replica, ``salvage`` copies the blocks that are left.
 
 For example, a chunk has replicas on the servers A and B, and B dies. Once B counts as lost, C fetches the chunk from A.
 When B returns, the chunk has three good replicas. Two of them are read completely, and only then is the third removed.
@@ -78,9 +78,9 @@ _UNTOLD: Final = f"""
         and r.changed_at not between clock_timestamp() - interval '2 s' and clock_timestamp()
     limit $2
 """  # noqa: S608
-# The next chunks that may need repair: those with a BAD or STALE replica, with a replica on a lost, draining ($1) or
-# removed server, or with a RETURNING object. A lost server can have had hundreds of thousands of chunks, so the query
-# stops at the first $3.
+# The next chunks that may need repair: those with a BAD (damaged) or STALE (not counted, as after a missed seal)
+# replica, with a replica on a lost, draining ($1) or removed server, or with a RETURNING object. A lost server can have
+# had hundreds of thousands of chunks, so the query stops at the first $3.
 # - Each chunk is tried once in a round, which began at $4. So chunks that cannot be repaired keep no others waiting.
 # - A STALE replica gets $2 seconds to come back, unless its server has been gone for that long already ($5).
 # - A chunk that had enough copies has a ``tried_at`` up to COMPLETE_AGAIN_S in the future. It is skipped until then,
@@ -120,8 +120,8 @@ _CHUNKS: Final = f"""
         from meta.replicas where chunk = c.chunk and state <> {ReplicaState.DOOMED} and server <> all(d.differing)
     ) r
 """  # noqa: S608  # our own text
-# The DAMAGED chunks, for which ``movedcopies`` searches. The order is random, or chunks that no server has would keep
-# all later ones from being searched for.
+# The DAMAGED chunks, which cannot be sealed because no known replica is long enough. ``movedcopies`` searches for other
+# copies of them. The order is random, or chunks that no server has would keep all later ones from being searched for.
 _DAMAGED: Final = (
     f"select chunk from meta.chunks where state in ({ChunkState.OPEN}, {ChunkState.DAMAGED}) "  # noqa: S608
     f"and state = {ChunkState.DAMAGED} order by random() limit $1"
@@ -137,8 +137,8 @@ _PUT: Final = f"""
     on conflict (chunk, server) do update set state = excluded.state, changed_at = clock_timestamp()
         where r.state <> {ReplicaState.DOOMED}
 """  # noqa: S608
-# Dooms the replicas $2, but only if enough of the just verified replicas $3 are still listed. Another metaserver may
-# have removed some of these meanwhile.
+# Marks the replicas $2 for deletion (DOOMED), but only if enough of the just verified replicas $3 are still listed.
+# Another metaserver may have removed some of these meanwhile.
 _DOOM: Final = f"""
     update meta.replicas set state = {ReplicaState.DOOMED}, changed_at = clock_timestamp()
     where chunk = $1 and server = any($2::bigint[])
@@ -170,7 +170,8 @@ class Repairer:
         self._sealer = sealer
         self._settle_s = settle_s  # a server that was only restarted is back within this time
         self._alone_with: defaultdict[ServerId, asyncio.Lock] = defaultdict(asyncio.Lock)
-        # The failures of each server in this pass. One timeout is forgiven, because the source may have caused it.
+        # The failures of each server in this pass. One timeout is forgiven, because the server from which it was
+        # fetching may have caused it.
         self._failures: Counter[ServerId] = Counter()
         self._moved, self._digests = (
             MovedCopies(database, servers, links, desk),
@@ -180,7 +181,7 @@ class Repairer:
         self._salvage = Salvage(database, servers, links, desk, self._verify, self._fetch)
         self.spreading = Spreading(database, sealer)
         self._writing = asyncio.Semaphore(WRITES_AT_ONCE)
-        self._round_began_at: datetime | None = None  # by the clock of the database; None: now
+        self._round_began_at: datetime | None = None  # $4 of ``_UNWELL``; None: the next pass begins a round
         self._copied: deque[tuple[float, int]] = deque(maxlen=10_000)  # when, and how many bytes
 
     def bytes_per_s(self) -> float:
@@ -324,7 +325,7 @@ class Repairer:
         chunk = plan.chunk
         await self._note_tried([chunk])
         if not await self._has_same_contents(plan):
-            return False  # the next plan leaves that copy out
+            return False  # the differing copy has been recorded, and the next plan leaves it out
         if plan.surplus:
             return await self._drop_surplus(plan)
         is_doubtful = bool(plan.holders) and len(plan.holders) == len(plan.mend) + len(plan.take_back)
@@ -342,7 +343,10 @@ class Repairer:
         return missing < before
 
     async def _has_same_contents(self, plan: RepairPlan) -> bool:
-        """Whether the replicas that the plan would use, replace or remove are copies of this chunk."""
+        """Whether the replicas that the plan would use, replace or remove have the contents of this chunk.
+
+        After a rollback of the database, a replica can have other contents under the same id (``chunks.digests``).
+        """
         for server in plan.holders:
             try:
                 if not await self._digests.is_same(server.place, plan.chunk.chunk):
@@ -420,7 +424,7 @@ class Repairer:
         return bool(done == "INSERT 0 1")
 
     async def _drop_surplus(self, plan: RepairPlan) -> bool:
-        """Remove surplus replicas if R others are complete; returns whether they are."""
+        """Mark the surplus replicas for deletion if R others are verified. Returns whether any was marked."""
         chunk = plan.chunk
         whole: list[ServerId] = []
         for server in plan.sources:

@@ -2,14 +2,14 @@
 
 A good replica counts if its server is not lost (silent for a long time, or about to be removed).
 
-If there are too few: replicas with damaged blocks are repaired in place, replicas that missed the seal are used again
-if they are complete, and the rest is copied to new servers. If there are enough: stale and surplus replicas may be
-removed after the others have been verified. A machine or disk that is away may return, so it keeps its replica if the
-other replicas are on fewer machines or disks than they should be.
+If there are too few: replicas with damaged blocks are repaired in place, replicas that missed the seal (*stale* ones)
+are used again if they are complete, and the rest is copied to new servers. If there are enough: stale and surplus
+replicas may be removed after the others have been verified. A machine or disk that is away may return, so it keeps its
+replica if the other replicas are on fewer machines or disks than they should be.
 
 Replicas on one machine are lost together, and so are those on one disk. So if they are on fewer machines or disks than
-possible, another one gets a replica, and the next plan removes one of the others. A reboot renames disks, so nothing is
-decided by a name that a server has not confirmed since (``is_disk_stale``).
+possible, another one gets a replica, and the next plan removes one of the others. Servers report a name for their disk,
+which changes at a reboot. So no replica is moved because of a name that may be outdated (``is_disk_stale``).
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -33,8 +33,8 @@ class SealedChunk:
     length: int
     wanted: int
     replicas: Mapping[ServerId, ReplicaState]
-    is_cleaned: bool = False  # replicas may differ in unused bytes
-    gateways: tuple[ServerState, ...] = ()  # the running gateways, if the chunk relies on its object
+    is_cleaned: bool = False  # cleaning may have freed unused bytes, in which the replicas can then differ
+    gateways: tuple[ServerState, ...] = ()  # running gateways from which its object in a bucket can be read
     # The servers that have other contents under this chunk's id. Repair leaves these copies alone.
     differing: frozenset[ServerId] = frozenset()
 
@@ -86,7 +86,10 @@ def plan_repair(
 def further_places(
     held: Sequence[ServerState], roomy: Sequence[ServerState], wanted: int
 ) -> list[ServerState]:
-    """The servers of ``roomy`` with which replicas on ``held`` would be on more machines, or else on more disks."""
+    """The servers on which one more replica would spread the chunk over more machines, or else over more disks.
+
+    ``held``: the servers that have its replicas. ``roomy``: the candidates, which have free space.
+    """
     hosts, disks = {s.host for s in held}, {s.on_disk for s in held}
     if len(hosts) < wanted and (apart := [s for s in roomy if s.host not in hosts]):
         return apart

@@ -8,14 +8,18 @@ from cloudverge_metaserver.chunks.counts import Lack
 from cloudverge_metaserver.chunks.servers import ServerRow
 from cloudverge_protocol.ids import BLOCK_BYTES
 
-# due: repair works on them. server_away: a silent server may still return. no_target: no server can take a copy.
-# bucket_away: their object counts as all copies, but cannot be reached.
+# Why chunks lack copies. due: repair is working on them. server_away: a silent server may still return. no_target: no
+# server can take a copy. bucket_away: the chunks are in a bucket, so they get no replicas, but the bucket cannot be
+# reached.
 Reason = Literal["due", "server_away", "no_target", "bucket_away"]
 
 
 @dataclass(slots=True)
 class Wait:
-    """The chunks that lack copies for one reason. ``begins_in_s``: when the first of them stops waiting."""
+    """The chunks that lack copies for one reason.
+
+    ``begins_in_s``: for "server_away", the time until repair gives up waiting for the first of the servers.
+    """
 
     reason: Reason
     chunks: int = 0

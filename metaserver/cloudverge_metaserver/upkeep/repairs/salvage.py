@@ -2,12 +2,12 @@
 
 For example, a chunk has lost the blocks 3 and 7 on server A, and 7 and 9 on server B. Then only block 7 is lost. Every
 replica is read completely, and ``salvageplan`` finds the blocks that none of them has. The new copies lack exactly
-these. They are BAD replicas, like the damaged ones: readers use their good blocks, but they never count as one of the
-whole replicas that allow a deletion. So nothing is given up. When a server returns with the lost blocks, ``repair``
-mends all these replicas in the usual way.
+these. They get the state BAD, like the damaged replicas, and readers use their good blocks. Repair deletes a replica
+only when R whole ones exist, so these copies never cause the deletion of a damaged one. When a server returns with the
+lost blocks, ``repair`` mends all these replicas in the usual way.
 
-A chunk can stay partial for as long as the history needs it. So a replica is read again only when its server reports a
-change, or after a day.
+Such a *partial* chunk can stay for a long time, as long as a file or the history refers to it. To save work, a replica
+is read again only when its server reports a change, or after a day.
 """
 
 import random
@@ -54,8 +54,9 @@ _STORE: Final = f"""
         files = case when p.lost @> $2 then p.files end, files_for = case when p.lost = $2 then p.files_for end
         where (p.lost, p.holders, p.examined) is distinct from ($2, $3, $4)
 """  # noqa: S608
-# Makes the whole chunk durable if no lost block lies above its durable length. The writer may be waiting for that, to
-# commit its last bytes.
+# Raises the durable length of the chunk to its sealed length, once the good blocks have enough copies. $2 is the end of
+# the last lost block, which must not exceed the old durable length. The mount that wrote the chunk may be waiting
+# for this, because it can commit only durable bytes.
 _DURABLE: Final = """
     update meta.chunks set durable_length = sealed_length
     where chunk = $1 and durable_length < sealed_length and durable_length >= $2
@@ -68,7 +69,10 @@ Fetch = Callable[[SealedChunk, ServerState, Sequence[ServerState], tuple[int, ..
 
 
 class _Reading(NamedTuple):
-    """The result of reading a copy. ``told``: a hash of the state that its server reported then, to notice changes."""
+    """The result of reading a copy.
+
+    ``told``: a hash of the state that its server reported then, to notice changes. ``good``: a bit for each good block.
+    """
 
     told: int
     has_checksums: bool
@@ -117,11 +121,11 @@ class Salvage:
         if before is None or before.lost != lost:
             _log.error("no running server has some blocks of a chunk", chunk=chunk.chunk, blocks=lost[:32])
         sources, made = [each for each in repair.sources if each.server in readings], list[ServerId]()
-        for target in plan.targets:  # chunkservers of earlier releases fail, and the next one is tried
+        for target in plan.targets:  # if one fails, as those of earlier releases do, the next is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
-        # A source may have more damage by now, which servers of earlier releases do not report. So read all again next
-        # time.
+        # Copies have failed, perhaps because a source has more damage by now. Servers of earlier releases do not report
+        # that, so forget the cached readings, and read all replicas again next time.
         if plan.targets and len(made) < plan.missing:
             for server in chunk.replicas:
                 self._readings.pop((chunk.chunk, server), None)

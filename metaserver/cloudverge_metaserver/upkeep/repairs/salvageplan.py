@@ -1,7 +1,7 @@
 """Plans the partial copies of a chunk of which no running server has a whole replica. Pure.
 
-A block is lost for now if no server that answers has it. All other blocks get as many copies as the chunk should have.
-Sets of blocks are integers, with one bit for each block.
+A *partial copy* lacks the lost blocks. A block is lost, for now, if no server that answers has it. All other blocks get
+as many copies as the chunk should have. Sets of blocks are integers, with one bit for each block.
 """
 
 from collections.abc import Callable, Collection, Mapping, Sequence
@@ -53,7 +53,8 @@ def plan_salvage(
     lost = tuple(block for block in range(-(-chunk.length // BLOCK_BYTES)) if not available >> block & 1)
     held = {server: blocks for server, blocks in good.items() if server in chunk.replicas}
     holders = [server for server, blocks in held.items() if blocks == available]
-    # Earlier holders that do not answer now still count, so that the restart of a server causes no further copy.
+    # A server that had all good blocks in the last plan still counts while it does not answer, so that the restart of a
+    # server causes no further copy.
     if before is not None and {*before.lost} <= {*lost}:
         holders += [server for server in before.holders if server not in good and server in chunk.replicas]
     whole = [server for server, state in chunk.replicas.items() if state in WELL and server not in good]

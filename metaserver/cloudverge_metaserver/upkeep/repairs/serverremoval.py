@@ -4,7 +4,8 @@ The chunks of a dead server cannot be copied from it. The operator can remove it
 replicas at once. Chunks that had their only copy there stay in the database: they can be read again if the disk comes
 back.
 
-A replica of a chunk with lost blocks does not delay the removal once its good blocks are copied. It stays on the disk.
+If a chunk has blocks that no server has, it cannot get a whole copy elsewhere. Its replica stops delaying the removal
+once the good blocks are copied, and stays on the removed disk.
 """
 
 import asyncio
@@ -24,7 +25,7 @@ from cloudverge_protocol.plurals import count_in_words
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-PLACED_WITHIN_S: Final = 1.0  # a chunk that is being placed may still land on the server
+PLACED_WITHIN_S: Final = 1.0  # for this time after a drain begins, a new chunk may still be put on the server
 
 _DRAIN: Final = "update meta.servers set draining = $2 where server = $1"
 # Undoes the removal of a server on the cluster's own machine. A removed storage node must join again instead.

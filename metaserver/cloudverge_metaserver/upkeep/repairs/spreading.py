@@ -1,8 +1,9 @@
 """Finds chunks whose replicas are not where they should be, although none is damaged or on a lost server.
 
 They are on fewer machines or disks than possible, because they were written before one was added or while it was away.
-Or their number is wrong: a space wants another one now, a restore wrote fewer, or a server has returned after its
-replicas were replaced. Or none of their servers answers, and ``movedcopies`` may find others.
+Or there are too few or too many: the space's number of copies was changed, a restore from a backup wrote fewer, or a
+server has returned after its replicas were replaced. Or none of their servers answers, and ``movedcopies`` may find
+copies that the database does not list.
 
 So after the start, whenever the servers change, and every day, all chunks are looked at, a part at a time. Only sealed
 chunks can be copied, so those that are still written are sealed.
@@ -30,14 +31,16 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 LOOK_AT: Final = 2000
 EVERY_S: Final = 24 * 3600.0
-# This is small, so that a chunk that loses a copy meanwhile waits only some seconds for its repair.
+# The most chunks with enough copies that one pass of repair gets. This is small, so that a chunk that loses a copy
+# meanwhile waits only some seconds for its repair.
 AT_ONCE: Final = 20
 URGENT_AT_ONCE: Final = 100
 WAITING_MAX: Final = 100_000
 RETRY_AFTER_S: Final = 15.0  # doubles while the servers stay the same
 RETRY_WITHIN_S: Final = 3600.0
 
-# Repair finds sealed chunks with a BAD or STALE replica by itself, after their servers had time to come back.
+# The next $2 chunks, with the servers of their good replicas. Chunks with a BAD or STALE replica are left out: repair
+# finds them by itself, after their servers had time to come back.
 _HOLDERS: Final = f"""
     select c.chunk, c.space, c.state, c.wanted_replicas, r.servers,
         c.state = {ChunkState.DELETED} or c.sealed_length = 0 or r.is_unwell or {NEEDS_NO_REPLICAS} as is_left_out
@@ -59,7 +62,7 @@ class Spreading:
 
     def __init__(self, database: Database, sealer: Sealer) -> None:
         self._database, self._sealer = database, sealer
-        # The servers' properties in the last pass. A new one begins a round.
+        # Each server's host, disk and state in the last pass. An entry that is new in this set begins a round.
         self._servers: set[object] = set()
         self._after = 0  # the chunk that was looked at last
         self._rounds = 0  # the rounds that are still to be done
@@ -70,7 +73,7 @@ class Spreading:
 
     @property
     def goes_on(self) -> bool:
-        """Whether there are chunks that were not looked at, or not given out yet."""
+        """Whether a round is unfinished, or queued chunks wait for ``next``."""
         return bool(self._rounds or self._urgent or self._others)
 
     def begin(self) -> None:
@@ -146,7 +149,7 @@ class Spreading:
             self._after, self._rounds = 0, self._rounds - 1
 
     async def _seal(self, space: SpaceId, chunk: ChunkId) -> bool:
-        """Whether the chunk is sealed now. Its writer goes on with a new one."""
+        """Seal a chunk, and return whether that worked. Its writer goes on with a new chunk."""
         try:
             sealed = await self._sealer.seal(space, chunk)
         except CloudVergeError as error:
