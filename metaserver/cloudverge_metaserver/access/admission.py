@@ -71,9 +71,10 @@ class Admitted:
     incarnation: Incarnation
     lease_epoch: Epoch
     membership_epoch: Epoch
-    revision: int  # of the space; see ``commit.recentrows``
+    revision: int  # a counter that each transaction with the space's lock raises; see ``commit.recentrows``
     seq: Seq
-    quota_bytes: int  # of the space, or the free part of its owner's quota
+    # The lower of the space's quota and what the owner's other spaces leave of the owner's; 0: no limit.
+    quota_bytes: int
     quota_inodes: int
     used_bytes: int
     used_inodes: int
@@ -172,10 +173,10 @@ async def admit(
     incarnation: Incarnation,
     lease_epoch: Epoch,
 ) -> Admitted:
-    """Return the state of the space if this session has a lease; raise Denied otherwise.
+    """Return the state of the space if this session has a session lease; raise Denied otherwise.
 
-    The space's lock must be held. An expired lease is still valid until the session is fenced, because no other session
-    has changed what this one may change. If the quotas in the ticket and those stored at the last renewal differ, the
+    The space's lock must be held. An expired session lease is still valid until the session is fenced, because only
+    then do its units go to other sessions. If the quotas in the ticket and those stored at the last renewal differ, the
     lower ones apply. So a session gains nothing by an old ticket or by not renewing.
     """
     row = await _standing(connection, identity, session)

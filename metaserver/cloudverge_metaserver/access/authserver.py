@@ -21,7 +21,8 @@ from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
-WAIT_S: Final = 5.0  # of a long poll; short, because a dead connection looks like a waiting one
+# The time that auth may take to answer a long poll; short, because a dead connection looks like a waiting one.
+WAIT_S: Final = 5.0
 LATE_S: Final = 1.0
 
 T = TypeVar("T")
@@ -36,7 +37,7 @@ class AuthKeys(msgspec.Struct, frozen=True):
 
 
 class Ended(msgspec.Struct, frozen=True):
-    """Everything that ended recently: raised epochs by space, links, and deleted spaces whose data must be removed.
+    """Recent revocations: raised membership epochs by space, ended links, and deleted spaces to be removed.
 
     ``owners`` has, for each space with a raised epoch, the user against whose quota it counts.
     """
@@ -97,7 +98,7 @@ class Authority:
         await self._for_visitors.aclose()
 
     async def ended(self) -> Ended:
-        """Everything that ended in the last three minutes."""
+        """The revocations of the last three minutes."""
         return await self._ask(self._own, "GET", self._poll_path(), None, Ended)
 
     async def ended_after(self, version: str) -> Ended:

@@ -14,7 +14,7 @@ _ROOMS: Final = """
     from meta.servers where last_seen > now() - interval '1 min'
 """
 UNLIMITED_BYTES: Final = 1 << 50  # what a bucket without a limit counts for
-# SQL about a bucket ``b``. Chunks that are on their way may exceed the limit a little.
+# SQL about a bucket ``b``. Chunks that are being moved there may exceed its limit a little.
 BUCKET_HAS_ROOM: Final = "(not b.draining and (b.limit_bytes = 0 or b.stored_bytes < b.limit_bytes))"
 _IN_BUCKETS: Final = f"""
     select coalesce(sum(coalesce(nullif(b.limit_bytes, 0) - b.stored_bytes, $1)), 0) from meta.buckets b
@@ -56,7 +56,8 @@ def placeable_bytes(free: Iterable[int], replicas: int) -> int:
     """How many bytes can still be stored, each on ``replicas`` of the servers with these numbers of ``free`` bytes.
 
     A server holds at most one replica of a byte. So at least R - k replicas lie outside the k servers with the most
-    free space. Each k from 0 to R - 1 gives a limit, and the smallest one counts.
+    free space. Each k from 0 to R - 1 gives a limit, and the smallest one counts. Example: with R = 2, servers with 100
+    and 10 free bytes can store 10 bytes, not 55.
     """
     most = sorted(free, reverse=True)
     return min(sum(most[aside:]) // (replicas - aside) for aside in range(replicas))

@@ -1,6 +1,7 @@
 """Refuses requests that make the database grow while its disk is almost full (see ``cloudverge_protocol.fulldisk``).
 
-Sessions, leases, purges and the removal of snapshots always pass, because users need them to free space.
+Only batches and new named snapshots are checked here. Sessions, leases, purges and the removal of snapshots pass,
+because users need them to free space.
 """
 
 from msgspec.structs import replace

@@ -64,7 +64,8 @@ async def deleted_inside(
 async def visible_past(connection: Connection, identity: Identity, inos: Iterable[int]) -> set[InodeId]:
     """Those of these inodes of the past that the guest may see.
 
-    This needs a transaction, and changes which moment its views show (``database.past.enter``).
+    This needs a transaction. It calls ``database.past.enter``, so a connection that an earlier ``enter`` has returned
+    may show another moment afterwards.
     """
     by_moment: dict[int, list[InodeId]] = {}
     for ino in inos if identity.sees_own_past else ():
@@ -84,7 +85,10 @@ async def visible_past(connection: Connection, identity: Identity, inos: Iterabl
 
 
 async def is_only_inside(connection: Connection, identity: Identity, state: InodeId) -> bool:
-    """Whether the guest may see this earlier state, and all present names of its inode. See ``visible_past``."""
+    """Whether the guest may see this earlier state, and its inode now has names only inside the grant.
+
+    This has the side effect of ``visible_past``.
+    """
     folders = {row[0] for row in await connection.fetch(_FOLDERS, identity.space, present(state))}
     if not folders or folders != await inside(connection, identity.space, identity.root, folders):
         return False

@@ -1,6 +1,7 @@
 """The table ``meta.idle_sessions``: sessions whose stored expiry does not count, because they are renewed in memory.
 
-Deleting a row stores the true expiry in the same statement, so no query ever takes the outdated expiry for true.
+A session with a row here does not expire. Deleting the row stores the true expiry in ``meta.leases`` in the same
+statement, so no query ever takes the outdated expiry for true.
 """
 
 from collections.abc import Callable, Mapping, Sequence
@@ -13,7 +14,8 @@ from cloudverge_protocol.messages import SessionRef
 
 ROWS_AT_ONCE: Final = 500
 
-# SQL for the latest time at which the lease ``l`` may expire. Queries must use it instead of the column.
+# SQL for the latest time at which the session lease ``l`` may expire. Queries must use it instead of the column
+# ``expires_at``.
 EXPIRY: Final = """greatest(l.expires_at, (
     select clock_timestamp() + max(idle.lease_s) * interval '1 s' from meta.idle_sessions idle
     where idle.session = l.session and idle.incarnation = l.incarnation group by idle.session
@@ -50,7 +52,7 @@ class IdleRows:
             )
 
     async def end(self, unheard_s: Mapping[int, float]) -> None:
-        """Let sessions expire. ``unheard_s``: the time since the last renewal, by the number of the row."""
+        """Delete rows, so that their sessions can expire. ``unheard_s``: by row, the time since the last renewal."""
         await self._end([(self._run, *each) for each in unheard_s.items()])
 
     async def end_abandoned(self, is_in_use: Callable[[int], bool]) -> None:

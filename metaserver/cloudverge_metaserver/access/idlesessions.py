@@ -2,10 +2,12 @@
 
 A session is *idle* when it has sent the same renewal several times, and nothing has changed its space meanwhile. It
 then gets a row (``idlerows``), which keeps it from expiring until this metaserver has had no renewal from it for a
-whole lease time. So a cluster whose devices do nothing need not write to its database.
+whole *lease time*, the period that one renewal gives. So a cluster whose devices do nothing need not write to its
+database.
 
-Invariant: an answer is repeated only if the row was committed before the database gave that answer, the row has not
-been given up, and no request that could change or end the session has run since.
+Invariant: the last answer to a renewal is repeated from memory only if the session's row was committed before the
+database gave that answer, the row has not been given up, and no request that could change or end the session has run
+since.
 """
 
 import asyncio
@@ -53,7 +55,7 @@ class _Version:
 
 
 class _Answer(NamedTuple):
-    """An answer of the database, and the state just before it was asked."""
+    """The database's answer to a renewal, with the values from just before it that tell if it may be repeated."""
 
     renewed: SessionRenewed
     versions: list[_Version]
@@ -140,7 +142,8 @@ class IdleSessions:
         session = self._sessions.get(key)
         if session is not None and session.request == request:
             return await self._renew_again(session, identity, message)
-        # A renewal with other claims or quotas can change the reservations of other sessions.
+        # A renewal that asks for another reservation, or has other quotas, can change the reservations of other
+        # sessions.
         self.begin_change(identity)
         try:
             renewed = await self._renew(identity, message, False)

@@ -1,8 +1,9 @@
 """The published keys of auth, which verify identity tickets. The metaserver's own keys are in ``ownkeys``.
 
-Auth's keys are fetched at start, once a minute, and when its list of revocations names other keys. They are also
-fetched when a ticket names an unknown key, but at most every few seconds. So tickets with invented key ids cause no
-load on auth. The last keys are stored in the database, so that users who are signed in can work while auth is away.
+Auth's keys are fetched at start, once a minute, and when auth's answer to the poll for revocations names other keys.
+They are also fetched when a ticket names an unknown key, but at most every few seconds. So tickets with invented key
+ids cause no load on auth. The last keys are stored in the database, so that users who are signed in can work while auth
+is away.
 """
 
 import asyncio
@@ -50,7 +51,7 @@ class PublishedKeys:
         self._client = httpx.AsyncClient(
             timeout=FETCH_WITHIN_S, trust_env=False, verify=trust_for(auth_url, tls)
         )
-        self._check = check  # raises if the right has ended since
+        self._check = check  # raises if the ticket's right was revoked after it was signed
         self._tried_at = float("-inf")
         self._fetching = asyncio.Lock()
 

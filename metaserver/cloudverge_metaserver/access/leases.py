@@ -4,9 +4,10 @@ A session lease is a row in ``meta.leases``, and is not the lease of a unit. All
 session lease at the same time, and ``leasing`` decides which units each may change. A session that does not answer
 recalls needs the space for itself.
 
-Times are seconds on PostgreSQL's clock. To *fence* a session is to end its lease. A session is fenced as expired only
-if it had a full lease time to renew it: during this time, the database and this metaserver must have answered without a
-break. ``leasing/fencing`` has the other reasons for fencing, such as a revoked right.
+Times are seconds on the cluster clock. The *lease time* is the period that one renewal gives. To *fence* a session is
+to end its lease. A session is fenced as expired only if it had a full lease time to renew it: during this time, the
+database and this metaserver must have answered without a break. ``leasing/fencing`` has the other reasons for fencing,
+such as a revoked right.
 
 An incarnation is fenced with its session, and *closed* when its journal has been sent: no entry can come any more. It
 is *released* when it is closed, or 7 days after it was fenced without contact. Then its orphans may be deleted, and its
@@ -31,7 +32,7 @@ RETRY_AT_LEAST_S = 0.5
 
 @dataclass(frozen=True, slots=True)
 class Held:
-    """A lease. ``left_s`` is negative after it has expired."""
+    """A session lease. ``left_s`` is negative after it has expired. ``shares``: the session answers recalls."""
 
     session: SessionId
     incarnation: Incarnation

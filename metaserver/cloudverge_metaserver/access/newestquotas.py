@@ -20,7 +20,8 @@ SPACES_MAX: Final = 10_000
 class _Newest(NamedTuple):
     """The quotas (``terms``) of the newest tickets of a space, which all expire at ``exp``.
 
-    ``exp`` is a whole second, so such tickets can differ. ``terms`` is in the order of first use, and the last counts.
+    ``exp`` is a whole second, so tickets from just before and after a change can have the same ``exp``. ``terms`` is in
+    the order in which they were first seen, and the last counts.
     """
 
     exp: int

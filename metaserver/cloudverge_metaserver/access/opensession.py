@@ -1,14 +1,15 @@
-"""SESSION_OPEN: a mount gets a session, a new incarnation of it, and a lease if it may change the space.
+"""SESSION_OPEN: a mount gets a session, a new incarnation of it, and a session lease if it may write.
 
-A session is one cache folder of one user on one space. Each start of its mount is an incarnation, with a lease epoch of
-its own, so requests of an earlier incarnation are refused from then on. Incarnations that lose the lease are fenced:
-their chunks stay pinned until their journal has been sent (by the next mount with the same cache folder), or for a
-year.
+A session is one cache folder of one user on one space. Each start of its mount is an incarnation, with a new *lease
+epoch*, a number that its requests must name. So requests of an earlier incarnation are refused from then on.
+Incarnations that lose the lease are fenced: their chunks stay pinned until their journal has been sent (by the next
+mount with the same cache folder), or for a year.
 
 A session that only reads has no lease, either because of the user's role or because the mount asked for read access
 only. Its lease epoch is 0, which no lease has.
 
-A guest, with whom only a folder was shared, must answer recalls, and cannot demand the space for itself.
+A mount that does not answer recalls (``shares`` is false) needs the space for itself. A guest's mount may not ask for
+that.
 
 The first session on a space creates the space.
 """
@@ -192,7 +193,10 @@ class SessionOpener:
             return replace(reply, spare=Spare(*spare))
 
     async def _state(self, connection: Connection, identity: Identity) -> asyncpg.Record:
-        """Facts about the space. Its leases are locked: renewals wait until this transaction ends."""
+        """The space's membership epoch and PostgreSQL's uptime. This creates the space if necessary.
+
+        The session leases of the space are locked: renewals wait until this transaction ends.
+        """
         await connection.execute(_HOLD_LEASES, identity.space)
         row = await connection.fetchrow(_STATE, identity.space)
         if row is None:

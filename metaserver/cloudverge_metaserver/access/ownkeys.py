@@ -1,11 +1,12 @@
 """The metaserver's signing keys: stored in the database, and replaced without an interruption.
 
 A new key goes to the chunkservers with their heartbeats, and begins to sign ``PUBLISH_AHEAD_S`` later. The old key
-stays published until its tickets and the cookies of links have expired. A rotation begins every ``KEY_LIFE``, and
-whenever auth has a new key. So ``cv admin rotate-keys`` needs only auth, and reaches a metaserver that was away.
+stays published until the tickets and the cookies of public links that it has signed have expired. A rotation begins
+every ``KEY_LIFE``, and whenever auth has a new key. So ``cv admin rotate-keys`` needs only auth, and reaches a
+metaserver that was away.
 
-When auth has dropped its old keys, the same steps take seconds. They are still separate steps, because no server may
-get a ticket before it has the key.
+When auth has dropped its old keys, the metaserver hurries to drop its own, and the same steps take seconds. They are
+still separate steps, because no server may get a ticket before it has the key.
 """
 
 from collections.abc import Callable
@@ -62,7 +63,10 @@ _FOLLOW: Final = """
 
 
 class KeySet(NamedTuple):
-    """The published keys at one time, newest first. With ``is_changing``, one of them ends within seconds."""
+    """The published keys at one time, newest first.
+
+    With ``is_changing``, one of them ends within seconds. With ``is_due``, the newest is older than ``KEY_LIFE``.
+    """
 
     signer: SigningKey
     keys: tuple[SigningKey, ...]
@@ -128,7 +132,7 @@ class OwnKeys:
         return self.present.is_changing
 
     def is_rotating(self) -> bool:
-        """Whether time alone will change the keys, or a change of auth's keys is still to be followed."""
+        """Whether a rotation is under way, or a change of auth's keys has not led to one yet."""
         return len(self.present.keys) > 1 or self._of_auth() != self._followed
 
     async def _follow(self, of_auth: AuthKeys) -> None:
@@ -143,7 +147,7 @@ class OwnKeys:
             await connection.execute(_FOLLOW, of_auth.oldest, of_auth.newest)
 
     def seal(self, secret: str, password: str, now_s: float) -> str:
-        """The cookie of a link (``LinkCookies``), with the key that signs."""
+        """Make the cookie that holds a visitor's password for a link (``LinkCookies``), with the current key."""
         return LinkCookies(self.present.signer.to_bytes()).seal(secret, password, now_s)
 
     def password_in(self, cookie: str, secret: str, now_s: float) -> str:

@@ -93,7 +93,8 @@ class Measure(NamedTuple):
         if self.owner_quota:
             left = min(left, self.owner_quota - self.others - self.reserved - self.used)
         if self.active:
-            # The mount may have filled its promise with uncommitted bytes, so it gets a share of the rest.
+            # The mount may have filled its old promise with uncommitted bytes. So its share is added to that promise,
+            # and is taken from the rest of the free quota.
             own = max(0, self.kept - max(1, self.used))
             left = min(left, own + max(self.least, min(self.share, (free - own) // (self.active + 1))))
             left = min(left, claim - self.used)
@@ -101,9 +102,7 @@ class Measure(NamedTuple):
 
 
 class Told(NamedTuple):
-    """The quota and the promise that a mount receives. The promise is a level that refers to the use in the
-    same tuple.
-    """
+    """The quota and the promise that a mount receives. It may add ``promised_bytes - used_bytes`` bytes."""
 
     seq: Seq
     used_bytes: int
@@ -124,7 +123,7 @@ def allowed(quota: int, owner_quota: int, others: int) -> int:
 async def alone_of(connection: Connection, owner: UserId) -> None:
     """Lock the owner's quota until the transaction ends, because the share of each space depends on the others.
 
-    Locks are taken in this order: a space's row, its owner, its lease.
+    Locks are taken in this order: a space's row, its owner's quota, a session lease.
     """
     await connection.execute(_ALONE, owner)
 

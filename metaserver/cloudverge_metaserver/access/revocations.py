@@ -3,9 +3,9 @@
 After an error, and with an auth of an earlier release, which has no long polls, they are fetched twice a second.
 
 Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the order
-of its commits, and a process that has just started learns everything that still matters. An epoch is forgotten
-``KEEP_S`` after auth listed it last, when all older tickets have expired. A link has no tickets, and can work again,
-such as after a handover. So it has ended only while auth lists it.
+of its commits, and a process that has just started learns everything that still matters. A raised membership epoch is
+forgotten ``KEEP_S`` after auth listed it last, when all older tickets have expired. A link has no tickets, and one that
+has ended can become valid again. So it counts as ended here only while auth lists it.
 
 A raised epoch applies here as soon as it is known. The callbacks in ``on_raised`` run beside the polling, so a slow one
 delays neither the others nor the next poll. A callback that fails is called again until it succeeds.
@@ -39,9 +39,9 @@ class Revocations:
         self._authority = authority
         self._epochs: dict[SpaceId, tuple[Epoch, float]] = {}  # with the time when auth listed the epoch last
         self._links: frozenset[int] = frozenset()
-        self.deleted: frozenset[SpaceId] = frozenset()  # spaces to be purged
-        self.owners: dict[int, int] = {}  # of the spaces in auth's last answer
-        self.keys: AuthKeys | None = None  # in auth's last answer
+        self.deleted: frozenset[SpaceId] = frozenset()  # deleted spaces whose data must be removed
+        self.owners: dict[int, int] = {}  # by space, its owner, as in auth's last answer
+        self.keys: AuthKeys | None = None  # the ids of auth's signing keys, as in its last answer
         self.learned_at_s = float("-inf")  # when auth last answered, on the monotonic clock
         self.on_raised: list[OnRaised] = []
         self.on_keys: list[Callable[[], None]] = []  # called when ``keys`` has changed
@@ -89,7 +89,8 @@ class Revocations:
             self._epochs[space] = (max(known, Epoch(epoch)), now_s)
         self._links = frozenset(ended.links)
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
-        # The list also shrinks when a space has been purged, which frees a part of its owner's quota.
+        # The list also shrinks when the data of a deleted space has been removed, which frees a part of its owner's
+        # quota.
         if self.deleted != before:
             self._on_deleted()
         return raised

@@ -1,4 +1,4 @@
-"""Maps a ticket to its role in ``cloudverge_wire.rights``, and checks frames by that module's table. Pure."""
+"""Maps a ticket to its role in ``cloudverge_wire.rights``, and checks requests by that module's table. Pure."""
 
 from typing import Final
 

@@ -60,7 +60,7 @@ class Sessions:
         self.open = SessionOpener(database, lease_s, replicas, self._spare_ids, self._skips).open
 
     async def renew(self, identity: Identity, message: SessionRef, is_idle: bool = False) -> SessionRenewed:
-        """Extend the lease. This works after it has expired, too, unless the session has been fenced.
+        """Extend the session lease. This works after it has expired, too, unless the session has been fenced.
 
         With ``is_idle``, the lease is extended in memory (``idlesessions``), so only the answer is needed.
         """
@@ -129,7 +129,7 @@ class Sessions:
         )
 
     async def close(self, identity: Identity, message: SessionRef) -> None:
-        """End the session of a mount whose journal is empty: release its lease, its pins and its orphans."""
+        """End the session of a mount whose journal is empty: release its session lease, pinned chunks and orphans."""
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
             if _may_write(identity, message):
                 await admit(connection, identity, message.session, message.incarnation, message.lease_epoch)
@@ -146,7 +146,7 @@ class Sessions:
             )
 
     async def close_old(self, identity: Identity, message: IncarnationClose) -> None:
-        """Close an older incarnation whose journal has been sent, and release its pins and orphans."""
+        """Close an older incarnation whose journal has been sent, and release its pinned chunks and orphans."""
         check_writer(identity)
         async with self._database.on_space(identity.space, sharer_of(identity)) as connection:
             await admit(connection, identity, message.session, message.incarnation, message.lease_epoch)
@@ -174,9 +174,7 @@ class Sessions:
         return IdsReply(first, message.count)
 
     def _spare_ids(self, identity: Identity) -> int:
-        """How many ids a spare incarnation gets: fewer if a mount reopens its session so often that it hits
-        the limit.
-        """
+        """How many ids a spare incarnation gets: fewer if the limits on ids per minute are reached."""
         try:
             self._count_ids(identity, SPARE_IDS, is_spare=True)
         except Unavailable:

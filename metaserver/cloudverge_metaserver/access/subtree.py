@@ -121,7 +121,7 @@ def _below(root: InodeId, names: Iterable[tuple[int, int]]) -> set[InodeId]:
 
 
 async def readable(connection: Connection, identity: Identity, inodes: Iterable[InodeId]) -> set[InodeId]:
-    """The inodes that are inside, or that a session with the same right has open without a name."""
+    """The inodes that are inside, or are orphans that a session of the same user and grant has open."""
     wanted = set(inodes)
     found = await inside(connection, identity.space, identity.root, wanted)
     rest = [ino for ino in wanted - found if 0 < ino <= ID_MAX]
@@ -137,7 +137,7 @@ Openers = tuple[tuple[SessionId, Incarnation], ...]  # the other mounts that hav
 async def openers_inside(
     database: Database, space: SpaceId, roots: Mapping[SessionId, InodeId], found: Mapping[InodeId, Openers]
 ) -> dict[InodeId, Openers]:
-    """The sessions that have these inodes open, as far as they are below the folders of the sessions (``roots``)."""
+    """``found``, with only those sessions for each inode whose root folder (``roots``) contains it."""
     if set(roots.values()) <= {ROOT_INODE}:
         return dict(found)
     async with database.connection() as connection:
@@ -149,7 +149,7 @@ async def openers_inside(
 class Confinement:
     """The inodes that a batch of a confined session may touch; updated while its operations are applied."""
 
-    # the number of inner names of each known inode; the root: 1
+    # For each known inode, how many of its names are inside the granted folder. The folder itself counts 1.
     names: dict[InodeId, int] = field(default_factory=dict)
     own: set[InodeId] = field(default_factory=set)  # orphans that this session has open
     # Earlier states that the guest may copy, see ``guestpast``.

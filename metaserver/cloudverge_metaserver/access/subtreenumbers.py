@@ -54,9 +54,7 @@ class Scope:
         return ROOT_INODE if ino == self.root else ino
 
     def words(self, text: str) -> str:
-        """A message for the session: replaces the numbers of the root and of ``NOTHING`` by those that the session
-        sent.
-        """
+        """An error message for the session, with the real inode numbers changed back to those that it has sent."""
         if self._is_whole:
             return text
         said = {str(self.root): str(ROOT_INODE), str(NOTHING): str(self.root)}
@@ -81,7 +79,10 @@ class Scope:
         return replace(op, **changes)
 
     def inode(self, inode: Inode) -> Inode:
-        """The inode as this session may see it. The parent of the root, home folders and devices are hidden."""
+        """The inode as this session may see it.
+
+        This hides the parent of the root, a file's home folder, and the device in an upload mark.
+        """
         if self._is_whole:
             return inode
         if inode.ino == self.root:

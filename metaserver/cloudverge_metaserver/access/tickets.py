@@ -1,9 +1,9 @@
 """Signs tickets: rights to chunks for mounts, and this server's own identity for chunkservers.
 
-A chunkserver must not be able to use a ticket anywhere else. So a read ticket names one server, and all other chunk
-tickets name one chunk and its servers. Each ticket contains the membership epoch of the identity behind it, and ends
-when that right ends. Signing takes 50 us, so read tickets are kept for a while per session and server. The caller
-passes the time. The caches are bounded; the oldest entries are removed first.
+A chunkserver must not be able to use a ticket anywhere else. So a ticket names either one server, or one chunk and its
+servers. A mount's ticket contains the membership epoch of its user's identity ticket, and ends when that right ends.
+Signing takes 50 us, so read tickets are kept for a while per session and server. The caller passes the time. The caches
+are bounded; the oldest entries are removed first.
 """
 
 from collections import OrderedDict
@@ -49,8 +49,8 @@ class TicketDesk:
     ) -> tuple[str, float]:
         """A ticket to read any chunk of the caller's space on ``server``, and for how long it is still valid.
 
-        For a caller who may not see the past, this ticket only opens the connection, and each read needs a range ticket
-        (see ``rangetickets``).
+        For a caller who may not see the history (a guest, or a member who may only read), this ticket only opens the
+        connection, and each read needs a range ticket (see ``rangetickets``).
         """
         epoch, until = identity.membership_epoch, identity.until
         key = (
@@ -142,7 +142,7 @@ class TicketDesk:
         return sign_chunk(self.key, self._cluster, claims, now_s)
 
     def own(self, subject: str, now_s: float) -> str:
-        """A server ticket for ``subject`` that is valid for at least another minute."""
+        """A ticket that proves the identity of the server ``subject``, and is valid for at least another minute."""
         known = self._own.get(subject)
         if known is None or not 0 <= now_s - known[1] < 60:
             if len(self._own) > _CACHED_MAX:

@@ -99,20 +99,21 @@ class Standing:
     """The session that sends the batch, and the state of the space before it."""
 
     session: SessionId
-    high_water: Mapping[Incarnation, EntryNumber]  # of the open incarnations of the session
+    # For each open incarnation of the session, the number of its last applied entry.
+    high_water: Mapping[Incarnation, EntryNumber]
     ids: IdRanges
     seq: Seq
     used_bytes: int
     used_inodes: int
     quota_bytes: int = 0
     quota_inodes: int = 0
-    # Files whose present state cannot go into the history, so that operations which ask for that are refused: see
-    # ``preserving``.
+    # Files whose present state cannot go into the history, because the space has recorded too many moments in one day.
+    # Operations that ask to preserve them are refused: see ``preserving``.
     unpreserved: frozenset[InodeId] = frozenset()
 
     @classmethod
     def of(cls, admitted: Admitted, ids: IdRanges, unpreserved: frozenset[InodeId] = frozenset()) -> Self:
-        """The standing of a session that ``admit`` has accepted."""
+        """Build it from the result of ``admit``, which has checked that the session may change the space."""
         return cls(
             admitted.session,
             admitted.high_water,
@@ -135,13 +136,15 @@ class Applied:
     seqs: list[int] = field(default_factory=list)
     entries: list[Entry] = field(default_factory=list)  # the entries applied now; the last one has ``seq``
     high_water: dict[Incarnation, EntryNumber] = field(default_factory=dict)
-    ends: dict[ChunkId, int] = field(default_factory=dict)  # highest end of a committed extent
+    # For each chunk, the highest offset that the applied writes refer to.
+    ends: dict[ChunkId, int] = field(default_factory=dict)
     done: set[ChunkId] = field(default_factory=set)
-    # The folders in which an editor's backup file has got a new item (rule 3 of ``items``).
+    # The folders in which an editor's backup file, such as report.odt~, has got a new item, because the newly saved
+    # file has taken its old one (rule 3 of ``items``).
     backups: tuple[InodeId, ...] = ()
     refused: Entry | None = None
     error: CloudVergeError | None = None
-    forged: int = 0  # the number of receipts that no chunkserver has made
+    forged: int = 0  # how many receipts of the batch were not made by a chunkserver
     last: LastMoment = NO_HISTORY  # the moment before this batch, see ``history``
     delay_s: float = 0.0  # by how much the next moment is postponed
 
@@ -360,7 +363,9 @@ class Applier:
 def _deleted_file(
     ws: BatchSet, op: NameChange, inode: Inode | None, target: Inode | None
 ) -> tuple[InodeId, int] | None:
-    """The file whose item ``op`` deletes, with the birth of that item. None unless the item may be older than the file.
+    """The file whose item ``op`` deletes, with the item's creation time (its *birth*).
+
+    The result is None unless the item may be older than the file's inode, as it is after a save by rename.
 
     ``history`` puts such a file in the trash by the age of its item, however recently its inode was saved.
     """
@@ -371,12 +376,12 @@ def _deleted_file(
     else:
         return None
     item = ws.items.names.get(place)
-    # Skip the logs of databases, which are created and deleted for each transaction, and would flood the trash. The
-    # mount sets ``trashed`` for those that must stay.
+    # Skip the journal files of databases such as sqlite, which are created and deleted for each transaction, and would
+    # flood the trash. The mount sets ``trashed`` for those that must stay.
     if item is None or item.number is None or file is None or not file.size or place[1].endswith(LOG_ENDINGS):
         return None
-    # The birth of the item is unknown, because a restored copy has the birth of its last save. Such an item counts as
-    # old.
+    # An item without a stored birth has come back with a restored copy (positive number), or is new. The copy's inode
+    # only tells when the file was last saved, so a restored item counts as old (birth 0).
     if item.born_ns is None:
         return (file.ino, 0) if item.number > 0 else None
     is_backup = ws.changed_dentries.get(place, ws.versions.dentries.get(place, 0)) < item.generation

@@ -1,9 +1,9 @@
 """BATCH: commits the journal entries of a session.
 
-One transaction locks the space, checks the session, counts receipts, loads rows, applies the entries and writes the
-changes. The number of round trips decides how long a single entry takes, so each step is one statement, and unnecessary
-steps are skipped. A batch that needs only new rows and those of earlier batches takes one statement in total (see
-``recentrows``). Small ones of different spaces share a transaction (see ``database.grouping``).
+One transaction locks the space, checks the session, verifies the receipts, loads rows, applies the entries and writes
+the changes. The number of round trips decides how long a single entry takes, so each step is one statement, and
+unnecessary steps are skipped. A batch that needs only new rows and those of earlier batches takes one statement in
+total (see ``recentrows``). Small batches of different spaces share a transaction (see ``database.grouping``).
 
 A mount sends one batch at a time. The numbers of its entries may have gaps, because the mount removes refused entries.
 So an entry counts as applied if a later one has been applied.
@@ -124,7 +124,7 @@ async def commit_batch(
     if kept is not None and presumed is not None:
         applied = await _commit_kept(database, kept, batch, open_elsewhere, presumed)
         if applied is None:
-            kept = None  # its rows contain changes that were not committed
+            kept = None  # the cached rows contain changes that were not committed
     if kept is None or applied is None:
         async with turn:
             kept, applied = await _commit(database, kept, identity, batch, open_elsewhere)
@@ -201,9 +201,11 @@ async def _commit(
 async def _confine_backups(
     connection: Connection, identity: Identity, kept: Kept, ops: Sequence[Operation]
 ) -> None:
-    """Keep a guest's save from taking the item of an editor's backup file that lies outside the grant by now.
+    """Keep a guest's save from taking the item of a file that lies outside the grant by now.
 
-    Rule 3 of ``items`` allows only two seconds for that, but a guest can choose the times of its operations.
+    Editors rename report.odt to report.odt~ (the *backup*), and the new report.odt then takes the item back (rule 3 of
+    ``items``). The rule allows only two seconds for that, but a guest can choose the times of its operations, so the
+    backup's folder may have left the grant meanwhile.
     """
     items, arrivals = kept.ws.items, (op for op in ops if isinstance(op, Arrival))
     folders = {folder for folder, _ in items.backups_for(arrivals, kept.admitted.session)}
@@ -217,7 +219,7 @@ def _needs_attribute_room(admitted: Admitted, ops: Sequence[Operation]) -> bool:
 
 
 async def _attribute_room(connection: Connection, admitted: Admitted, ops: Sequence[Operation]) -> int | None:
-    """By how much extended attributes may grow; None if that does not matter for these operations."""
+    """By how many bytes extended attributes may grow; None if that does not matter for these operations."""
     if not _needs_attribute_room(admitted, ops):
         return None
     used_bytes, before_bytes = await attribute_use(connection, admitted.space, admitted.quota_bytes)
@@ -225,7 +227,7 @@ async def _attribute_room(connection: Connection, admitted: Admitted, ops: Seque
 
 
 async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnation]) -> Admitted:
-    """Accept entries of incarnations that a restored database does not know."""
+    """Accept entries of the ``lost`` incarnations, if they began after the backup that was restored."""
     possible = [incarnation for incarnation in lost if 0 < incarnation <= ID_MAX]
     rows = await connection.fetch(ADOPT, admitted.session, admitted.space, possible)
     new = {Incarnation(row["incarnation"]): EntryNumber(0) for row in rows}
@@ -235,11 +237,11 @@ async def _adopt(connection: Connection, admitted: Admitted, lost: set[Incarnati
 async def _commit_kept(
     database: Database, kept: Kept, batch: Batch, open_elsewhere: OpenElsewhere, presumed: Presumed
 ) -> Applied | None:
-    """Commit in one statement from the cached rows, if the space is unchanged and ``presumed`` is true.
+    """Commit in one statement from the cached rows (``kept``), if they are current and ``presumed`` rows are absent.
 
     Otherwise return None; ``kept`` must then not be used any more. None is also returned if receipts seem to be
-    missing: the cached receipt keys of chunkservers may be outdated, which the revision of the space does not show. The
-    caller then retries with fresh keys.
+    missing: the cached receipt keys of chunkservers may be outdated, which ``spaces.revision``, the counter by which
+    cached rows are checked, does not show. The caller then retries with fresh keys.
     """
     applied, statement, used_bytes, _ = _apply(kept, batch, open_elsewhere)
     if isinstance(applied.error, ChunkFault):

@@ -1,14 +1,15 @@
 """Decides which replaced and deleted rows stay as history, and writes them.
 
 A *moment* is a seq that can be viewed later. A commit records one, if the last one is at least a minute old. A replaced
-row stays if a moment lies in the time in which it was true, that is, if it is not newer than the last moment. The last
+row stays if a moment lies in the time in which it was valid, that is, if it is not newer than the last moment. The last
 state of a deleted file stays in any case, because it is in the trash, unless the file existed for less than a minute.
 If a deleted file is still open, its extents move to the history later, when they are changed or the file is closed.
 
 The age of a file is that of its item. Example: an editor saves last year's ``report.txt`` by rename, and three seconds
-later another device deletes it. The inode is three seconds old, and the trash must still have it. But git saves by
-deleting the file first, and that deletion looks the same. So such a young inode goes to the trash with the flag
-*brief*, and ``thinning`` removes it if a later save continues its item.
+later another device deletes it. The inode is three seconds old, and the trash must still have it. But git replaces a
+file by deleting it and creating it again, which would fill the trash with states that lasted for seconds. At the
+deletion, the two cases look the same. So a young inode of an old item goes to the trash with the flag *brief*, and
+``thinning`` removes it if a new file has taken over the item as part of the same save.
 
 A *region* is 64 MiB of a file. Its list of extents can be long, and its first change after each moment copies that list
 to the history. So the next moment is postponed if long lists were copied (``delay_s``).
@@ -55,7 +56,8 @@ _XATTRS: Final = """insert into meta.past_xattrs select x.*, k.until, k.deleted,
     from unnest({0}::bigint[], {1}::bytea[], {2}::bigint[], {3}::boolean[]) k(ino, name, until, deleted)
     cross join lateral (
         select * from meta.xattrs where space = $1 and ino = k.ino and name = k.name offset 0) x"""
-# Records the moment before the batch. If all numbers for moments are in use, this moment is left out.
+# Records the moment before the batch. Each moment of a space needs a number of its own, of which there are about half a
+# million. If all are in use, this moment is left out.
 _MOMENT: Final = f"""insert into meta.moments (space, number, seq, at)
     select space, {NEXT_NUMBER}, seq, {BEGAN} from meta.spaces where space = $1
     on conflict do nothing"""  # noqa: S608  # our own number
@@ -85,8 +87,9 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         return NOTHING
 
     def is_old(born_ns: int) -> bool:
-        """Whether a file is old enough for the trash. A birth far in the future comes from a wrong clock, and counts as
-        old.
+        """Whether a file is old enough for the trash.
+
+        A creation time far in the future comes from a wrong clock, and counts as old.
         """
         return abs(now_ns - born_ns) >= last.every_s * 1e9
 
@@ -147,7 +150,7 @@ def _kept(
 
 
 def write_past(statement: Statement, past: Past) -> None:
-    """Add the parts that copy these rows to the history.
+    """Add queries (*parts*) to ``statement`` that copy these rows to the history.
 
     Other parts of the statement may replace the same rows, because all parts see the state before the statement.
     """
@@ -164,6 +167,6 @@ def _columns(
 
 
 def write_moment(statement: Statement, last: LastMoment) -> None:
-    """Add the moment before this batch, if it is new."""
+    """Record the state before this batch as a moment, if one is due (``last.is_new``)."""
     if last.is_new:
         statement.add(_MOMENT)

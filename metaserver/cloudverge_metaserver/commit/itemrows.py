@@ -1,6 +1,7 @@
 """The stored form of items and departures, for ``load`` and ``write``.
 
-Items are columns of names, and departures are columns of the oplog. So a save writes no further row.
+An item is stored in the row of its name (``meta.dentries``), and a departure in the oplog's row of its operation. So
+neither needs a row of its own. A name that an item has left is *vacated*.
 """
 
 from typing import Final
@@ -21,8 +22,8 @@ DEPARTURES: Final = f"""array(select departure from (
     (select seq, departure {_FIRST} limit {DEPARTURES_MAX})
     union all (select seq, second_departure {_SECOND} limit {DEPARTURES_MAX})
 ) found order by seq desc limit {DEPARTURES_MAX})"""  # noqa: S608  # our own texts
-# The time of the last departure. Second departures (of a rename that vacates two names) do not count, because no save
-# continues them.
+# The time of the last departure. A rename that vacates two names stores a second departure. That does not count here,
+# because no new file takes over its item as part of a save.
 VACATED_NS: Final = f"(select vacated_ns {_FIRST} limit 1)"
 
 _encode: Final = msgspec.msgpack.Encoder().encode

@@ -26,10 +26,10 @@ the next day. It has its item and its versions again (rule 2), but Bob's share h
 
 An item's number is that of its first inode. If that number is taken, as for a backup, it is the negated seq.
 
-The operations of an undo have the flag ``by_user``, and are never steps of a save. If an undo deletes a file, and at
-once puts an earlier inode of the same item there, the item was not deleted in the sense of rule 6.
+The operations of an undo (``cv undo``) have the flag ``by_user``, and are never steps of a save. If an undo deletes a
+file, and at once puts an earlier inode of the same item there, the item was not deleted in the sense of rule 6.
 
-All times are those of the operations, so a late batch and an offline journal get the same result as a prompt one.
+All times are those of the operations, so a delayed batch and an offline journal get the same result as a prompt one.
 """
 
 from collections.abc import Container, Iterable
@@ -59,26 +59,26 @@ DEPARTURES_MAX: Final = 8  # only this many of the newest departures from a name
 
 Arrival = Create | Link | Rename
 NameChange = Arrival | Unlink | Rmdir
-State = tuple[int, int, int]  # the birth, mtime and size of a file, which a restored copy takes over
+State = tuple[int, int, int]  # the creation time, mtime and size of a file, which a restored copy takes over
 
 
 @dataclass(slots=True)
 class Restorable:
     """What one batch needs to know about the items that may come back."""
 
-    # The item of each past file that the batch copies. The key is the file's inode and the last place of the item,
-    # which is the item of a folder and a name.
+    # The item of each past file that the batch copies. The key has the file's inode, the item of the folder in which it
+    # was last, and its last name there.
     sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
     folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
-    # Those items of this class that have a name, so are not gone.
+    # Those of the items here that have a name now. Rule 2 must not give them to a second file.
     named: set[int] = field(default_factory=set)
-    # For each name that a restored copy replaces, and each state: the items that have had this state, and whose last
-    # name this is.
+    # The key is a name whose file a restored copy replaces, and a ``State``. The value has the items that once had this
+    # state, and whose last name is this name. A copy with this state is a version of these items.
     states: dict[tuple[Name, State], list[int]] = field(default_factory=dict)
 
 
 def place_of(op: Arrival) -> Name:
-    """The name that an operation gives."""
+    """The folder and name at which the file of this operation arrives."""
     return (op.new_parent, op.new_name) if isinstance(op, Rename) else (op.parent, op.name)
 
 
@@ -104,10 +104,11 @@ class Items:
         self.restorable: Restorable | None = None
         # Folders with an editor's backup that lie outside the guest's grant.
         self.outside: Container[InodeId] = ()
-        # The rest is what the batch must write, beside the items of the names that it has changed.
+        # The following fields are what the batch must write, beside the items of the names that it has changed. A name
+        # is *vacated* when its item leaves it.
         self.vacated: dict[int, tuple[Name, Departure]] = {}  # by seq
-        # By seq, the vacated names that ``vacated`` lacks: those of other types than regular files, of second
-        # departures, and of backups that have got a new item.
+        # By seq, the vacated names that ``vacated`` lacks: those of other types than regular files, the second name of
+        # a rename that vacates two, and of backups that have got a new item.
         self.vacated_by_others: dict[int, list[Name]] = {}
         self.second_departures: dict[int, Departure] = {}
         self.backups: set[Name] = set()
@@ -170,8 +171,8 @@ class Items:
     def _keeps_items(self, op: Rename, inode: Inode, target: Inode) -> bool:
         """Whether rule 1 holds for a rename onto a name in use.
 
-        The rule has its exceptions because the user does not mean to give the arriving file to those who share the
-        name.
+        It does not hold for an exchange of two established files, nor for a restored copy of another item. There the
+        arriving file is no new version of the target, so the guests of the target's share must not get it.
         """
         if not (inode.is_file and target.is_file):
             return False
@@ -255,8 +256,9 @@ class Items:
                 return None
             self.names[last.to] = Item(-seq, seq, backup.born_ns)
             self.backups.add(last.to)
-            # Record the backup's name as vacated. Its new item hides how long the name has been in use, and emptying
-            # the trash must know that (``namespace/trashentries``).
+            # Record the backup's name as vacated. Otherwise its new item could make the name look as if it had been
+            # free when the user listed the trash. Emptying the trash could then delete an older file of that name,
+            # which that list did not show because the name was in use (``namespace/trashentries``).
             self.vacated_by_others.setdefault(seq, []).append(last.to)
         return last.item
 
@@ -278,8 +280,8 @@ class Items:
             if departure.seq not in self.vacated:
                 self.vacated[departure.seq] = place, departure
                 return
-            # One rename can vacate two names. Without the second departure, rule 2 would take an item that an exchange
-            # has moved away for gone, and give it to a returning inode.
+            # One rename can vacate two names. Without the second departure, an item that an exchange has moved to
+            # another name could seem gone, and rule 2 would give it to a returning inode.
             self.second_departures[departure.seq] = departure
         self.vacated_by_others.setdefault(departure.seq, []).append(place)
 
@@ -310,7 +312,8 @@ def _is_new(item: Item, inode: Inode, now_ns: int) -> bool:
 def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
     """Whether this file can be the temporary file of a save: it is new, and not shared.
 
-    A file that took long to write (``just_written``) counts as new, unless its item is older than its inode.
+    A file that took long to write, and that the mount reports as ``just_written``, counts as new, unless its item is
+    older than its inode.
     """
     if not isinstance(op, Create) and op.by_user:
         return False
@@ -322,8 +325,8 @@ def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
 def _is_thrown_away(op: Unlink | Rmdir, item: Item, inode: Inode) -> bool:
     """Whether the user has moved this file to the trash, so that no save may continue the deletion.
 
-    ``by_user`` says so, but mounts of earlier releases set only ``trashed``. That flag is also set when a program such
-    as git checkout deletes an old file soon after a save, so it does not count in that case.
+    ``by_user`` says so, but mounts of earlier releases set only ``trashed``. Mounts also set ``trashed`` when a program
+    such as git checkout deletes an old file soon after a save, so the flag does not count in that case.
     """
     if isinstance(op, Unlink) and op.by_user:
         return True

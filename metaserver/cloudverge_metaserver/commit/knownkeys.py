@@ -1,4 +1,4 @@
-"""The keys of rows that a working set has looked up, so that nothing is loaded twice. Pure."""
+"""The keys that were looked up in the database for a ``BatchSet``, so that nothing is loaded twice. Pure."""
 
 from collections.abc import Iterable, Mapping
 
@@ -47,7 +47,7 @@ class KnownKeys:
         self._departures.update(names)
 
     def has_departures(self, name: Name, ino: InodeId) -> bool:
-        """Whether it is known if this inode has ever left this name."""
+        """Whether the departures from this name are loaded, or need not be because the inode or the folder is new."""
         return name in self._departures or ino in self._made or name[0] in self._made
 
     def without(self, keys: Keys, inodes: Mapping[InodeId, Inode]) -> Keys:

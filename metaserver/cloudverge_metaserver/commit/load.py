@@ -44,8 +44,8 @@ _DENTRIES = f"""
     ) d on true
 """  # noqa: S608
 PIECES_MAX = 1_000_000  # extents in all regions that one batch loads
-# The lower limit for a batch of only writes to more than REGIONS_AT_ONCE regions, which ``manyextents`` can commit in
-# parts.
+# This smaller limit replaces PIECES_MAX for a batch of only writes to more than REGIONS_AT_ONCE regions, because
+# ``manyextents`` can commit such a batch in parts.
 WRITTEN_MAX = 200_000
 REGIONS_AT_ONCE = 6
 ATTRIBUTE_BYTES_MAX = 32 << 20
@@ -125,8 +125,8 @@ async def load_batch(
     named = named_all(ops)
     first = ws.unknown(named)
     await _load(connection, space, session, ops, Keys(inodes=first.inodes), ws)
-    # Also load the orphan rows of inodes without a name. They tell whether the trash needs the rows that the batch
-    # replaces.
+    # Also load the orphan rows of inodes without a name. That query also tells whether the deleted file is in the
+    # trash, which then needs the extents and attributes that the batch replaces.
     first.orphans |= first.inodes & ws.nameless
     first.inodes = set()
     # Skip the lookups only for created inodes that really do not exist: a manipulated client may "create" an existing
@@ -201,7 +201,7 @@ def _arrivals(ops: Sequence[Operation], named: Keys) -> list[Arrival]:
 
 
 def _with_unknown_departures(arrivals: Sequence[Arrival], made: set[InodeId], ws: BatchSet) -> set[Name]:
-    """The names to which an older file may be coming back."""
+    """The names whose departures must be loaded, because an existing file may be returning to its earlier name."""
     older = ((place_of(op), op.ino) for op in arrivals if op.ino not in made)
     return {name for name, ino in older if name[0] not in made and not ws.known.has_departures(name, ino)}
 
@@ -210,8 +210,8 @@ def _then(ops: Sequence[Operation], named: Keys, backups: set[Name], ws: BatchSe
     """The keys of the second round. They follow from this batch's names, not from those of earlier batches."""
     keys = then_all(ops, {name: ws.dentries[name] for name in named.dentries if name in ws.dentries})
     keys.dentries |= backups
-    # Load the folders of the backups, too. ``recentrows`` notices that another session has changed a name only if it
-    # has the inode of the folder.
+    # ``backups`` are the names of editors' backup files, such as report.odt~. Load their folders, too. ``recentrows``
+    # notices that another session has changed a name only if it has the inode of the folder.
     keys.inodes.update(folder for folder, _ in backups)
     return keys
 
@@ -305,7 +305,7 @@ def _past_in(keys: Keys) -> Keys:
 
 
 async def _load_past(connection: Connection, space: SpaceId, keys: Keys, ws: BatchSet) -> None:
-    """Load rows that the batch copies from the past, with the numbers that they have there."""
+    """Load rows that the batch copies from the history. Their inode numbers include the number of their moment."""
     moments = {moment_of(ino) for ino in (*keys.inodes, *keys.xattrs, *(span[0] for span in keys.spans))}
     _check_load(len(moments), MOMENTS_MAX)
     await connection.execute(_COPIED_BACK, space)

@@ -51,7 +51,7 @@ _SIZE: Final = "select size from meta.inodes where space = $1 and ino = $2"
 def first_writes(entries: Sequence[Entry], size: int, check: Callable[[Write], None]) -> list[Entry]:
     """The writes at the beginning of ``entries`` that can be put together.
 
-    They are from one run of a mount, and about one file, which never gets shorter. ``size`` is its size before them.
+    They are from one incarnation, and about one file, which never gets shorter. ``size`` is its size before them.
     ``check`` raises if a write must be refused. The first write is not checked here.
     """
     run: list[Entry] = []
@@ -109,8 +109,8 @@ async def commit_writes(
 ) -> tuple[Applied, int] | None:
     """Commit the writes at the beginning of the batch; returns the result, and by how much the used bytes have grown.
 
-    ``chunks`` contains the chunks of the batch. Returns None if that would commit no more than the ``fits`` operations
-    which ``batch`` can commit itself.
+    ``chunks`` contains the chunks of the batch. Returns None if that would commit no more than the first ``fits``
+    operations, which the ordinary commit (module ``batch``) can load and commit itself.
     """
     known = admitted.high_water
     entries = [entry for entry in batch.entries if entry.number > known.get(entry.incarnation, -1)]
@@ -185,7 +185,7 @@ async def _commit_run(
         write_growth(statement, admitted.session, usage.used_bytes, 0)
     write_space(statement, applied, usage.used_bytes)
     await statement.run(connection)
-    applied.ends = {}  # the caller keeps no facts about chunks
+    applied.ends = {}  # the caller drops its cached chunks, so it has no ends to update
     return applied, usage.used_bytes
 
 
@@ -198,7 +198,7 @@ async def _commit_part(
     confinement: Confinement | None,
     applied: Applied,
 ) -> Usage:
-    """Write the regions of one part of ``applied``. Raises if it is refused."""
+    """Write the regions of ``entry``, which is one result of ``in_parts``. Raises if it is refused."""
     ws = BatchSet()
     await load_batch(connection, space, standing.session, (entry.op,), ws)
     result = Applier(ws, standing, chunks, confinement).run((entry,))

@@ -5,11 +5,12 @@ ten seconds later restores yesterday's version over it. The restore asks to *pre
 (``operations.preserving``), so that she can get her save back.
 
 A moment is a seq between two batches. So a batch ends before such an operation if it has changed the same file, and a
-moment is recorded before the batch if no moment has the state of the file yet. Replacing any number of older files
-needs one moment at most.
+moment is recorded before the batch if no moment has the state of the file yet. That one moment serves all files of the
+batch, however many it replaces.
 
 The moments of one day are limited. Above ``MANY``, a file that loses its last name gets no moment, and stays only in
-the trash. A change in place cannot be preserved without a moment, so it gets one up to ``MOST``, and is refused beyond.
+the trash. A change in place (a truncation or a change of attributes) cannot be preserved without a moment, so it gets
+one up to ``MOST``, and is refused beyond.
 """
 
 import time
@@ -41,14 +42,15 @@ _TODAY: Final = """
 
 
 def committable(entries: Sequence[Entry]) -> int:
-    """How many of these entries can be one batch. Pure."""
+    """How many of these entries come before the first that preserves a file which an earlier one has changed. Pure."""
     preserved = [preserved_by(entry.op) for entry in entries]
     if any(preserved):
         changed: set[int] = set()
         for count, (entry, ino) in enumerate(zip(entries, preserved, strict=True)):
             if ino and ino in changed:
                 return count
-            # Deleting a tree changes each folder before it removes it, and can still be one batch.
+            # An entry that preserves a file does not count as a change of its folder. Otherwise the deletion of a tree,
+            # which empties each folder before it removes it, would end the batch at each folder.
             changed.update((getattr(entry.op, "ino", ino),) if ino else inodes_met(entry.op))
     return len(entries)
 
@@ -56,8 +58,8 @@ def committable(entries: Sequence[Entry]) -> int:
 def first_part(batch: Batch, count: int) -> Batch:
     """The batch with only its first ``count`` entries. Pure.
 
-    The upload mark of a file is dropped if the next entry about that file preserves it. The file is complete at that
-    point, and the upload mark belongs to the later save.
+    The upload mark of a file is dropped if the first of the remaining entries about that file preserves it for a change
+    in place. The file is complete at that point, and the upload mark belongs to the save that follows.
     """
     following = {getattr(entry.op, "ino", 0): entry.op for entry in reversed(batch.entries[count:])}
     whole = {preserved_by(op) for op in following.values() if isinstance(op, Setattr | Truncate)}
@@ -77,7 +79,7 @@ def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> di
         is_in_place = isinstance(op, Setattr | Truncate)
         if inode.is_dir and is_in_place:
             found[inode.ino] = False
-        # Some WebDAV clients create each file empty, and then replace it.
+        # An empty file is not preserved, because some WebDAV clients create each file empty, and then replace it.
         elif ws.versions.inodes[inode.ino] > last and (inode.size or not inode.is_file):
             found[inode.ino] = is_in_place
     return found

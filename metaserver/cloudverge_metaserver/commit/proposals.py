@@ -24,7 +24,7 @@ from cloudverge_protocol.operations import Write
 
 WITHIN_S: Final = 1.0  # for the receipts; the other entries of the batch wait meanwhile
 CHUNKS_MAX: Final = 1024
-KNOWN_S: Final = 20.0  # how long the replicas of a chunk are cached; their tickets last much longer
+KNOWN_S: Final = 20.0  # how long the servers of a chunk are cached, with tickets that last much longer
 
 _PLACES: Final = f"""
     select s.server, s.host, s.frame_port from meta.chunks c

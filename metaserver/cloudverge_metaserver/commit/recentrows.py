@@ -1,10 +1,10 @@
 """Keeps rows in memory between two batches of a session, so that a small batch needs only one round trip.
 
 A mount that calls fsync often sends many small batches about the same few rows. After a batch, this process knows these
-rows, their chunks, and the session with the lease. ``spaces.revision`` tells whether they are still current, because
-every transaction that locks the space's row raises it, in any metaserver. So a batch may be applied to the rows in
-memory and written by one statement. This statement first raises the revision from exactly the remembered value, and
-checks that the rows which the batch creates do not exist; otherwise it changes nothing.
+rows, their chunks, and the session's rights. ``spaces.revision`` tells whether they are still current, because every
+transaction that locks the space's row raises it, in any metaserver. So a batch may be applied to the rows in memory and
+written by one statement. This statement first raises the revision from exactly the remembered value, and checks that
+the rows which the batch creates do not exist; otherwise it changes nothing.
 
 Invariants: the cached rows equal the committed rows at ``revision``, or they are thrown away. Only one task at a time
 uses them (``take``). Their size and number are limited. They are in memory only, so a restart forgets them.
@@ -28,8 +28,8 @@ from cloudverge_protocol.operations import CloneRange, Create, Write
 
 SPACES_MAX: Final = 64
 SESSIONS_MAX: Final = 16  # of one space
-ROWS_MAX: Final = 1_000  # of one space; keys known to be absent count too
-BYTES_MAX: Final = 1 << 20  # of one space, estimated
+ROWS_MAX: Final = 1_000  # of one session; keys known to be absent count too
+BYTES_MAX: Final = 1 << 20  # of one session, estimated
 CHUNKS_MAX: Final = 64
 FEW: Final = 4  # a batch with at most this many entries adds little memory
 WEIGH_EVERY: Final = 32  # the memory of the rows is measured after this many such batches
@@ -71,8 +71,9 @@ class Kept:
         )
 
     def _may_spend(self, batch: Batch) -> bool:
-        """Whether the known free part of a shared quota is enough for ``batch``; counts its bytes and inodes
-        as used.
+        """Whether ``batch`` is within the ``SHARED_`` limits, so that the owner's quota need not be read again.
+
+        The bytes and inodes of the batch count as spent from now on.
         """
         if not self.admitted.shares_quota:
             return True

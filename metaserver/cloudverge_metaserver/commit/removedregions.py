@@ -1,8 +1,8 @@
 """Removes the regions that a batch has loaded only as their sizes, because they have too many extents for the memory.
 
-SQL moves their rows to the history, a few regions for each statement, in the transaction of the batch. Only the sum for
-each chunk stays in memory, so the number of extents has no limit. The sums are made here, because SQL cannot read the
-encodings of extents.
+SQL deletes their rows, or moves them to the history, a few regions for each statement, in the transaction of the batch.
+Only the number of bytes for each chunk stays in memory, so the number of extents has no limit. The sums are made here,
+because SQL cannot read the encodings of extents.
 """
 
 import asyncio
@@ -33,7 +33,8 @@ _MOVE: Final = """
     )
     select g.packed, k.until is not null as is_kept from gone g join wanted k using (ino, region)
 """
-# The live bytes of a chunk include those that only the history needs.
+# ``live_bytes`` counts the bytes of a chunk that present files or the history refer to. So it does not fall when a
+# region moves to the history.
 _COUNT: Final = """
     update meta.chunks c set live_bytes = c.live_bytes - k.freed, past_bytes = c.past_bytes + k.kept,
         idle_since = case when k.freed > 0 then clock_timestamp() else c.idle_since end

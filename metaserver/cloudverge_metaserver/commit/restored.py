@@ -25,8 +25,8 @@ _NAMED: Final = """
     where exists (select from meta.dentries d where space * 1 = $1 and d.item + 0 = k.item offset 0)
 """
 _FOLDERS: Final = "select ino, meta.item_of($1, ino) from unnest($2::bigint[]) k(ino)"
-# The present and past states of the items whose last name is one of the given names. A state belongs to the item that
-# its name had at the time, as in the list of versions.
+# The present and past states of the items whose last name is one of the given names. A *state* is the creation time,
+# mtime and size of an inode. It belongs to the item that the inode's name had at the time, as in the list of versions.
 _STATES: Final = """
     select distinct k.parent, k.name, i.btime_ns, i.mtime_ns, i.size, here.item, last.is_now, last.until
     from unnest($2::bigint[], $3::bytea[]) k(parent, name)
@@ -70,7 +70,7 @@ async def load_restorable(
 async def load_states(
     connection: Connection, space: SpaceId, names: set[Name], inodes: Iterable[Inode], known: Restorable
 ) -> None:
-    """Add to ``known`` the states that the files at these names have had. Restored copies replace these files.
+    """Add to ``known`` the states of the files at ``names``, which restored copies are about to replace.
 
     A copy is matched with its item by its state, because the batch may not show its source: an earlier batch may have
     made the copy, or it is a hard link of another copy. ``inodes`` must include each copy or its source.
@@ -87,7 +87,8 @@ async def _made_anew(
 ) -> dict[InodeId, int]:
     """For each deleted parent folder of these sources, the item of the folder in ``folders`` that has its path now.
 
-    Example: after ``rm -r docs; mkdir docs; cv restore docs/plan``, the file is in its old place, and gets its item.
+    Example: after ``rm -r docs; mkdir docs; cv restore docs/plan``, the new ``docs`` stands for the deleted one. So
+    ``plan`` counts as restored to its old folder, and gets its item back.
     """
     # The items of the sources count, because the same batch can restore a file's folder, too.
     known = {

@@ -64,8 +64,9 @@ class Snapshots:
         self._database, self._policy = database, policy
 
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
-        """Return the policy of a space, or set it for an owner."""
-        # Each mount asks just for the policy, so this case takes no lock and does not measure the history.
+        """Return the retention policy of a space. An owner may also change it."""
+        # Every mount sends this request, which only reads the policy. So it takes no lock and does not measure the
+        # history.
         if message.dry_run and not message.policy:
             check_space(identity, message.space)
             async with self._database.connection() as connection:

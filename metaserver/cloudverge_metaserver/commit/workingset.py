@@ -1,13 +1,13 @@
 """The rows of one transaction in memory: loaded from the database, changed by the rules, with undo.
 
-The rules see dictionaries. A quota is checked after an entry has been applied, so ``mark`` and ``undo`` can take one
-entry back. Only rows that have changed since they were loaded are written back. Rows that were not loaded read as
-absent: ``load`` fetches every existing row that the rules will read.
+The rules (``cloudverge_protocol.rules``) apply operations to dictionaries. A quota is checked after an entry has been
+applied, so ``mark`` and ``undo`` can take one entry back. Only rows that have changed since they were loaded are
+written back. Rows that were not loaded read as absent: ``load`` fetches every existing row that the rules will read.
 
 A ``BatchSet`` may outlive its transaction (``settle``). Then ``KnownKeys`` knows which keys have already been looked
 up, whether there was a row or not, and need not be loaded again.
 
-``versions`` and ``ended`` tell ``history`` which stored rows the batch replaces.
+The fields ``versions`` and ``ended`` tell the module ``history`` which stored rows the batch replaces.
 
 A file can lose its last name while another mount has it open. For the session of the batch, its inode ends. In the
 database it stays, as an orphan of that mount.
@@ -42,7 +42,7 @@ _NOTHING: Final[Mapping[Any, Any]] = {}
 
 
 class Versions:
-    """The versions of the rows that the database has, by key."""
+    """For each loaded row that the database has, its *version*: the seq of its last change."""
 
     def __init__(self) -> None:
         self.inodes: dict[InodeId, Seq] = {}
@@ -66,14 +66,15 @@ class BatchSet:
         self.before: dict[Region, Extents] = {}  # regions as they were loaded
         self.sized: set[Region] = set()  # regions of which only the number of mapped bytes was loaded
         self.versions = Versions()
-        # The birth time of each file and folder that has lost its last name in this batch, or was deleted as an orphan.
+        # The creation time of each file and folder that has lost its last name in this batch, or was deleted as an
+        # orphan.
         self.ended: dict[InodeId, int] = {}
         self.trashed: set[InodeId] = set()  # inodes that an operation asks to preserve, however young
-        # For deleted files whose item is older than their inode, the birth time of the item.
+        # For deleted files whose item is older than their inode, the creation time of the item.
         self.item_births: dict[InodeId, int] = {}
         self.nameless: set[InodeId] = set()  # inodes that had no name before the batch
         self.in_trash: set[InodeId] = set()  # nameless inodes whose last named state is in the trash
-        self.trash_versions: dict[InodeId, Seq] = {}  # the version of that state, by inode
+        self.trash_versions: dict[InodeId, Seq] = {}  # by inode, the version of its state in the trash
         self.unlinked: set[Name] = set()  # removed names of files that have other hard links
         self.left: dict[Name, InodeId] = {}  # what a changed name referred to before the batch
         self.items = Items()  # needs no undo, because it follows an entry only after that is accepted
@@ -113,7 +114,10 @@ class BatchSet:
         self.versions.regions[ino, region] = version
 
     def load_size(self, ino: InodeId, region: int, mapped_bytes: int, version: Seq) -> None:
-        """A region that the batch can only remove. One extent without a chunk stands for all of its extents."""
+        """Load only the size of a region that the batch can only remove.
+
+        One extent without a chunk stands for all of its extents.
+        """
         self.load_region(ino, region, (Extent(0, mapped_bytes, ChunkId(0), 0),), version)
         self.sized.add((ino, region))
 

@@ -96,8 +96,9 @@ _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {
     moment_due = moment_due + {3}::float8 * interval '1 s'"""
 _SPACES: Final = {False: _SPACE, True: _SPACE.replace("moment_due = moment_due", _NEW_MOMENT)}
 _ALWAYS: Final = " where space = $1"
-# Updates the space only if it is at the expected revision and not locked. Waiting for the lock would delay the other
-# spaces of the group commit, and would be in vain, because the lock's holder raises the revision.
+# Updates the space only if it is not locked, and at the expected revision (a counter that each locking transaction
+# raises). Waiting for the lock would delay the other spaces of the group commit, and would be in vain, because the
+# lock's holder raises the revision.
 _AT: Final = """, revision = revision + 1 where space = (
         select space from meta.spaces where space = $1 and revision = {4}::bigint for no key update skip locked
     ) returning space"""
@@ -114,7 +115,7 @@ _AND_ABSENT: Final = f""" where not exists (
 
 
 def write_rows(statement: Statement, ws: BatchSet, session: SessionId, past: Past) -> None:
-    """Add all changed rows of the namespace, and the history, except those of ``removedregions``."""
+    """Add the writes of all changed rows and of their history, except the regions that ``removedregions`` writes."""
     if ws.sized:
         past = past._replace(regions={key: end for key, end in past.regions.items() if key not in ws.sized})
     write_past(statement, past)
@@ -188,7 +189,7 @@ def _write_orphans(statement: Statement, ws: BatchSet, session: SessionId) -> No
 
 
 def write_chunks(statement: Statement, applied: Applied, usage: Usage, durable: dict[ChunkId, int]) -> None:
-    """Add the changes of chunks: live bytes, ends, pins, and the lengths in ``durable``."""
+    """Update chunks: their bytes in use, their committed and durable lengths, and whether they stay pinned."""
     live, past = usage.live, usage.past
     chunks = sorted({*live, *past, *applied.ends, *applied.done, *durable})
     statement.add_rows(
@@ -232,7 +233,7 @@ def write_growth(statement: Statement, session: SessionId, grown_bytes: int, gro
 
 
 def write_space(statement: Statement, applied: Applied, grown_bytes: int) -> None:
-    """Add the space's counters, and the moment before this batch if it is new. This part must be the last one."""
+    """Update the space's seq and use, and record a moment if one is due. Nothing may be added after this."""
     if applied.entries:
         write_moment(statement, applied.last)
         text = _SPACES[applied.last.is_new] + _ALWAYS
@@ -245,7 +246,7 @@ def write_space_at(
     """Like ``write_space``, for a statement that is a transaction of its own.
 
     The statement divides by zero, and changes nothing, unless the space is still at ``revision``, no other transaction
-    has its lock, and what is ``presumed`` is true.
+    has its lock, and the rows that the batch has ``presumed`` to be absent really are.
     """
     write_moment(statement, applied.last)
     text = _SPACES[applied.last.is_new] + _AT

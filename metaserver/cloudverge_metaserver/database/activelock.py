@@ -1,12 +1,12 @@
-"""Decides which of the metaservers with one name is active. The others wait, and take over when it dies.
+"""Decides which of the metaservers with the same name is active. The others are its standbys.
 
 The active metaserver has an advisory lock of PostgreSQL, on a connection of its own. PostgreSQL releases the lock when
 the process has ended. If the connection is lost for another reason, the metaserver takes the lock again as soon as
 PostgreSQL answers. If another metaserver has the lock by then, this one must stop, because its leases are no longer
 valid.
 
-No lease is given twice in between: a metaserver that becomes active first waits for the sessions that the database
-knows, or for the end of their leases (``leasing``).
+No lease is given twice in between: a metaserver that becomes active grants nothing until each session that the database
+knows has reported its leases, or has expired (``leasing``).
 """
 
 import asyncio

@@ -1,7 +1,7 @@
 """The devices that have used a space, each with a label that means only this device.
 
-The label is the name in ``cv devices``. If several users have a device of one name, those of the other users are
-``USER/NAME``. That form, and ``#ID``, are accepted for every device.
+The label is the name in ``cv devices``. If several users have a device of the same name, a user sees those of the
+others as ``USER/NAME``. That form, and ``#ID``, are accepted for every device.
 """
 
 from collections import Counter
@@ -20,7 +20,7 @@ _ALL: Final = "select distinct user_name, device, device_name, is_former from me
 class Author(NamedTuple):
     """A device of a user, under one of its names.
 
-    With ``is_former``, the device may have another name today, for example because ``name`` is that of its host.
+    With ``is_former``, the device may have another name today, so ``name`` need not be the one in ``cv devices``.
     """
 
     user: str

@@ -1,7 +1,8 @@
 """The retention policy of spaces that have none of their own.
 
-It is the ``--retention`` of the first metaserver, or the default with which the cluster began. A time for the trash
-that an administrator has chosen replaces that one rule. It is read at each use, so all metaservers agree at once.
+It is the ``--retention`` of the first metaserver, or the default with which the cluster began. If an administrator has
+chosen how long the trash is kept, that time replaces the policy's rule for the trash. The choice is read at each use,
+so all metaservers agree at once.
 """
 
 from typing import Final
@@ -38,7 +39,7 @@ def with_trash(policy: str, hours: int) -> str:
 
 
 async def choose_trash(connection: Connection, hours: int) -> None:
-    """Store the choice of an administrator."""
+    """Store for how many hours an administrator wants the trash to be kept."""
     await connection.execute(_CHOOSE, hours)
 
 

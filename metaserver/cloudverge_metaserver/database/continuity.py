@@ -2,8 +2,9 @@
 
 Such a database would give out ids again, and would have contents deleted that newer files use. So the metaserver writes
 *database marks* (``cloudverge_wire.marks``): a random ``run`` and a counter that rises after commits. The last database
-mark is also kept outside the database, in three places. The metaserver compares the database with its mark file when it
-starts, with its memory for each new connection, and with what each chunkserver reports.
+mark is also kept outside the database, in three places. The metaserver compares the database with its *mark file*, a
+local file with that database mark, when it starts, with its memory for each new connection, and with what each
+chunkserver reports.
 
 Example: on Friday, an operator puts Monday's copy of PostgreSQL's folder back. The mark file has Friday's database
 mark, which that copy lacks. So the metaserver refuses to start, instead of deleting the week's chunks as unknown.
@@ -31,8 +32,8 @@ from cloudverge_wire.marks import Mark, MarkFile, Seen
 _log = structlog.get_logger("cloudverge.metaserver")
 
 MARK_EVERY_S: Final = 1.0
-# How often the database marks get a new random run. Otherwise a machine that is rolled back together with this
-# process's memory would count up to the lost numbers again, and hide the rollback.
+# How often the database marks get a new random run. Otherwise a virtual machine that is rolled back together with this
+# process's memory would write the lost database marks again, with the same run and numbers, and so hide the rollback.
 NEW_RUN_EVERY_S: Final = 600.0
 # If some chunkservers stay away, the doubt ends this long after the first one has passed its check.
 CONFIRMED_AFTER_S: Final = 60.0
@@ -83,8 +84,8 @@ class Continuity:
         self._database, self._file, self._stop, self._accept = database, file, stop, accept
         self._of_others = 0  # grows with each database mark that another metaserver writes
         self.mark = Mark(history, secrets.token_hex(16), 0)
-        # The database histories that have ended on this machine, the latest last. A restore into an empty folder ends
-        # none, because it has no mark file.
+        # The database histories that have ended on this machine, the latest last. The list comes from the mark file, so
+        # it is empty after a restore into an empty folder.
         self.ended = file.seen.after(self.mark).ended if file is not None else ()
         self._run_began_s, self._writing = time.monotonic(), asyncio.Lock()
         # How many writes of a database mark have begun, and which of them was the last to succeed.
@@ -156,7 +157,10 @@ class Continuity:
             self._of_others = of_others
 
     async def trust_leader(self) -> None:
-        """Count the chunkservers as checked whose heartbeats the leader has stored. The other metaservers call this."""
+        """Count a chunkserver as checked if the leader has stored its heartbeat.
+
+        Metaservers that do not lead call this.
+        """
         if self.confirmed_mark is None:
             async with self._database.connection() as connection:
                 passed = {row["receipt_key"] for row in await connection.fetch(_PASSED, self._began_at)}
@@ -214,7 +218,8 @@ class Continuity:
     async def _check_connection(self, connection: Connection) -> None:
         """Stop this metaserver if a new connection leads to a database that lacks confirmed commits.
 
-        The database can be replaced only together with its connections, so no request ever sees such a database.
+        Replacing the database breaks all connections. So checking each new one ensures that no request sees such a
+        database.
         """
         seen, commits = Seen(self.mark), dict(self._unmarked)
         is_empty = await connection.fetchval("select to_regclass('meta.marks') is null")

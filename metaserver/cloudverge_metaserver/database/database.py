@@ -97,10 +97,10 @@ async def _unlock(connection: Connection, work: str) -> None:
 class Database:
     """A pool of connections.
 
-    ``steady_since_s`` is the time since which the database has been reachable without a break. Earlier heartbeats and
-    renewals may be missing without a fault of their senders. The end of another metaserver counts as a break, but a
-    request that failed because of load or a lock does not. ``run``, the id of this start, becomes part of the names of
-    the connections (see ``roster``).
+    ``steady_since_s`` is the time since which the database has been reachable without a break. Earlier heartbeats of
+    chunkservers and renewals of sessions may be missing without a fault of their senders. The end of another metaserver
+    counts as a break, but a request that failed because of load or a lock does not. ``run``, the id of this start,
+    becomes part of the names of the connections (see ``roster``).
     """
 
     def __init__(self, dsn: str, size: int = 12, run: str = "") -> None:
@@ -149,7 +149,7 @@ class Database:
 
     @property
     def renewable_since_s(self) -> float:
-        """Since when mounts could renew their sessions. A lease that ran out before must not be taken yet."""
+        """Since when mounts could renew their sessions. A session that expired earlier must not be fenced yet."""
         return max(self.steady_since_s, self.stalled_until_s)
 
     def note_break(self) -> None:
@@ -245,11 +245,12 @@ class Database:
         return self._turn((space, NOBODY))
 
     def turn_of_past(self, space: SpaceId) -> AbstractAsyncContextManager[None]:
-        """A lock that keeps the commits of restores out of a step of a purge. It is taken before ``turn``.
+        """A lock that keeps restores from committing during one step of a purge. It is taken before ``turn``.
 
-        Without it, the step could erase the versions of a file that was restored after the step's check.
+        A step checks which files are deleted, and then erases their versions. Without this lock, it could erase the
+        versions of a file that was restored in between.
 
-        A lock in memory is enough, because only the home of a space answers its frames.
+        A lock in memory is enough, because only the home of a space answers its requests.
         """
         return self._turn((space, "past"))
 

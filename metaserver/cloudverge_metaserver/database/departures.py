@@ -13,12 +13,13 @@ GAP_NS: Final = 2 * 10**9  # the longest time between two steps of one save
 
 
 class Item(NamedTuple):
-    """The identity of a name. The fields are columns of ``meta.dentries``."""
+    """The item of the file or folder at one name. The fields are columns of ``meta.dentries``."""
 
     number: int | None  # None: the number of the inode, because the item has never had another inode
     generation: int  # the seq that made the item, or brought it back after a deletion
     born_ns: int | None = None  # None: as old as the inode
-    # The seq of the rename to this name, as long as that rename can be the first step of a save.
+    # The seq of the rename to this name, as long as that rename can be the first step of a save, as when an editor
+    # renames report.odt to report.odt~ before it writes a new report.odt.
     moved_seq: int | None = None
     is_shared: bool | None = None
 
@@ -27,7 +28,7 @@ class Item(NamedTuple):
         return Item(self.number or inode.ino, self.generation, self.birth_ns(inode), None, self.is_shared)
 
     def birth_ns(self, inode: Inode) -> int:
-        """The birth of the item or of its inode, whichever is earlier."""
+        """The creation time of the item or of its inode, whichever is earlier."""
         return inode.btime_ns if self.born_ns is None else min(self.born_ns, inode.btime_ns)
 
 
@@ -35,7 +36,8 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
     """An item has left the name of a regular file. The oplog stores this beside the operation."""
 
     seq: Seq
-    session: SessionId  # the session that may continue a save at this name; 0: none may
+    # The session whose next file at this name may take over the item, as part of a save; 0: none.
+    session: SessionId
     at_ns: int
     ino: InodeId
     item: Item
@@ -45,7 +47,7 @@ class Departure(msgspec.Struct, frozen=True, array_like=True):
     deleted_by: SessionId = SessionId(0)  # the deleting session, even if ``session`` is 0
 
     def is_prompt(self, session: SessionId, now_ns: int) -> bool:
-        """Whether an operation can belong to the same save."""
+        """Whether an operation of ``session`` at ``now_ns`` can belong to the same save as this departure."""
         return self.session == session and 0 <= now_ns - self.at_ns <= GAP_NS
 
     def is_just_deleted(self, session: SessionId, now_ns: int) -> bool:

@@ -1,11 +1,12 @@
 """Gives database marks to devices, and refuses a device that has seen a later state of the database.
 
 After a rollback, the database gives the lost seqs to other changes. Such a device would take these changes for those
-that it knows, and show stale or mixed files. So it stays offline, with all that it has, until the operator has decided.
-The database marks are signed, because a witness pauses everybody's backups: a user must not be able to invent one.
+that it knows, and show stale or mixed files. So it stays offline, and keeps its files, until the operator restores the
+later state or begins a new database history. The database marks are signed, because a witness pauses everybody's
+backups: a user must not be able to invent one.
 
-A device's database mark also names the latest database histories that had ended. So a rollback to the time before a
-restore is noticed, too.
+A device's database mark also names the latest database histories that had ended. If the database is in one of these
+again, it was rolled back to the time before a restore, and the device is refused, too.
 """
 
 import hmac
@@ -55,7 +56,7 @@ class DeviceMarks:
         return signed
 
     async def check(self, shown: str) -> None:
-        """Raise Unavailable(OLDER_STATE) if the database lacks the database mark that a device shows in HELLO.
+        """Raise Unavailable(OLDER_STATE) if the database lacks the database mark that a device shows when it connects.
 
         This requires a valid signature, but no sign-in, because a rollback also loses the sign-ins of the lost time.
         """

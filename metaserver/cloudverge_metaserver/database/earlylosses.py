@@ -1,8 +1,9 @@
 """Records which history was deleted early, and tells users and operators about it (I33).
 
-The transaction that deletes history also writes its record, so no crash can make a deletion silent. The warnings and
-the operator's setting are in the database, too, because only one metaserver runs the job that decides, and all of them
-answer ``cv status``.
+*Early* means before its retention has ended, because the disks were full or it took too much of the quota. The
+transaction that deletes history also writes its record, so no crash can make a deletion silent. The warnings and the
+operator's setting are in the database, too, because only one metaserver runs the job that decides what to delete
+(``makingroom``), and all of them answer ``cv status``.
 """
 
 import time
@@ -66,7 +67,10 @@ class Reason(StrEnum):
 
 
 class Loss(NamedTuple):
-    """How many states, items in the trash and backup holds were deleted early. All had ended before ``until_s``."""
+    """How many moments (``states``), items in the trash and backup holds were deleted early.
+
+    All that was deleted dates from before ``until_s``.
+    """
 
     states: int = 0
     trash: int = 0
@@ -89,12 +93,12 @@ async def record_loss(connection: Connection, space: SpaceId | None, reason: Rea
 
 
 async def recent_loss(connection: Connection, reason: Reason, space: SpaceId | None = None) -> Loss:
-    """The sum for one space, or for the cluster. Its ``until_s`` is a date, and not on the cluster clock."""
+    """The recent losses of one space, or of the cluster. Its ``until_s`` is a date, and not on the cluster clock."""
     return Loss(*(await connection.fetch(_LOSS, reason, space))[0])
 
 
 async def set_outlook(database: Database, ahead: Outlook) -> None:
-    """Begin, change or end the warning. This writes nothing if it stays as it is."""
+    """Store the outlook, of which ``history_problems`` warns. This writes nothing if it is unchanged."""
     async with database.connection() as connection:
         if ahead == Outlook.SAFE:
             await connection.execute(_END_WARNING)
@@ -109,7 +113,7 @@ async def outlook(connection: Connection) -> Outlook:
 
 
 async def end_stop_warning(connection: Connection) -> None:
-    """The operator has allowed another deletion, so history is at risk again."""
+    """Change the outlook from STOPPED to AT_RISK, because the operator has allowed another early deletion."""
     await connection.execute("update meta.history_at_risk set is_stopped = false")
 
 

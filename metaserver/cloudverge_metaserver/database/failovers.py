@@ -1,8 +1,9 @@
 """Warns after each failover of PostgreSQL, because a lost revocation would let somebody in again.
 
 ``continuity`` notices lost changes of files, but nothing outside the database records those of rights. Nor can the new
-primary tell whether it was a synchronous standby. A failover shows as a new timeline of PostgreSQL at the same *place*,
-which is the system identifier with the oid of a table. A restored dump has another place, and causes no warning.
+primary tell whether it was a synchronous standby, which would have lost nothing. A failover shows as a new timeline of
+PostgreSQL at the same *place*, which here means PostgreSQL's system identifier together with the oid of the table
+``meta.last_failover``. A restored dump has another place, and causes no warning.
 """
 
 from typing import Final

@@ -90,7 +90,7 @@ async def cluster_losses(connection: Connection, old: str, new: str, now_s: floa
 
 
 async def snapshots_size(connection: Connection, space: SpaceId) -> int:
-    """The part of ``past.size_and_limit`` that moments with a name need. Reads all their extents."""
+    """The bytes on the disks that named snapshots need, and no present file. This reads all their extents."""
     if not await connection.fetchval(_HAS_SNAPSHOTS, space):
         return 0
     sizes = await snapshots_by_chunk(connection, space)
@@ -98,7 +98,7 @@ async def snapshots_size(connection: Connection, space: SpaceId) -> int:
 
 
 async def snapshots_by_chunk(connection: Connection, space: SpaceId) -> Counter[ChunkId]:
-    """How many of the ``past_bytes`` of each chunk belong to moments with a name."""
+    """For each chunk, how many of the bytes that the history refers to belong to named snapshots."""
     sizes, last = Counter[ChunkId](), [0, 0, 0]
     while rows := await connection.fetch(_NAMED_REGIONS, space, *last):
         *last, _ = rows[-1]

@@ -29,12 +29,13 @@ _SIZE: Final = f"""
     )::bigint, {ID_MAX}) as most from meta.chunks where space = $1 and past_bytes > 0
 """  # noqa: S608  # our own numbers
 # SQL for the time at which the present state of the space $1 began. A purge takes a seq without setting ``changed_at``,
-# so the result is kept later than the last moment: no two moments may have the same time.
+# which could give two moments the same time. So the result is at least 10 microseconds after the last moment.
 BEGAN: Final = """greatest(changed_at, (
     select at + interval '10 us' from meta.moments where space = $1 order by seq desc limit 1
 ))"""
 NEXT_NUMBER: Final = f"meta.free_moment_number($1, moment_number, {MOMENT_MAX})"
-# SQL about the past name {0}: the name of the later inode that has its item now, which may be in the trash.
+# SQL about a row {0} of meta.past_dentries: the name of the later inode that has this row's item now. That inode may be
+# in the trash.
 SUCCESSOR: Final = "meta.successor($1, coalesce({0}.item, {0}.ino), {0}.until)"
 # SQL about the folder {0} in meta.names: the last names of the deleted folders from which it was restored.
 EARLIER_FOLDERS: Final = f"""(

@@ -7,11 +7,11 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.keys import Name
 
-SHOWN_BYTES_MAX: Final = 500  # the longest path shown; thousands of them must fit a frame
+SHOWN_BYTES_MAX: Final = 500  # the longest path shown; thousands of them must fit into one message
 DEPTH_MAX: Final = 1024  # names in a path; the cost of a path grows with the square of their number
-DEEP_STEPS_MAX: Final = 16  # a path of this many times DEPTH_MAX names still fits a frame
-# Folders for which ``long_names_above`` goes on beyond DEPTH_MAX. Each such step costs as much as a thousand usual
-# paths.
+DEEP_STEPS_MAX: Final = 16  # a path of this many times DEPTH_MAX names still fits into one message
+# For how many folders ``long_names_above`` follows the path beyond DEPTH_MAX. Each such step costs as much as a
+# thousand usual paths.
 DEEP_FOLDERS_MAX: Final = 16
 
 _PLACES: Final = f"""
@@ -60,7 +60,10 @@ _LAST_PATHS: Final = """
 async def last_folder_paths(
     connection: Connection, space: SpaceId, folders: Collection[int]
 ) -> dict[int, bytes]:
-    """The present or last path of each folder, with a "/" at both ends. Paths that are not kept are missing."""
+    """The present or last path of each folder, with a "/" at both ends.
+
+    A folder is left out if the history lacks a part of its path.
+    """
     rows = await connection.fetch(_LAST_PATHS, space, list(folders)) if folders else []
     return {row["ino"]: b"/".join((b"", *row["names"], b"")) for row in rows}
 

@@ -1,11 +1,12 @@
 """Keeps two copies of the database from giving out the same ids.
 
-A machine that returns to a snapshot has the old value of every counter, and cannot know it. So counters skip a random
-number of ids after each start, and again from time to time, because a snapshot can include a running metaserver.
+A virtual machine that is rolled back to a snapshot of itself has the old value of every counter, and cannot know it. So
+counters skip a random number of ids after each start, and again from time to time, because a snapshot can include a
+running metaserver.
 
-Chunk ids also rise by a small random step each. They last for more than a century of uninterrupted writing. The other
-counters skip less than a restore does (``restored``), so the ids that a restore has lost stay below those of the new
-database history.
+Chunk ids also rise by a small random step each. Even so, they last for more than a century of uninterrupted writing.
+The other counters skip fewer ids than a restore from a backup does (``restored``). So the ids that were given out after
+the backup stay below those that the restored database gives out.
 """
 
 import asyncio
@@ -76,12 +77,12 @@ class InodeSkips:
         self._skipped: TTLCache[SpaceId, bool] = TTLCache(SPACES_MAX, INODES_EVERY_S, time.monotonic)
 
     def due(self, space: SpaceId) -> int:
-        """How many numbers to skip: 0, unless this is the space's first range since the start, or for a day.
+        """How many numbers to skip: 0, except for a space's first range after the start, and then once a day.
 
         Call ``note`` once the range is committed.
         """
         return 0 if space in self._skipped else secrets.randbelow(INODES_SKIPPED_MAX)
 
     def note(self, space: SpaceId) -> None:
-        """A range was given out."""
+        """Note that a range was committed, so that a skip that was due is not repeated for a day."""
         self._skipped.setdefault(space, True)

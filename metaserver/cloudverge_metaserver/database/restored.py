@@ -7,8 +7,9 @@ Mounts may still have changes that they have not sent. So the inode numbers that
 usable (``lost_ids``), and so do the incarnations that began after it (``ADOPT``).
 
 A row in ``meta.backups`` keeps the contents of files that users delete within a week, so that this backup, or a newer
-one, can be restored again. This backup hold ends early if the disks are full, like that of a daily backup. It replaces
-the backup holds of backups that were running when the dump was made, including the restored backup itself.
+one, can be restored again. This backup hold ends early if the disks are full, like that of a daily backup. The dump
+also has rows of backups that were running when it was made, including the restored backup itself. Their holds are
+ended.
 
 The contents that were written after the backup are never deleted early. They are in chunks that this database does not
 list (``lost_chunks``), and at the ends of chunks that were open, which a second row in ``meta.backups`` keeps.
@@ -19,9 +20,10 @@ from typing import Final
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_wire.clusterid import raised
 
-# The numbers of terms must stay below 2^31, see ``leasing``. They follow the clock, and rise by one each second.
+# The numbers of terms (``home_epoch``) must stay below 2^31, see ``leasing``. They follow the clock, and rise by one
+# each second.
 _TERM: Final = raised("home_epoch", 1, 1 << 31, 1 << 16)
-# Ids of names must stay below 2^44, because mounts pack them into cookies of listings.
+# Ids of names must stay below 2^44, because mounts pack them into the offsets of ``readdir``.
 _NEXT_ID: Final = raised("next_id", 1 << 15, 1 << 44)
 # The state 4 in the last statement is ChunkState.DELETED, which this package may not import.
 RAISE_COUNTERS: Final = f"""
@@ -54,8 +56,8 @@ ID_RANGES: Final = """
 """
 
 # Adds to the session $1 the incarnations in its journal that the restored database does not know, because they began
-# after the backup. It refuses numbers that were never given out, and those that the database has given to a session
-# itself.
+# after the backup. It refuses numbers that were never given out, and those of incarnations that began in this database,
+# rather than being adopted like this.
 ADOPT: Final = """
     insert into meta.incarnations (incarnation, session, space, fenced_at, adopted)
     select k.incarnation, $1, $2, clock_timestamp(), true from unnest($3::bigint[]) k(incarnation)

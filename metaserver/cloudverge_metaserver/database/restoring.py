@@ -27,7 +27,7 @@ _IS_RUNNING: Final = """
 
 
 async def announce_restore(connection: Connection, space: SpaceId) -> None:
-    """Keep the states that the space has now for ``HOLD_S``."""
+    """Note that a restore is running, so that thinning waits for ``HOLD_S`` more, within the limits above."""
     await connection.execute(_ANNOUNCE, space)
 
 

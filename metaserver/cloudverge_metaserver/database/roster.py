@@ -2,14 +2,16 @@
 
 A metaserver that is silent is *expelled* by the others, in three steps. Its row gets the flag ``is_expelled``, so that
 ``admit`` refuses its new connections. PostgreSQL ends those that it has, with their transactions and locks. When none
-is left, the row is deleted, and with it the homes. So whatever it believes when it wakes up, it can neither read nor
-change anything.
+is left, the row is deleted, and with it the rows that make it the home of spaces. So whatever it believes when it wakes
+up, it can neither read nor change anything.
 
-The member with the lowest rank leads. A new member gets a higher rank than all others, so a leader leads until its row
-is gone. Each start of a metaserver is a new member, with a random id called its *run*.
+A *member* is a metaserver in the list. The member with the lowest *rank*, a number in its row, is the leader. A new
+member gets a higher rank than all others, so a leader leads until its row is gone. Each start of a metaserver is a new
+member, with a random id called its *run*.
 
-After a failover of PostgreSQL, each member must vouch that none of its commits is missing, before any of them goes on.
-If one cannot, all stop, and the first metaserver begins a new database history at its next start.
+After a failover of PostgreSQL, each member must *vouch* for the database, by checking that none of its commits is
+missing, before any of them goes on. If one cannot, all stop, and the first metaserver begins a new database history at
+its next start.
 """
 
 import asyncio
@@ -92,8 +94,10 @@ _VOUCH: Final = f"""
 
 @dataclass(frozen=True, slots=True)
 class Member:
-    """One start of a metaserver. ``rank`` is None until another metaserver has reached it; until then it gets
-    no work.
+    """One start of a metaserver.
+
+    Except for the first metaserver, ``rank`` is None until another metaserver has reached it. Until then it gets no
+    work.
     """
 
     run: str
@@ -185,12 +189,15 @@ class Roster:
         await self.beat()
 
     async def rank(self, member: Member) -> None:
-        """Another metaserver was reached at its addresses, and may get work. Raises Unavailable."""
+        """Give a rank, and so work, to a metaserver that was reached at its addresses. Raises Unavailable."""
         await self._ask(_RANK, member.run)
         await self.beat()
 
     async def leave(self) -> None:
-        """Give up all homes and the lead. Call it when nothing else uses the database any more."""
+        """Leave the list, and so stop being a home or the leader.
+
+        Call it when nothing else uses the database any more.
+        """
         self._is_out = True
         with suppress(Unavailable, asyncpg.PostgresError, TimeoutError):
             async with asyncio.timeout(SILENT_S / 2):

@@ -3,8 +3,8 @@
 Inodes and dentries have one column per field, in the order of the struct's fields, so that ``Inode(*record)`` works. A
 new field without its column fails in the first test.
 
-Operations of the oplog are packed with msgpack, and so are the extents of one region if there are few. Extents begin
-with a format byte; a reader refuses formats that it does not know.
+Operations of the oplog are packed with msgpack, and so are the extents of one region if there are few. Long lists have
+the format of ``PackedExtents``. Extents begin with a format byte; a reader refuses formats that it does not know.
 """
 
 from typing import Final
@@ -48,7 +48,7 @@ def dentry_of(record: asyncpg.Record) -> Dentry:
 
 
 def pack_extents(extents: Extents) -> bytes:
-    """The bytes of a region."""
+    """The stored form of a region's extents."""
     extents = pack(extents)
     if isinstance(extents, PackedExtents):
         return extents.to_bytes()

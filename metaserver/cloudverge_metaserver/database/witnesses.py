@@ -1,4 +1,4 @@
-"""Notices that the whole cluster has returned to a snapshot, or that a copy of it is in use.
+"""Notices that the whole cluster was rolled back, such as with its virtual machine, or that a copy of it is in use.
 
 Nothing on the cluster's own machine can show that. So the cluster leaves database marks outside: in its backup target,
 in its buckets, and on devices. Any of these that shows a database mark which the database lacks is a *witness*. From

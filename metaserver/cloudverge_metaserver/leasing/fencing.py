@@ -1,13 +1,15 @@
 """Ends sessions that do not answer a recall, so that other mounts need not wait for them.
 
 A request that waits for another session checks here whether that session may be fenced. There are three reasons:
-- The session has expired, although it had a whole lease time in which it could have renewed.
-- A right to the space was revoked, and the session has not shown a newer ticket within ``REVOKED_S``.
+- The session has expired, although it had a whole *lease time* (the period that one renewal gives it) in which it could
+  have renewed.
+- A right to the space was revoked, and the session has not shown an identity ticket from after the revocation within
+  ``REVOKED_S``.
 - The session is a guest's, and others have waited for it too long (``patience``).
 
 Example: Ann closes her laptop while it holds /docs. Bob's desktop can read /docs as it is committed, but a change must
-wait until Ann's session has expired. Fencing then deletes the session's row in ``meta.leases``, so that no late batch
-of her laptop can overwrite Bob's work.
+wait until Ann's session has expired. Fencing then deletes the session's row in ``meta.leases``, so that no delayed
+batch of her laptop can overwrite Bob's work.
 """
 
 import time
@@ -58,8 +60,8 @@ class Fencing:
     ) -> bool:
         """Fence those of ``sessions`` that have expired or were revoked. Returns whether there were any.
 
-        With ``are_late``, another mount is waiting for these sessions to return units, which uses up the patience with
-        those that are guests.
+        With ``are_late``, another mount is waiting for these sessions to return units, which counts towards the limited
+        time that others wait for a guest (``patience``). A guest over that limit is fenced, too.
         """
         async with self._database.connection() as connection:
             gone = await self._gone(connection, space, leases, sessions, lease_s)

@@ -1,6 +1,6 @@
 """LOCK and LOCKS: file locks of the spaces that several mounts share.
 
-After a restart of the metaserver, each mount reports its locks before it declares its leases, and no lock is granted to
+After a restart of the metaserver, each mount reports its locks before it reports its leases, and no lock is granted to
 a mount until all others have done so. A session that is fenced loses its locks.
 """
 
@@ -19,8 +19,8 @@ from cloudverge_protocol.messages import Lock, LockReply, Locks, LocksReply
 
 # How often a waiting request checks whether the session that has the lock has expired.
 LOOK_EVERY_S: Final = 1.0
-# If storing the locks of one owner takes longer than LONG_S, the report pauses REST times as long as that took.
-# Otherwise a huge report would block all other requests.
+# If storing the locks of one lock owner (a process or an open file) takes longer than LONG_S, the report pauses REST
+# times as long as that took. Otherwise a huge report would block all other requests.
 LONG_S: Final = 0.002
 REST: Final = 10  # a factor
 
@@ -49,7 +49,8 @@ class FileLocking:
                 return LockReply(leases.term, is_elsewhere=True, is_waiting=is_waiting)
             if message.finds_openers:
                 return LockReply(leases.term, has_openers=await leases.is_open_elsewhere(key.ino, me))
-            # Ignore a request that a newer report (LOCKS) of the mount has overtaken, or has ended while it waited.
+            # Ignore a request that is older than the mount's last report of its locks (LOCKS), and is not in the queue.
+            # Either the report has overtaken it, or the report has cancelled it while it waited.
             if not message.tests and leases.locks.is_late(message):
                 return LockReply(leases.term)
             waited_s = time.monotonic() - began_s

@@ -15,10 +15,10 @@ and releases /docs, which is now shared. When she saves again, she claims /docs,
 answer, she holds it. If Bob now wants to change /docs, Ann gets GIVE_UP, and her release hands the lease directly to
 him. No claim is needed then, because nobody reads a held unit.
 
-So a unit changes hands only after its holder has committed and released it, or was fenced. And a mount changes nothing
-that another one still reads, except for a single read of the committed state (*once*, see ``spaceleases``). Every new
-lease and every recall raises ``version``. Mounts use it to ignore messages that were overtaken (``heldleases`` in the
-client).
+So a unit changes hands only after its holder has released it, or was fenced. The holder commits first, except for
+doubtful changes, which it may leave uncommitted and reconcile later. And a mount changes nothing that another one still
+reads, except for a single read of the committed state (*once*, see ``spaceleases``). Every new lease and every recall
+raises ``version``. Mounts use it to ignore messages that were overtaken (``heldleases`` in the client).
 
 ``WHOLE_SPACE`` is the unit that contains all others. A mount that uses the space alone gets it for every request. The
 mount returns it when another mount needs any part, and may go on holding (*keep*) some folders and files then. A
@@ -40,7 +40,10 @@ LEASES_MAX: Final = 250_000  # leases of one mount
 
 
 class Kind(IntEnum):
-    """What a mount is asked to do with units. A higher number asks for more."""
+    """What a mount is asked to do with units.
+
+    A unit is not recalled again from a mount that has an unanswered recall of it, of the same or a higher kind.
+    """
 
     LET_READ = 1  # commit, and stop changing them
     GIVE_UP = 2  # commit, and stop both changing and reading them
@@ -54,8 +57,9 @@ class Lease(NamedTuple):
     version: int
     # The number of the STOP_READING recall that some readers have not answered yet, or 0 if the unit is held.
     pending: int = 0
-    # The lease was not granted on request: the unit was kept from a larger lease, created, or declared. So the mount
-    # may have changed the unit before ``version``.
+    # The lease was not granted on request. The mount kept the unit when it returned a larger one, or created the
+    # folder, or reported the lease after a restart of the metaserver. So it may have changed the unit before
+    # ``version``.
     is_inherited: bool = False
 
 
@@ -79,7 +83,7 @@ class Wanted(NamedTuple):
 
 
 class Grant(NamedTuple):
-    """Units that a mount may change and read, each with the version of this right."""
+    """The answer to a request: units that a mount may change and read, each with the version of this right."""
 
     change: dict[InodeId, int]
     read: dict[InodeId, int]
@@ -99,7 +103,7 @@ class FolderLeases:
 
     version: int = 0
     leases: dict[InodeId, Lease] = field(default_factory=dict)  # the newest last
-    recalls: dict[tuple[int, SessionId], Recall] = field(default_factory=dict)  # by number
+    recalls: dict[tuple[int, SessionId], Recall] = field(default_factory=dict)  # by number and session
     waiting: dict[tuple[SessionId, int], Wanted] = field(default_factory=dict)  # the oldest first
     readers: set[SessionId] = field(default_factory=set)  # mounts that rely on shared units
 
@@ -111,8 +115,8 @@ class FolderLeases:
         """Try to grant a request, and make the recalls and claims that it needs.
 
         Returns None if the request must be tried again after another mount has answered. A request that ``is_urgent``
-        does not wait for older requests for the whole space: they are waiting for this mount, so both would wait for
-        ever.
+        comes from a mount that owes a unit. It does not wait for older requests for the whole space: they are waiting
+        for that unit, so both would wait for ever.
         """
         self.readers.add(me)
         if self._is_alone(me):
@@ -220,7 +224,10 @@ class FolderLeases:
         self._settle(number)
 
     def remind(self, me: SessionId, file: InodeId, folder: InodeId) -> None:
-        """Recall a file together with its folder, which another mount has kept. That mount then uploads it first."""
+        """Recall a file together with its folder, which another mount has kept.
+
+        That mount then uploads the file before its other files.
+        """
         holder = self.holders((folder,), me).get(folder)
         is_asked = any(file in recall.units for recall in self.recalls.values())
         if holder is not None and file not in self.leases and not is_asked:
@@ -228,7 +235,10 @@ class FolderLeases:
             self.recalls[self.version, holder] = Recall(Kind.LET_READ, frozenset((file, folder)))
 
     def recall_unused(self, session: SessionId) -> None:
-        """Send a recall without units. This makes a mount return what it does not use, as each answer does."""
+        """Send a recall without units.
+
+        With each answer to a recall, a mount also returns the units that it does not use.
+        """
         if all(asked != session for _, asked in self.recalls):
             self.version += 1
             self.recalls[self.version, session] = Recall(Kind.LET_READ, frozenset())

@@ -5,8 +5,8 @@ function names another metaserver. So spaces spread when a metaserver joins, and
 spaces move.
 
 Invariant: a space is served here only while its row names this *run*, which is one start of this metaserver. Nobody
-else changes the row before this metaserver is fenced (``database.roster``). A handover ends all requests and forgets
-the leases before it deletes the row, so the new home begins its term as after a restart.
+else changes the row before the other metaservers have expelled this one (``database.roster``). A handover ends all
+requests and forgets the leases before it deletes the row, so the new home begins its term as after a restart.
 """
 
 import asyncio
@@ -35,8 +35,9 @@ MOVES_AT_ONCE: Final = 32
 DRAIN_WITHIN_S: Final = 2.0
 _DRAIN_EVERY_S: Final = 0.01
 
-# The update renews ``since`` when a space arrives here again. So a delayed _GIVE_UP from an earlier handover does not
-# match the row, and cannot delete it while the space is served.
+# Finds the home of the space $1, or makes the run $2 its home. ``since`` is renewed when the space returns to this run
+# ($3). So a delayed _GIVE_UP from an earlier handover does not match the row, and cannot delete it while the space is
+# served.
 _FIND: Final = """
     with claimed as (
         insert into meta.homes as h (space, run) select $1, run from meta.metaservers

@@ -1,12 +1,14 @@
 """How long others wait for a guest, with whom only a folder was shared. Then the guest's mount is fenced.
 
 An honest mount on a slow network may need minutes to commit a long backlog, so others wait. A manipulated mount could
-use this to keep everybody from changing the space. So others wait for ``PATIENCE_S`` in all, and then for at most a
-tenth of the time. Commits do not extend this, because a manipulated mount could always commit a little. An honest mount
-that is fenced loses nothing: it keeps its changes, opens its session again, and sends them when it gets a lease.
+use this to keep everybody from changing the space. So others wait for a guest for ``PATIENCE_S`` in all, which is their
+*patience*. It comes back slowly, so that afterwards the guest can block them for at most a tenth of the time. Commits
+do not extend this, because a manipulated mount could always commit a little. An honest mount that is fenced loses
+nothing: it keeps its changes, opens its session again, and sends them when it gets a lease.
 
-Once a guest has answered a recall, waiting counts only for units that another mount has asked for specifically. So a
-guest may hold a file during hours of uploading, although another guest asks for the whole space.
+Once a guest has answered a recall, waiting counts only for units that another mount has asked for specifically. A
+request for the whole space, as another guest makes it, does not count. So a guest may hold a file during hours of
+uploading.
 """
 
 import time

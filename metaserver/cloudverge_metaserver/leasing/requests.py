@@ -66,14 +66,14 @@ Asking = Events | Acquire | Release | Lock | Locks
 
 REQUESTS_MAX: Final = 64  # waiting requests of one session
 FOLDER_READS_MAX: Final = 5
-# How long a mount of an earlier release is made to wait for a file with an upload mark. A holder of that release would
-# take about as long to answer the recall.
+# How long a mount of an earlier release is made to wait for a file with an upload mark. Such a mount ignores upload
+# marks. If the holder were of that release, too, its answer to the recall would take about as long.
 UPLOAD_WAIT_S: Final = 2.0
 # Spaces in memory. The least recently used space is forgotten, and its next request begins a new term.
 SPACES_MAX: Final = 10_000
 
-# Begins a term, whose number is ``home_epoch``. The number must not repeat, even if the server's machine is rolled back
-# to a snapshot: the numbers of recalls are derived from it, so a mount that has run all the time would take new recalls
+# Begins a term, whose number is ``home_epoch``. The number must not repeat, even if the server's virtual machine is
+# rolled back: the numbers of recalls are derived from it, so a mount that has run all the time would take new recalls
 # for old ones, and never answer them. So terms follow the clock, with a random step in case the clock is wrong. They
 # stay just below the terms that a restore sets (``database.restored``), so that the clock soon overtakes those, and far
 # below the limit of 2^31.
@@ -145,7 +145,8 @@ class Leasing:
         """Wrap the commit of a batch, so that a RELEASE of the same session waits for its end.
 
         After an error that is no refusal, such as a lost connection to the database, the batch may be committed
-        nevertheless. That counts as a doubt, which ``_settle`` resolves.
+        nevertheless. Then ``doubts`` is raised, so that ``_settle`` reads the space's seq from the database before the
+        next ACQUIRE is answered.
         """
         key = identity.space, identity.user, identity.grant, batch.session
         self._committing[key] += 1
@@ -217,8 +218,9 @@ class Leasing:
         if message.term != leases.term:
             return EventsReply(leases.term)
         if max((message.version, *(version for _, version in message.held))) > leases.rules.version:
-            # The mount knows a version that this server has not reached, so the server's machine was rolled back to a
-            # snapshot. The mount would take new recalls for old ones, and ignore them.
+            # The mount knows a version that this server has not reached, so the server's machine was rolled back to an
+            # earlier state. (Versions number the leases and recalls.) The mount would take new recalls for old ones,
+            # and ignore them.
             await self._fencing.fence_now(identity.space, leases, message.session)
             raise fenced()
         leases.declare(message)
@@ -243,7 +245,8 @@ class Leasing:
         if message.term != leases.term:
             return AcquireReply(leases.term)
         self._check_request(identity, leases, message)
-        # The mount might not repeat a failed request. So the request expires soon, or it would block younger ones.
+        # The mount might not repeat a failed request. So its place in the queue must expire soon, or it would block
+        # younger requests.
         try:
             return await self._acquire(identity, leases, message)
         except BaseException:
@@ -404,8 +407,9 @@ class Leasing:
         rules, outward = leases.rules, Scope(identity.root).outward
         version, taken = rules.version, tuple(rules.taken(message.session, message.version).items())
         if once and (message.session not in rules.readers or leases.undeclared - {message.session}):
-            # Do not let the mount rely on ``taken`` for reading other units: either it is no registered reader and
-            # would get no recalls, or some leases are not declared yet.
+            # ``taken`` lists the leases of other mounts, and with a version, the mount would read all other units
+            # without asking. It must not: either it is no registered reader and would get no recalls, or some mounts
+            # have not reported their leases in this term yet.
             version = NO_VERSION
         return AcquireReply(
             leases.term,
@@ -475,7 +479,7 @@ class Leasing:
         return leases
 
     async def is_inside(self, identity: Identity, ino: InodeId) -> bool:
-        """Whether an inode is in the folder of the caller's grant, or was deleted there and is open."""
+        """Whether an inode is in the folder of the caller's grant, or is an orphan that the caller has open."""
         async with self._database.connection() as connection:
             return ino in await readable(connection, identity, (ino,))
 

@@ -10,7 +10,8 @@ or in the middle of a long upload. A recall is in one of these states:
 
 A recall without an answer after ``OVERDUE_S`` is *overdue*. Waiting requests then fence the holder if its session has
 expired. A writer waits until it gets the lease. A reader waits only while an answer can be expected
-(``has_responsive_holder``), and not for a kept unit (``is_kept``). It then reads the committed state *once*.
+(``has_responsive_holder``), and not for a kept unit (``is_kept``). It then reads the committed state *once*: for the
+system calls that are waiting, without a lasting right.
 
 Example: Ann's laptop holds /docs, where she has saved report.odt and a large video.mp4. Bob's desktop lists /docs, so
 Ann gets a recall. Her laptop commits report.odt and returns /docs, but keeps video.mp4, which gets a lease of its own.
@@ -64,7 +65,7 @@ _TERM_BITS: Final = 32
 class Member:
     """A session that uses the space. Despite the name, it may be a guest's.
 
-    ``epoch`` (the lease epoch) and ``membership_epoch`` are those of its last request.
+    ``epoch`` (that of its session lease) and ``membership_epoch`` are those of its last request.
     """
 
     user: UserId
@@ -83,7 +84,8 @@ class Member:
     # Answer the mount's waiting EVENTS at once, so that it sends a new one, which lists its open files.
     must_report: bool = False
     received: int = 0  # the newest recall that has reached the mount
-    # When the mount last answered a recall. It answers one at a time, so each answer is progress for the others.
+    # When the mount last answered a recall. It answers one at a time, so each answer extends the wait for its other
+    # recalls.
     answered_s: float = float("-inf")
     knows_uploads: bool = False  # the mount heeds upload marks, and knows ``Acquire.parts``
 
@@ -238,7 +240,7 @@ class SpaceLeases:
             self.tell()
 
     def grant_part(self, part: Part) -> Grant:
-        """Grant a guest the right to read a part until the guest's next recall.
+        """Grant a guest the right to read a part. The right ends when the guest's mount gets its next recall.
 
         The grant is empty if a lease covers the part, or if a commit since ``part.seq`` may have moved it.
         """
@@ -361,7 +363,10 @@ class SpaceLeases:
         self._slow = self._owed.keys() & {*self._slow, *(units if to_writer else ())}
 
     def late_for(self, wanted: Wanted, me: SessionId) -> set[SessionId]:
-        """The other sessions that owe a unit which the request names. ``WHOLE_SPACE`` does not match its parts here."""
+        """The other sessions that owe a unit which the request names.
+
+        A request for ``WHOLE_SPACE`` does not count as naming the folders and files in the space.
+        """
         return {self._owed[unit] for unit in wanted.all & self._owed.keys()} - {me}
 
     def kept_names(self, units: Iterable[InodeId], me: SessionId) -> tuple[InodeId, ...]:
@@ -412,8 +417,9 @@ class SpaceLeases:
     def delays_readers(self, units: Collection[InodeId], me: SessionId) -> bool:
         """Whether a reader of these units should go on waiting for the declarations of a new term.
 
-        The units may have uncommitted changes, but no recall is made until all sessions have declared their leases. An
-        earlier recall would not help: the holder could get no lease, neither to commit nor to go on working.
+        The units may have uncommitted changes, but no recall is made until all sessions have declared their leases.
+        Recalling sooner would not help: until then, the holder gets none of the leases that it may need to commit or to
+        go on working.
         """
         if not self.undeclared - {me}:
             return False
@@ -469,7 +475,7 @@ class SpaceLeases:
         return tuple(sorted(found))
 
     async def others_declared(self, me: SessionId) -> None:
-        """Wait until ``openers`` knows of all other mounts, or until the missing ones count as silent."""
+        """Wait until all other mounts have reported their open files, or the term is ``RECEIPT_S`` old."""
         while self.undeclared - {me} and (left_s := self._began_s + RECEIPT_S - time.monotonic()) > 0:
             await self.news(left_s)
 

@@ -14,8 +14,8 @@ from cloudverge_protocol.ids import SessionId
 from cloudverge_protocol.lockrules import Claim, Key, LockRules, Outcome, Waiter
 from cloudverge_protocol.messages import Lock, LockedRange, LockOwner, Locks, OwnedLocks
 
-POLITE_S: Final = 2.0  # for this time, a reader lets an earlier waiting writer go first
-OWNERS_MAX: Final = 5_000  # lock owners of one session
+POLITE_S: Final = 2.0  # for this time, a shared lock lets an earlier request for an exclusive one go first
+OWNERS_MAX: Final = 5_000  # lock owners (processes or open files) of one session
 WAL_BYTE: Final = 128
 _OWNER_BITS: Final = 64
 _REFUSALS: Final = {
@@ -44,7 +44,7 @@ class SpaceLocks:
         self._noted: dict[SessionId, int] = {}  # the number of its last report that was stored completely
 
     def ask(self, message: Lock, key: Key, waited_s: float) -> bool:
-        """Whether the lock is granted now. Otherwise, the request waits if ``wait_s`` is not 0."""
+        """Whether the lock is granted now. If not, the request joins the queue, unless its ``wait_s`` is 0."""
         me, claim = message.session, _claim(message.session, message.owner, message.wanted)
         waiter = self._waiters.get((me, message.number))
         if waiter is None:

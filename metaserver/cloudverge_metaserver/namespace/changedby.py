@@ -1,7 +1,7 @@
 """CHANGED_BY: what one device, or all of them, have changed since a time. ``cv undo`` needs it.
 
 A mount reads the operations in pages, and works out the earlier states itself, so the number of operations has no
-limit. For mounts of earlier releases, the metaserver does that in its memory, and refuses what would not fit one
+limit. For mounts of earlier releases, the metaserver works them out in its memory, and refuses what would not fit one
 answer.
 """
 
@@ -31,7 +31,7 @@ AT_ONCE: Final = cap(5_000, tiny=4)  # operations
 PAGE_BYTES: Final = 2 * 1024 * 1024
 OPERATIONS_MAX: Final = 1_000_000
 KEYS_MAX: Final = 100_000
-NAMES_BYTES_MAX: Final = 4 * 1024 * 1024  # so that the reply fits a frame
+NAMES_BYTES_MAX: Final = 4 * 1024 * 1024  # so that the reply fits into one message
 PLACES_MAX: Final = 5_000
 
 _MOMENTS: Final = """
@@ -75,7 +75,8 @@ class DeviceChanges:
                 return ChangedByReply(0, 0.0, (), (), (), await places_of(connection, space, message.places))
         if not message.after:
             async with self._database.on_space(space) as connection:
-                await moment_now(connection, space)  # so that this undo can be undone
+                # Record the present state, so that this undo can be undone.
+                await moment_now(connection, space)
         async with self._database.snapshot() as connection:
             authors = await authors_of(connection, space, identity.name)
             wanted = authors.called(message.device) if message.device else None
@@ -101,7 +102,8 @@ class DeviceChanges:
                 )
             log = await _read(connection, message, after, wanted)
             shown = [*{parent for parent, _ in log.before}, *filter(log.is_edited, log.spans)]
-            # Also send the paths of files that the undo may have to leave alone.
+            # Also send the paths of files that the undo may have to leave alone, because other devices have changed or
+            # moved them since.
             shown += {*log.theirs, *log.moved, *log.before.values()} - {0, *shown}
             places = await places_of(connection, space, shown[:PLACES_MAX])
         if message.exact:
@@ -154,7 +156,8 @@ async def _read(
 def _by_moments(reply: ChangedByReply, log: UndoLog, moments: Sequence[tuple[int, int]]) -> ChangedByReply:
     """The reply for mounts of earlier releases, which look up each name in a moment.
 
-    They do not touch the files in ``theirs``. So it also gets the files of which such an undo would lose changes.
+    ``theirs`` lists the files that other devices have changed later, and these mounts leave them alone. So files are
+    added to it if going back to a moment would lose changes that are not to be undone.
     """
     seqs, numbers = [seq for seq, _ in moments], log.moment_numbers(moments)
     names, spared = [], log.theirs | log.moved
@@ -170,7 +173,7 @@ def _by_moments(reply: ChangedByReply, log: UndoLog, moments: Sequence[tuple[int
 
 
 def too_many() -> ProtocolFault:
-    """The answer to a request about too much."""
+    """The error for a request whose changes do not fit one answer."""
     return ProtocolFault(
         Code.BAD_REQUEST, "too many changes at once: choose a later time, or upgrade this mount"
     )

@@ -1,4 +1,8 @@
-"""Finds what a restore of a deleted folder cannot see in TREE: hard links of files that still exist, and lost files."""
+"""Finds two kinds of names below a deleted folder that its restore cannot see in listings (TREE).
+
+These are hard links of files that still exist elsewhere, and *lost* files, which were removed from the trash early to
+free space.
+"""
 
 from typing import Final
 
@@ -10,7 +14,7 @@ from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.messages import TrashReply
 from cloudverge_protocol.messages.past import START, Cursor
 
-# Names in one page. Even with the longest names, the reply fits a frame.
+# Names in one page. Even with the longest names, the reply fits into one message.
 LINKS_MAX: Final = cap(25_000, tiny=3)
 
 _FOLDERS: Final = f"""

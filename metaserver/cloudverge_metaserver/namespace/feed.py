@@ -1,8 +1,9 @@
 """FEED: the changes of a space since a seq, from its oplog, for the whole space or for one folder.
 
-A reply always fits a frame; the mount asks again for the rest. The reply is RESYNC, and the mount must load the
-namespace again, if the oplog does not go back far enough, if a confined session cannot get a complete answer, and if a
-caller who may not see the past asks for changes of more than a minute ago.
+A reply always fits into one message; the mount asks again for the rest. The reply is RESYNC, and the mount must load
+the namespace again, if the oplog does not go back far enough, if a confined session cannot get a complete answer, and
+if a caller who may not see the history (a guest, or a member who may only read) asks for changes of more than a minute
+ago.
 """
 
 from typing import Final
@@ -20,7 +21,7 @@ from cloudverge_protocol.ids import ChunkId, EntryNumber, Incarnation, Seq, Sess
 from cloudverge_protocol.messages import Feed, FeedReply
 from cloudverge_protocol.operations import ChunkDone, Forget, LogEntry, Operation
 
-PRESENT_S: Final = 60.0  # what happened earlier is the past, which only some callers may see
+PRESENT_S: Final = 60.0  # older changes are told only to callers who may see the history
 FEED_MAX: Final = 10_000  # entries that are examined for a guest
 PAGE_MAX: Final = cap(FEED_MAX, tiny=5)
 FEED_BYTES: Final = 4 * 1024 * 1024
@@ -95,8 +96,8 @@ async def _feed_within(
     without effect stands for them, so that the mount's seq advances.
 
     All entries until now are examined, whatever the limit. Whether an inode is inside is only known for the current
-    state. So with a part of the entries, the session would see changes from before a folder was moved in. If there are
-    too many entries, the answer is RESYNC.
+    state. If a later entry that moves a folder into the grant were not examined, the session would see the changes that
+    were made in that folder while it was outside. If there are too many entries, the answer is RESYNC.
     """
     if entries and entries[-1].seq < seq:
         raise resync(since)

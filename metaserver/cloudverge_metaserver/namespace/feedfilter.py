@@ -37,7 +37,8 @@ class Resync(Exception):
 def filtered(entries: Sequence[LogEntry], inside: Collection[InodeId], scope: Scope) -> list[LogEntry]:
     """The entries about inodes in ``inside``, with the numbers of ``scope``; raises Resync.
 
-    An entry that changes names of two inodes outside the folder appears twice, once for each inode.
+    One entry can appear twice. Example: a rename outside the folder replaces one file by another, and both also have
+    hard links inside. The guest then sees a change of each inode.
     """
     shown: list[LogEntry] = []
     linked: set[InodeId] = set()  # files that got a hard link inside after the current entry

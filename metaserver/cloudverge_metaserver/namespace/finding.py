@@ -273,7 +273,7 @@ async def _placed(
     *,
     with_vaults: bool = False,
 ) -> _Placed:
-    """The first rows that lie below the path ``way``, by their paths.
+    """The first of ``rows`` that lie below the folder with the path ``way``, keyed by their paths.
 
     If there are more than ``limit``, the result has more, too, so that the caller knows that its list is cut.
     """

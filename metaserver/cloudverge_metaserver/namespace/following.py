@@ -1,4 +1,4 @@
-"""Keeps an index near the committed state of a space, without any work in commits.
+"""Keeps an index of a space, such as ``nameindex``, almost up to date, without adding work to commits.
 
 A space has no index until it is first asked for. The index is built from the names, and then follows the oplog.
 """
@@ -51,15 +51,15 @@ class Follower(ABC):
 
     @abstractmethod
     async def _restart(self, connection: Connection, space: SpaceId) -> None:
-        """Prepare for a new build. Existing rows may have missed any change."""
+        """Prepare for a new build. The rows that the index has may be outdated in any way."""
 
     @abstractmethod
     async def _add(self, connection: Connection, space: SpaceId, dentries: list[asyncpg.Record]) -> None:
-        """Index these names, which may have rows already."""
+        """Index these names, which may be in the index already."""
 
     @abstractmethod
     async def _apply(self, connection: Connection, space: SpaceId, operations: list[Operation]) -> None:
-        """Renew the rows that these operations have touched, from the present state."""
+        """Update the index, from the present state, for what these operations have touched."""
 
     async def run(self) -> bool:
         """A pass of the job that finishes new indexes, and keeps the others near the present."""

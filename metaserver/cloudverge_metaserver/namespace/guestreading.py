@@ -2,7 +2,8 @@
 
 ``access/guestpast`` decides what a guest may see, and everything else looks as if it did not exist.
 
-Inodes of the past keep their real numbers for guests. Only the present granted folder is shown as inode 1.
+The number of an inode of the past contains the number of its moment, and is not translated for guests. Only the present
+granted folder is shown as inode 1.
 """
 
 from collections.abc import Iterable
@@ -23,7 +24,8 @@ from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
 from cloudverge_protocol.moments import DELETED, moment_of, present
 
 # The names in the folder $2 that were deleted since the grant, while that folder lay below the granted folder $3.
-# ``deleted_inside`` cannot tell that for a file that has left the trash early, because it needs the file's last state.
+# ``deleted_inside`` cannot tell that for a file that was removed from the trash early to free space, because it needs
+# the file's last state, and only the name is left.
 _NAMES_INSIDE: Final = """
     with recursive up(name, ino, at, seq) as (
         select name, ino, parent, until - 1 from meta.past_dentries

@@ -26,7 +26,8 @@ from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.operations import Create
 
 HARD_LINKS_MAX: Final = 1_000
-OLD_HARD_LINK: Final = -1  # the generation of hard links from before items (schema/0046_items.sql)
+# The generation of hard links made by releases without items (schema/0046_items.sql).
+OLD_HARD_LINK: Final = -1
 
 Number = Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)]
 
@@ -54,8 +55,8 @@ _OPERATION: Final = "select op from meta.oplog where space = $1 and seq = $2"
 _SHARE: Final = """
     update meta.dentries set moved_seq = null, is_shared = true where space = $1 and parent = $2 and name = $3
 """
-# Unlike _SHARE, this leaves ``moved_seq``. A save that has begun since the restore must still take the item from the
-# editor's backup, or the right would stay with the backup.
+# Unlike _SHARE, this leaves ``moved_seq``, which lets a save continue. An editor may just have renamed the restored
+# report.odt to report.odt~. Its new report.odt must still take the item, or the right would stay with report.odt~.
 _SHARE_AGAIN: Final = (
     "update meta.dentries set is_shared = true where space = $1 and parent = $2 and name = $3"
 )
@@ -113,7 +114,8 @@ class ItemHolders:
         """Bind a right again after its file's deletion was undone, and return the file that has the item now.
 
         This succeeds only if the restore that made ``file.ino`` began the item's present generation. The inode alone
-        does not identify the file, because a save since the restore can have turned that inode into an editor's backup.
+        does not identify the file, because a save since the restore can have turned that inode into an editor's backup
+        file, such as report.odt~.
         """
         async with self._database.on_space(SpaceId(file.space)) as connection:
             for name in await connection.fetch(_HOLDERS, [file.space], [file.item]):
@@ -163,7 +165,7 @@ async def _by_item(connection: Connection, files: Sequence[SharedFile]) -> list[
 async def _without_item(connection: Connection, files: list[SharedFile]) -> list[SharedFile]:
     """Look again for the files of rights whose item has no name.
 
-    A right that is not bound yet, or that dates from before items, may still have a file.
+    A right that is not bound yet, or that a release without items has made, may still have a file.
     """
     spaces, names = [file.space for file in files], dict[tuple[int, int], list[asyncpg.Record]]()
     for row in await connection.fetch(_NAMES, spaces, [file.ino for file in files]):

@@ -1,4 +1,7 @@
-"""The queries of TREE. A listing needs one statement for each level of folders, whatever their number."""
+"""The queries of TREE, the request that lists a folder and the folders below it.
+
+A listing needs one statement for each level of folders, whatever their number.
+"""
 
 from typing import Final
 
@@ -73,7 +76,7 @@ async def seq_of(connection: Connection, space: SpaceId) -> Seq:
 
 
 async def tree_at(connection: Connection, message: Tree, moment: int) -> TreeReply:
-    """The listing of a folder in a moment; raises Refused(NOT_FOUND)."""
+    """The listing of a folder as it was in a moment; raises Refused(NOT_FOUND)."""
     past = await enter(connection, message.space, moment)
     if past is None:
         raise no_folder()

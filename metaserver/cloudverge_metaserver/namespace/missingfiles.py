@@ -12,7 +12,7 @@ from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.moments import DELETED, at_moment, present
 
-NAMES_MAX: Final = 4_000  # with the longest names, they fit the frame of a full listing
+NAMES_MAX: Final = 4_000  # with the longest names, they fit into one message together with a full listing
 
 # SQL about a name ``d`` in a deleted folder of the space $1
 LIVES_ELSEWHERE: Final = (
@@ -34,8 +34,9 @@ _NAMES: Final = f"""
 async def missing_in(
     connection: Connection, space: SpaceId, folders: Iterable[InodeId]
 ) -> tuple[Dentry, ...]:
-    """The names of the missing files in these deleted folders. Their inode numbers are those of the moment
-    ``DELETED``.
+    """The names of the missing files in these deleted folders.
+
+    Their inode numbers are combined with ``DELETED``, which stands for the trash in place of a moment's number.
     """
     rows = await connection.fetch(_NAMES, space, list(map(present, folders)))
     return tuple(

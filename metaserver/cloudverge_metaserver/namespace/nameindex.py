@@ -2,7 +2,8 @@
 
 A space that nobody searches has no index. A row may be outdated: readers join it with ``meta.dentries``.
 
-Python folds the names, so the index needs no extension of PostgreSQL, and does not depend on the database's locale.
+Python *folds* the names, which removes these differences. So the index needs no extension of PostgreSQL, and does not
+depend on the database's locale.
 """
 
 from collections.abc import Iterable
@@ -40,7 +41,7 @@ def folded_name(name: bytes) -> bytes:
 
 
 def grams_of(space: SpaceId, texts: Iterable[bytes]) -> list[int]:
-    """The index keys of folded texts: each run of three bytes, combined with the space.
+    """The index keys of folded texts: each sequence of three bytes, combined with the space.
 
     A name that contains a text has all keys of that text.
     """

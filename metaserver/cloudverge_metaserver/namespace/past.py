@@ -1,7 +1,8 @@
 """Earlier states of a space: the moments that are kept, and inode numbers of the past.
 
-``cloudverge_protocol/moments`` explains these numbers, and ``database/past`` reads the rows. Only owners and editors of
-the whole space may see the moments. All others get the same answers as for files that do not exist.
+An inode of the past has the number of its moment in the high bits of its own (``cloudverge_protocol/moments``).
+``database/past`` reads the rows. Only owners and editors of the whole space may see the moments. All others get the
+same answers as for files that do not exist.
 """
 
 from collections.abc import Iterable

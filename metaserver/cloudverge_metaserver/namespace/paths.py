@@ -1,7 +1,8 @@
 """Resolves paths given by users in the committed namespace, relative to the folder that the caller may see.
 
-A session confined to one folder sees this folder as inode 1 with an empty path, like its mount. Paths outside get the
-same answer as paths that do not exist. Names are bytes; bytes that are not UTF-8 are escaped in answers.
+A guest's session, which is confined to one folder, sees this folder as inode 1 with an empty path, like its mount.
+Paths outside get the same answer as paths that do not exist. Names are bytes; bytes that are not UTF-8 are escaped in
+answers.
 """
 
 import os

@@ -1,7 +1,8 @@
 """TREE and LOAD: read the committed namespace. Each request sees one state of the database.
 
 A listing needs one statement for each level of folders, and one for each other kind of row, whatever the number of
-folders and files. A reply always fits a frame: a listing stops earlier, and a LOAD that asks for too much is refused.
+folders and files. A reply always fits into one message: a listing stops earlier, and a LOAD that asks for too much is
+refused.
 """
 
 from typing import Final
@@ -34,7 +35,7 @@ class Reading:
         self._database = database
 
     async def tree(self, identity: Identity, message: Tree) -> TreeReply:
-        """A folder, and as much below it as the budget allows."""
+        """A folder, and as much below it as the request's ``budget``, a number of names, allows."""
         check_space(identity, message.space)
         if len(message.more) > BUDGET_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {BUDGET_MAX} folders at once")

@@ -1,6 +1,6 @@
-"""Reads the rows for LOAD in one statement, so that they belong to one state.
+"""Reads the single rows that a LOAD request names. One statement reads them, so that they are consistent.
 
-A reply always fits a frame, or the request is refused.
+A reply always fits into one message, or the request is refused.
 """
 
 from collections.abc import Collection, Iterable, Mapping
@@ -23,8 +23,8 @@ FILES_WITH_EXTENTS: Final = 16
 LOAD_BYTES: Final = 6 * 1024 * 1024
 LATER_REGIONS: Final = cap(2000, tiny=3)  # regions in one page, for all files of a request together
 # For each kind of row, the query stops after the first row that exceeds LOAD_BYTES, so that ``_check_size`` notices the
-# excess. For lateral and offset, see ``commit.load``. The last column has the first extents of the files that were
-# asked for by name, because these files will probably be read.
+# excess. For the purpose of ``lateral ... offset 0``, see ``commit.load``. The last column has the first extents of the
+# files that were asked for by name, because these files will probably be read.
 _ROWS: Final = f"""
     with d as (
         select d.* from unnest($2::bigint[], $3::bytea[]) k(parent, name)

@@ -1,4 +1,4 @@
-"""Chooses the entries of the trash, for each list and for ``cv restore PATH`` (I12).
+"""Chooses what the trash lists (its *entries*), for all lists and for ``cv restore PATH`` (I12).
 
 A name can have been deleted many times, and not each deletion was that of a file: a save by rename deletes an inode,
 too, and its item lives on. So the entry of a name is its newest deleted item that is *gone* (has no later inode), and
@@ -11,7 +11,7 @@ there. The deleted folder is then a *source* of the present one.
 
 Pages go back in time. Names are ordered by the seq of their last deletion, and a page ends at such a seq.
 
-*Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The caller deletes
+*Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The caller purges
 what it gets, so it must get nothing that the user has not seen. The history lacks names that lasted for less than a
 minute, so it cannot give that list exactly. But a deleted name can only join the list when something leaves that name,
 when its item ends, or when its file loses the last hard link. An entry with such an event after ``until`` is left out.
@@ -68,8 +68,8 @@ _NAMESAKE: Final = f"""cross join lateral (
     where space = $1 and parent = {{}} and name = d.name and kind = {FOLDER} and version <= $2 offset 0
 ) n"""  # noqa: S608
 # Pairs of a present folder and a source. A deleted folder is a source of the folder that has its item now, or else its
-# path. A folder that got its name after the seq $2 has no sources: at that seq, it did not yet decide which files of
-# the source were listed.
+# path. A folder that got its name after the seq $2 has no sources, because the list at that seq did not show their
+# files in it.
 _SOURCES: Final = f"""
     with recursive folders as ({_DELETED_FOLDERS} is not null), pairs(earlier, item, folder) as (
         select d.ino, null::bigint, n.ino from folders d cross join lateral (
@@ -102,9 +102,9 @@ _CANDIDATES: Final = f"""
     order by seq desc fetch first ($6::bigint) rows with ties
 """  # noqa: S608
 # The entries as they were at the seq $6: a file that has got the name since then does not hide an entry. A short-lived
-# file may have had the name at that seq, and have left only a line in the oplog. In that doubt, the name counts as in
-# use. The "case" skips the slower test for names that are in use. A file does not hide a deleted folder of the same
-# name.
+# file may have had the name at that seq, and have left no row in the history, only a departure in the oplog. If that is
+# possible, the name counts as in use. The "case" skips the slower test for names that are in use. A file does not hide
+# a deleted folder of the same name.
 _ENTRIES: Final = f"""
     select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
@@ -169,7 +169,7 @@ async def trash_page(
 ) -> Page:
     """One page of the space's trash, or of one ``folder`` without its sources.
 
-    The message ``Trash`` explains ``before`` and ``until``.
+    ``before`` is the ``next`` of the previous page, and ``until`` the seq at which the list is wanted (0: now).
     """
     until = min(until or NOW, NOW)
     pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space, until)]
@@ -210,7 +210,7 @@ async def _entries_among(
 
 
 async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:
-    """The entry that the pages of the whole space have for this name, if any."""
+    """The entry for this name in the trash of the whole space, if any, as a page."""
     if not await connection.fetchval(_IS_FOLDER, space, folder):
         return Page([], 0)
     sources = [

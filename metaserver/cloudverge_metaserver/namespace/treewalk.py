@@ -1,8 +1,8 @@
 """Selects the folders for one TREE reply. Pure.
 
-One budget counts entries and another one bytes, so a reply always fits a frame, however long its names are. Folders
-are taken level by level. A folder that does not fit is left out completely, and the mount loads it when needed.
-Smaller folders after it may still be taken.
+TREE lists a folder and the folders below it. One budget counts their entries (names) and another one bytes, so a reply
+always fits into one message, however long its names are. Folders are taken level by level. A folder that does not fit
+is left out completely, and the mount loads it when needed. Smaller folders after it may still be taken.
 """
 
 from collections.abc import Iterable

@@ -1,4 +1,4 @@
-"""Recognises vaults, so that lists can leave out their inner files, whose names mean nothing to people.
+"""Recognises vaults, so that lists can leave out their inner files, whose names are encrypted.
 
 A vault is a folder ``NAME.vault`` with the file ``encrypted/gocryptfs.conf``. The name is not enough, because an
 ordinary folder can have it, too.

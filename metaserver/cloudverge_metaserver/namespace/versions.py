@@ -13,8 +13,8 @@ Example: on Monday, Ann writes draft.odt. On Tuesday, she renames it to report.o
 rename. If the item is followed, report.odt has two versions: Bob's inode, which is the present one, and Ann's, with the
 earlier path draft.odt. The rename has added a row but no version, because the contents stayed the same.
 
-The inode number of a version includes the moment in which it can be read, or ``DELETED`` for the trash. The oplog tells
-who made a version, as far back as it goes. ``trashentries`` chooses the entries of the trash.
+The inode number of a version includes the number of the moment in which it can be read, or ``DELETED`` for the trash.
+The oplog tells who made a version, as far back as it goes. ``trashentries`` chooses the entries of the trash.
 
 Owners and editors of the space see all of this. A guest sees only the states that lay in the granted folder since the
 grant (``access/guestpast``), and learns no path outside it and no device.
@@ -61,15 +61,15 @@ from cloudverge_protocol.operations import Unlink, preserved_by
 from cloudverge_protocol.retention import retention_of
 
 ROWS_MAX: Final = cap(5_000, tiny=3)  # in one page of versions
-# The size of one page of the trash, so that it fits a frame even with long paths and symlink targets.
+# The size of one page of the trash, so that it fits into one message even with long paths and symlink targets.
 PAGE_BYTES: Final = 6 * 1024 * 1024
 ENTRY_BYTES: Final = 200  # the size of one entry of the trash, without its texts
 
 _COLUMNS: Final = len(INODE_FIELDS)
 # The states of the name $3 in the folder $2, the newest first. ``here`` has all present and past rows of that name.
-# ``holders`` are the folders that have the name, or were deleted with it; a folder that was renamed does not count,
-# even if that happened after a restore. ``sources`` are the deleted folders from which holders were restored.
-# ``followed`` has the items of the files whose last name this is, if $4 asks for them. $5 and $6 are the cursor.
+# ``holders`` are the folders that are called so, or were when they were deleted; a deleted folder does not count if it
+# was restored and then renamed. ``sources`` are the deleted folders from which holders were restored. ``followed`` has
+# the items of the files whose last name this is, if $4 asks for them. $5 and $6 are the cursor.
 _VERSIONS: Final = f"""
     with here as (
         select * from meta.names where space = $1 and parent = $2 and name = $3
@@ -221,7 +221,7 @@ class PastFiles:
 
 
 def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) -> int:
-    """How many of these entries of the trash fit one frame, with the paths of their folders. Pure."""
+    """How many of these entries of the trash fit one reply, with the paths of their folders. Pure."""
     size, unsent = 0, dict(folders)
     for count, row in enumerate(rows):
         texts = (
@@ -238,7 +238,7 @@ def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) ->
 
 
 async def _links_below(connection: Connection, identity: Identity, message: Trash) -> TrashReply:
-    """The hard links below a deleted folder, and the number of its lost files.
+    """The hard links below a deleted folder, and the number of its files that have left the trash early.
 
     A guest gets only the number, because the linked files may lie outside the grant.
     """
@@ -262,8 +262,8 @@ async def _page_of_versions(
     start, asked = (ID_MAX, InodeId(0)), (_VERSIONS, message.space, parent, message.name, message.follows)
     before, count = message.before or start, ROWS_MAX
     while True:
-        # For a guest, read all rows, not only this page: the newer rows decide which of the older ones the guest may
-        # see.
+        # For a guest, read all rows, not only this page: an item's earlier names are shown only if the guest may see it
+        # under the requested name, and that row can be on another page.
         if identity.is_confined:
             everything = list(filter(_is_version, await connection.fetch(*asked, *start, ID_MAX)))
             visible = await _versions_inside(connection, identity, parent, everything)
