@@ -108,7 +108,7 @@ class Writing:
         await asyncio.to_thread(self.encrypted.renew_writer, await self.record.marked_writer())
 
     async def prune(self, rules: dict[str, int] | None, *, spare_contents: bool) -> list[Head]:
-        """See ``Pruning``."""
+        """Delete the backups that ``rules`` do not keep, and unneeded objects. See ``Pruning.run``."""
         loop = asyncio.get_running_loop()
         pruning = Pruning(
             self.encrypted,
@@ -168,7 +168,8 @@ class Backup:
         self._sent_bytes = self._wanted_bytes = self._content_bytes = 0
         self._lacking: dict[int, list[Range]] = {}
         self._undecided: dict[int, list[Range]] = {}  # the used bytes of chunks whose copies differ
-        self._disputed: list[str] = []  # the objects with the bytes in ``_undecided``
+        # The objects with the bytes in ``_undecided``. They are *disputed*: it is not known whether they are right.
+        self._disputed: list[str] = []
         self._doubted: set[str] = set()  # the disputed objects of older backups
         # The objects in ``_doubted`` that have turned out right, because the cluster's copies agree with them.
         self._confirmed: set[str] = set()
@@ -212,7 +213,9 @@ class Backup:
         # and then no run would ever get as far as making a backup.
         faults = await asyncio.to_thread(self._look_at_target, 0.0 if continues else self._config.read_back)
         self._progress.begin("reading the database")
-        # Ask before the dump as well as after it: a chunk can get its digest in between, and the dump then lacks it.
+        # Find the chunks whose copies differ, with no digest to tell which is right. Ask before the dump as well as
+        # after it: a chunk can get its digest in between. The second query then omits it, though the dump lacks that
+        # digest.
         undecided = await self._record.undecided_chunks()
         made, dump = await asyncio.to_thread(self._back_up_metadata)
         with closing(await asyncio.to_thread(Needs, dump)) as needs:
@@ -316,7 +319,7 @@ class Backup:
     def _to_send(self, needs: Needs) -> Iterator[tuple[Need, list[Range]]]:
         for need in needs:
             _, lacking = cover(need.ranges, usable_pieces(self._catalog, need), only_dense=True)
-            # Pieces begin with a page, so that the loss of one leaves whole pages.
+            # Send whole pages of 4 KiB, so that the loss of one piece leaves no partial page.
             pages = whole_pages(_if_used(lacking, need))
             for ranges in portions(common(pages, need.ranges), self._object_bytes):
                 yield need, ranges
@@ -340,7 +343,10 @@ class Backup:
             yield ClusterReader(links, desk, locate)
 
     async def _confirm_contents(self, needs: Needs, reader: ClusterReader) -> list[str]:
-        """Compare the doubtful pieces with the cluster. Returns messages about the damaged objects among them."""
+        """Compare with the cluster those pieces in the target that are not yet proven to have the right bytes.
+
+        Returns messages about the damaged objects among them.
+        """
         catalog, faults = self._catalog, list[str]()
         size = await asyncio.to_thread(
             lambda: sum(piece.size for _, piece in doubtful_pieces(catalog, needs))
@@ -422,7 +428,8 @@ class Backup:
         last, clock_s = older[-1] if older else None, await self._record.clock_s()
         disputed = {each.name: each.disputed_objects for each in older}
         disputed[formats.head_name(at_s)] = tuple(self._disputed)
-        # A backup that an older head names as disputed stays in the list. Its empty entry then ends the dispute.
+        # If an older head lists a backup as disputed, list it here, too, even without objects. The newest entry counts,
+        # so an empty one ends the dispute.
         named = {name for each in older for name in each.disputed_backups}
         head = Head(
             formats.FORMAT, formats.head_name(at_s), info.cluster, info.taken_at_s, info.software, metadata, index,

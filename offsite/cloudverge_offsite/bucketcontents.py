@@ -73,7 +73,7 @@ class BucketContents:
             ranges = without(ranges, _ranges_of(parts))
 
     def find(self, chunk: int, length: int, ranges: Ranges, backup: Source) -> Held | None:
-        """Find a bucket whose object of this chunk can replace a restored replica.
+        """Find a bucket that has this chunk, so that a restore can leave it there instead of writing it to disks.
 
         The object must have at least ``length`` bytes, and all ``ranges`` must be readable and agree with the backup.
         """

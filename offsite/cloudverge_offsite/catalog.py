@@ -93,7 +93,7 @@ class Catalog:
             (last,) = rows[-1]
 
     def add(self, objects: Iterable[Stored]) -> None:
-        """Add objects to the catalog. An object that is already known keeps its state."""
+        """Add objects to the catalog. For a known object, the results of earlier reads and comparisons stay."""
         now_s, left = time.time(), iter(objects)
         while some := list(islice(left, _AT_ONCE)):
             pieces = [each for each in some if isinstance(each, Piece)]
@@ -120,7 +120,7 @@ class Catalog:
     # --- whose bytes an object has ---
 
     def confirm(self, name: str, born_us: int, fingerprint: str) -> None:
-        """Record that a comparison has shown the object to have the bytes of the chunk with this identity."""
+        """Record that the object has the bytes of the chunk with this time of allocation and this fingerprint."""
         self._run("insert or replace into origins values (?, ?, ?)", name, born_us, fingerprint)
 
     def refute(self, name: str, born_us: int) -> None:
@@ -132,7 +132,7 @@ class Catalog:
         return dict(self._run("select name, born from refuted where not is_reported"))
 
     def note_reported(self) -> None:
-        """Record that a new head names all backups which contain the refuted objects."""
+        """Record that the results of ``refute`` are stored in the target, in the head of a new backup."""
         self._run("update refuted set is_reported = 1 where not is_reported")
 
     # --- the state of objects ---

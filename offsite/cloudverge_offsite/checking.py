@@ -17,15 +17,16 @@ from cloudverge_protocol.messages import Digest
 class Findings:
     """The result of a check.
 
-    ``faults`` maps the message about each fault to the backups that it harms. That list is empty if another object has
-    the same bytes.
+    ``faults`` maps the message about each fault to the backups that it harms. That list is empty if other objects have
+    the lost bytes.
     """
 
     backups: int = 0
     read: int = 0  # the number of objects that were read
     faults: dict[str, list[str]] = field(default_factory=dict)
     damaged: set[str] = field(default_factory=set)  # objects that are there, but wrong
-    heads: list[Head] = field(default_factory=list)  # with their wrong and disputed objects
+    # The heads, each with its objects that have, or may have, the bytes of another chunk (see ``wrongbackups``).
+    heads: list[Head] = field(default_factory=list)
 
 
 def read_back(

@@ -28,7 +28,7 @@ class Asking(NamedTuple):
     # Gives the key for an empty target, and returns only when the user has a copy of it.
     new_key: Callable[[], RecoveryKey]
     key_of: Callable[[str], RecoveryKey]  # gives the key for a target that is already in use
-    # Asks for consent if the rules would delete some of these backups.
+    # Asks for consent if the new rules for keeping backups would delete some of these existing ones.
     confirm: Callable[[list[Head]], None]
 
 

@@ -106,7 +106,7 @@ class Replica:
                 yield start, data[start - span.start : end - span.start]
 
     def digest(self, expected: Digest) -> Digest | None:
-        """Its digest, for a comparison with ``expected``; None if it has no checksums."""
+        """The replica's digest, for a comparison with ``expected``; None if the replica has no checksums."""
         if self.held is None:
             return None
         view = self.held.view()
@@ -138,7 +138,7 @@ class Replica:
         return without(ranges, merged((start, start + len(data)) for start, data in self.read(ranges)))
 
     def claims(self, ranges: Ranges) -> bool:
-        """Whether its checksums say that it has these ranges."""
+        """Whether the replica has these ranges according to its checksum file. This does not verify the bytes."""
         if self.held is None or self.held.length < ranges[-1][1]:
             return False
         return not any(unused_in(self.held.view(), Span(start, end - start)) for start, end in ranges)

@@ -71,7 +71,10 @@ class ClusterReader:
         return merged(each for each, _ in parts), b"".join(data for _, data in parts)
 
     async def _patiently(self, search: _Search, window: Ranges) -> tuple[Ranges, set[Code]]:
-        """Read a window, with retries. Returns the ranges that no replica gave, and the codes of the refusals."""
+        """Read a window (the ranges for one request), with retries.
+
+        Returns the ranges that no replica gave, and the codes of the refusals.
+        """
         failed_s: dict[ServerId, float] = {}  # the first failure of each server that is worth another try
         while True:
             window, faults = await self._from_each(search, window, failed_s)

@@ -37,7 +37,7 @@ def reply_differs(expected: Digest, reply: ReadReply, size: int) -> bool:
 
 
 def parts_differ(expected: Digest, parts: Iterable[tuple[int, memoryview]]) -> bool:
-    """Whether these parts contain a whole block whose checksum differs from the one in ``expected``."""
+    """Whether ``parts`` (offsets with bytes) contain a whole block whose checksum contradicts ``expected``."""
     cleaned = digests.by_block(expected.unused, expected.length)
     for start, data in parts:
         for block in range(-(-start // BLOCK_BYTES), len(expected.crcs)):

@@ -22,8 +22,8 @@ from cloudverge_protocol.errors import Code, Refused
 class Config(msgspec.Struct, frozen=True):
     """The settings for off-site backups.
 
-    ``keep``: the rules of ``keeping``. ``limit``: bytes per second, or 0 for no limit. ``read_back``: the percentage of
-    the objects that each run verifies.
+    ``keep``: how many daily, weekly and other backups stay (see ``keeping``). ``limit``: bytes per second, or 0 for no
+    limit. ``read_back``: the percentage of the objects that each run verifies.
     """
 
     address: Address

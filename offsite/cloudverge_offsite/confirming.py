@@ -1,8 +1,10 @@
-"""Verifies that the objects which a run wants to reuse have the bytes of the cluster's chunks (I20).
+"""Before a backup run lists an object that the target already has, verifies that it has the right bytes (I20).
 
-A matching chunk id is not enough (see ``identities``). An object is reused unread only if it was made from a chunk with
-the same birth and fingerprint. Other objects are *doubtful*: they are read from the target and compared with the
-cluster. This happens once to the objects of earlier releases, and also to those of chunks that were still open.
+A *piece* is an object with bytes of one chunk. Its chunk id is not proof enough, because an id can be used again after
+a rollback (see ``identities``). So a piece is reused without being read only if its chunk's time of allocation
+(``born_us``) and fingerprint also match the cluster's. Other pieces are called *doubtful* here: they are read from the
+target and compared with the cluster. That concerns pieces of earlier releases, which recorded neither value, and pieces
+that were sent before their chunk was sealed.
 """
 
 import asyncio

@@ -82,8 +82,9 @@ class BackupContents:
                         each.note_read(piece.name, is_good=False)
                     self.faults.append(fault.message)
                     continue
-                # Another backup can have other bytes even for a chunk with the same birth, if the writing machine was
-                # reset to a snapshot (see ``identities``).
+                # Verify a piece of another backup against the digest. Even if its chunk has the same id and time of
+                # allocation, it can have other bytes, if the writing machine was reset to a snapshot (see
+                # ``identities``).
                 if catalog is self._others and identity and parts_differ(identity.digest, parts):
                     catalog.note_read(piece.name, is_good=False)
                     continue

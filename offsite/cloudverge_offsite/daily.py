@@ -35,7 +35,10 @@ def main(arguments: list[str]) -> None:
 
 
 async def _record(folder: Folder, trouble: str) -> None:
-    """Record a failure for ``cv status``. A run that could not begin, for example without its key, has not done so."""
+    """Record a failure for ``cv status``.
+
+    A run normally does that itself, but not if it fails before it begins, for example because its key is missing.
+    """
     async with opened(folder) as record:
         await record.found_damage(trouble)
 

@@ -1,7 +1,8 @@
 """A target with its recovery key: everything is encrypted on the way in, and authenticated on the way out.
 
-Files are encrypted with the tool age, which proves that a file is unchanged, but not who made it. So a head contains a
-hash of the secret key, and the head and its index name each object by the hash of its age header
+Files are encrypted with the tool age, which proves that a file is unchanged, but not who made it. So each head contains
+a hash of the secret key, which a forger does not know. The head and its index name each *object* (a file with contents
+or metadata) by the hash of its age header, so objects cannot be forged or swapped either
 (docs/decisions/0022-offsite-backups.md).
 """
 
@@ -35,7 +36,7 @@ class Damaged(ChunkFault):
 
 
 class RecoveryKey:
-    """The recovery key, which is an age identity. Its public key is stored nowhere."""
+    """The recovery key, which is an age *identity* (a private key). Its public key is stored nowhere."""
 
     def __init__(self, text: str | None = None) -> None:
         """A new key, or the one in a text, whatever its case, blanks and line breaks. Raises Refused."""
@@ -158,7 +159,7 @@ class EncryptedTarget:
             yield from self.pieces_in(part.name)
 
     def pieces_in(self, name: str) -> list[Piece]:
-        """The lines in one object of an index. Raises Damaged."""
+        """The pieces that one object of an index lists. Raises Damaged."""
         data = self.get(name)
         try:
             return formats.decode_index(data)
@@ -166,7 +167,7 @@ class EncryptedTarget:
             raise self.damage(name) from None
 
     def unpack_metadata(self, head: Head, folder: Path) -> None:
-        """Write the files of its metadata backup into an empty folder.
+        """Write the files of the metadata backup that ``head`` names into an empty folder.
 
         All parts are verified before any file is unpacked.
         """
@@ -220,4 +221,4 @@ class EncryptedTarget:
         self.target.flush()
 
 
-Vault = EncryptedTarget  # the released name
+Vault = EncryptedTarget  # the name of this class in earlier releases

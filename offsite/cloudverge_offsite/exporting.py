@@ -1,7 +1,8 @@
 """Writes plain files from a dump and a source of contents, without servers, FUSE or root.
 
-It goes chunk by chunk, so each object is read once. The bytes go to files with numbers as names, which get their real
-names only if they are whole.
+The export goes chunk by chunk, so each object of a backup is read once. The bytes first go to *staged* files in the
+folder ``.incomplete``, which are named by space and inode. A file gets its real name only if none of its bytes is
+missing.
 """
 
 import ctypes

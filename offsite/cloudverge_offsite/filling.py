@@ -1,11 +1,11 @@
-"""Writes the contents of a backup to the disks of a stopped cluster, and then tells its restored database of them.
+"""Writes the contents of a backup to the disks of a stopped cluster, and records the replicas in its restored database.
 
 The disks need not be empty: the restore may have been interrupted before, or only the database may be lost. Suppose
 that the backup needs a chunk of report.odt, and a disk has a replica with that id. There are three cases:
 
 - The replica has the needed bytes. It is verified and stays.
-- It lacks some of them. It is written again with these, and with all bytes that it had: a newer state of the database
-  may need those.
+- It lacks some of them. It is written again with the needed bytes. It also keeps all bytes that it had, because a
+  database that is newer than the backup may refer to them.
 - It has other contents, because the id was used again after a rollback. It moves to the folder ``replaced``, and the
   backup's bytes take its place.
 
@@ -131,10 +131,14 @@ class Store(NamedTuple):
 def choose(
     held: Mapping[int, int], devices: Sequence[str], free: dict[str, int], size: int, copies: int, turn: int
 ) -> list[int] | None:
-    """Choose the stores for a chunk, on as many disks as possible, or return None if free space is lacking.
+    """Choose the stores for a chunk's replicas, on as many disks as possible. Returns None if free space is lacking.
 
-    The chunk's size is subtracted from ``free``. ``held``: the stores that already have some of the chunk, with the
-    disk space that each still needs. ``devices``: the disk of each store. ``turn`` rotates among stores on one disk.
+    A store is a data folder, given by its index. Several stores can be on one disk.
+
+    - ``held``: the stores that already have some of the chunk, with the disk space that each still needs for it.
+    - ``devices``: the disk of each store.
+    - ``free``: the free bytes of each disk. This function subtracts what the chosen stores need.
+    - ``turn``: a number that rises with each chunk, so that equally good stores are chosen in turn.
     """
     chosen = list(held)
     for store, needed in held.items():
@@ -154,8 +158,9 @@ class Filling:
     """Fills the disks for one restore: call ``write``, then ``write_rows``.
 
     ``lacking``: the bytes that neither the backup, the buckets nor the disks had, by chunk. ``replaced``: the folders
-    with the replicas that had other contents. ``before_replacing`` is called before the first such replica moves,
-    because the old database needs that replica, and must not be used afterwards.
+    to which replicas with other contents than the backup's were moved. ``before_replacing`` is called before the first
+    such move. The database from before the restore refers to that replica, so the caller must prevent a start with that
+    database.
     """
 
     def __init__(

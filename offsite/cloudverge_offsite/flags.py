@@ -47,7 +47,8 @@ def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKe
         with suppress(Denied):
             EncryptedTarget(target, own).check_key()
             return own
-        # If ``Denied`` came from S3 and not from the key, this raises it again.
+        # ``Denied`` means either a wrong key, or that S3 refuses access. Listing needs no key, so in the second case it
+        # raises ``Denied`` again, before the user is asked for the key.
         EncryptedTarget(target, own).names()
         if not sys.stdin.isatty():
             raise Refused(Code.INVALID, f"{target.location} needs its recovery key: add --key-file FILE")
@@ -57,7 +58,7 @@ def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKe
 
 
 def address_for(folder: Folder, target: str, endpoint: str, region: str, credentials: Path | None) -> Address:
-    """The target in the options; without one, that of the cluster."""
+    """The address of the target that the options name, or else that of the cluster's own target."""
     known = None
     with suppress(PermissionError):  # the cluster of another user
         known = load_config(folder)

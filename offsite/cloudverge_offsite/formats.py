@@ -55,7 +55,8 @@ class Stored(msgspec.Struct, frozen=True):
 class Piece(Stored, frozen=True, omit_defaults=True):
     """An object with these ranges of a chunk, one after the other.
 
-    ``born_us`` and ``fingerprint`` identify the chunk whose bytes the object was last known to have (``identities``).
+    A chunk id can have been used twice. So ``born_us`` (when the chunk was allocated) and ``fingerprint`` identify the
+    chunk whose bytes the object was last known to have (see ``identities``).
     """
 
     chunk: int
@@ -69,12 +70,15 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
     - ``lacking_bytes``: the size of the contents that could not be read when it was made.
     - ``number`` rises with each backup in a target. It is 0 in the backups of earlier releases.
-    - ``clock_s``, ``counted_s``: the cluster's clock and the counted time; see ``keeping``.
-    - ``wrong_backups``: for each older backup, by name, its objects that have the bytes of other files.
+    - ``clock_s``, ``counted_s``: the cluster clock at this backup, and the backup's time corrected for leaps of the
+      date. With these, ``keeping`` avoids deleting old backups because of a wrong date.
+    - ``wrong_backups``: for each older backup, by name, its *wrong* objects: those that it lists for a chunk although
+      they have the bytes of another chunk with the same id. Earlier releases did that after a rollback.
     - ``wrong_objects``: this backup's own wrong objects. It is never stored, but filled in from later heads.
     - ``disputed_backups``, ``disputed_objects``: like the two fields above, for objects that differ from another copy
       when nothing tells which is right. See ``wrongbackups``.
-    - ``follows``: the backups without a number that existed before this one. None means all of them.
+    - ``follows``: the backups without a number that existed before this one. With None, all backups without a number
+      count as older.
     - ``partial_files``: the space and inode of up to ``PARTIAL_MAX`` files that a device had uploaded only in part.
     """
 
@@ -101,7 +105,7 @@ class Head(msgspec.Struct, frozen=True, omit_defaults=True):
 
     @property
     def is_complete(self) -> bool:
-        """Whether it has all contents."""
+        """Whether the backup has all contents, and none of them is wrong or disputed."""
         return not (self.lacking_bytes or self.wrong_objects or self.disputed_objects)
 
     @property
@@ -123,7 +127,7 @@ class Writer(msgspec.Struct, frozen=True):
     mark: str = ""
 
     def is_same(self, other: "Writer") -> bool:
-        """Whether both name one history of one cluster."""
+        """Whether both name the same cluster and the same database history."""
         return (self.cluster, self.history) == (other.cluster, other.history)
 
 
@@ -160,7 +164,10 @@ def head_name(at_s: float) -> str:
 
 
 def name_of(encrypted: bytes) -> str:
-    """The name of an age file: the hash of its header. The header fixes the key that authenticates the rest."""
+    """The name of a file that was encrypted with the tool age: the hash of its header, or "" without a valid header.
+
+    The header contains the key that authenticates the rest, so its hash identifies the whole file.
+    """
     header = _HEADER.match(encrypted[:_HEADER_BYTES_MAX])
     return sha256(header[0]).hexdigest() if header else ""
 

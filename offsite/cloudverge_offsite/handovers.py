@@ -2,7 +2,8 @@
 
 In a *handover*, an administrator deletes Ann's account and gives her files to Bob (``--transfer-to``). A restore does
 not repeat that, because it gives nobody a new right, and the backup may lack Bob's account. So the files are Ann's
-again. If the backup has her account as deleted, that deletion is undone, or it would soon remove the files.
+again. The backup may be from between her deletion and the handover. Then this module undoes the deletion, which would
+otherwise soon remove the files for good.
 """
 
 from collections.abc import Iterator, Sequence
@@ -23,7 +24,11 @@ _KEEP_GRANTS: Final = (
 
 
 def handover_steps(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
-    """The steps of this module. Apply them first, so that ``Revocations`` can end the grants that they revive."""
+    """The changes to the restored database, and the advice for the operator.
+
+    ``witnesses`` are other copies of the database, which may show later handovers. Apply these steps before those of
+    ``Revocations``: they revive grants, and ``Revocations`` must be able to end these again.
+    """
     users = restored.by_id("users")
     newest_first = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
     for space in restored.tables["auth.spaces"]:

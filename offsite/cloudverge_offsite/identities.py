@@ -34,8 +34,8 @@ class Identity(NamedTuple):
     """What distinguishes a chunk from others with the same id.
 
     ``born_us``: when the chunk was allocated; 0 if that is not known. ``fingerprint``: the fingerprint of its digest.
-    For a chunk without a digest it is the time of sealing, and "" while the chunk can grow. ``digest`` has no checksums
-    if the dump has none.
+    For a sealed chunk without a digest, the time of sealing takes its place; for an open chunk, it is "". ``digest``:
+    the digest from the dump, or one without checksums if the dump has none for this chunk.
     """
 
     born_us: int

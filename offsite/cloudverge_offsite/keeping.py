@@ -3,8 +3,9 @@
 ``last=3`` keeps the three newest. ``daily=7`` keeps the newest of each of the last seven days that have one, and so
 on. Time without backups does not count, so a cluster that was off for a year loses none.
 
-A wrong date would begin a new day, week and month, and push out the oldest backups. So each backup also has a *counted*
-time, which follows the cluster's own clock across a leap of the date. A backup stays if either time keeps it.
+If the machine's date leaps, the next backup seems to begin a new day, week and month, and would push out the oldest
+backups. So each backup also has a *counted time*: its date, corrected for such leaps by the cluster clock. The rules
+are applied to both times, and a backup stays if either result keeps it.
 """
 
 import re
@@ -26,7 +27,7 @@ _RULE: Final = re.compile(rf"({'|'.join(DEFAULT)})\s*=\s*([0-9]{{1,5}})")
 
 
 def changed(rules: Mapping[str, int], text: str) -> dict[str, int]:
-    """The rules with those in a text. Rules that it does not name stay. Raises Refused."""
+    """Apply a text such as ``daily=7,weekly=4`` to ``rules``. Rules that it does not name stay. Raises Refused."""
     found = [_RULE.fullmatch(part.strip().lower()) for part in text.split(",") if part.strip()]
     named = {rule[1]: int(rule[2]) for rule in found if rule}
     if len(named) != len(found):
@@ -53,7 +54,8 @@ def counted_time(last: Head | None, taken_at_s: float, clock_s: float) -> float:
 def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
     """The backups to delete. An incomplete one never takes the place of a complete one."""
     newest_first = in_order(heads)[::-1]
-    # A disputed object may be the only right copy, so the newest backup with it stays.
+    # An object is *disputed* if the cluster had other bytes, and nothing tells which are right. It may be the only
+    # right copy, so the newest backup with it stays.
     kept = {*{each: head.name for head in reversed(newest_first) for each in head.disputed_objects}.values()}
     complete = [head for head in newest_first if head.is_complete]
     kept.update(_with_whole_versions(complete))
@@ -70,9 +72,9 @@ def expired(heads: Sequence[Head], rules: Mapping[str, int]) -> list[Head]:
 def _with_whole_versions(newest_first: Sequence[Head]) -> Iterator[str]:
     """The names of the backups to keep because the newest backup has some files only in part.
 
-    For each such file, that is the last backup from before its upload began. A list of partial files that has reached
-    its limit says nothing about further files. So a backup with such a list is kept, and all are kept if the newest has
-    one.
+    A device was still uploading these files. For each of them, the last backup from before that upload is kept. A head
+    lists only a limited number of partial files, so if its list is full, any other file may be partial, too. Therefore
+    a backup with a full list is kept, and the search goes on. If the newest backup has a full list, all are kept.
     """
     lacking = set(newest_first[0].partial_files if newest_first else ())
     for head in newest_first[1:]:

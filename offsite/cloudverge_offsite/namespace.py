@@ -242,7 +242,7 @@ def partial_files(dump: Dump) -> list[tuple[int, int]]:
 def paths_of(dump: Dump, is_present: Mapping[tuple[int, int], bool]) -> list[str]:
     """Up to ``NAMED_MAX`` of these inodes as ``SPACE:PATH``.
 
-    ``is_present`` is false for an inode that is only concerned in the history. Its path gets a note that says so.
+    ``is_present`` is false for an inode if only an earlier version of it is meant. Its path gets a note that says so.
     """
     labels = {space.id: space.label for space in spaces_in(dump)}
     named = []

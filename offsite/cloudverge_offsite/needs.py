@@ -27,10 +27,13 @@ _ALL: Final = """
 
 
 class Need(NamedTuple):
-    """The used bytes of a chunk. ``epoch`` and ``length`` are those that it has once it is sealed.
+    """The bytes of one chunk that a backup needs.
 
-    ``ranges``: ``used``, widened to whole pages. Only ``used`` is required: after an incomplete restore, the rest of
-    such a page can be missing on all servers.
+    - ``used``: the ranges to which extents refer.
+    - ``ranges``: ``used``, widened to whole pages. Only ``used`` is required: after an incomplete restore, the rest of
+      such a page can be missing on all servers.
+    - ``epoch``, ``length``: the values for the chunk as a sealed one, because a restore seals it. If it is still open
+      in the dump, these are its next epoch and its committed length.
     """
 
     chunk: ChunkId

@@ -9,8 +9,8 @@ so this runs before any server uses the restored database:
 4. If no administrator is left after that, an invitation for a new one is written to a file.
 5. The steps, and a list of all who have access, are written to ``access-after-restore.txt``.
 
-Only the replaced database can know every revocation. If it is lost, or does not continue the backup, the list is also
-printed, so that the operator can check it.
+Only the replaced database can know every revocation. If it is lost, or is no direct continuation of the backup (for
+example after another restore), the list is also printed, so that the operator can check it.
 """
 
 import asyncio
@@ -56,7 +56,8 @@ _WAYS_TO_ADMINISTER: Final = """
 _GROUPS: Final = "groups (an owner ends one with cv member remove SPACE group:NAME)"
 _EMAILS: Final = "addresses that can reset a password (cv admin user passwd NAME removes one)"
 _LATER_TABLES: Final = {_GROUPS: "member_groups", _EMAILS: "emails"}
-# Paused rights are listed, because they work again when an account is enabled or promoted.
+# Queries for the list of all who have access. It includes *paused* grants and invitations, which do not work now, but
+# would work again when an account is enabled or promoted.
 _ACCESS: Final = {
     "users (an administrator ends one with cv admin user disable NAME)": """
         select name || case when admin then ', administrator' else '' end from users

@@ -77,7 +77,8 @@ class State(NamedTuple):
 class Record:
     """The queries of off-site backups, all on one connection to the database.
 
-    The lock ends with that connection, so each call that succeeds also proves that the lock is still held.
+    The advisory lock that ``lock`` takes ends with that connection. So each later call that succeeds also proves that
+    the lock is still held.
     """
 
     def __init__(self, connection: asyncpg.Connection) -> None:

@@ -152,7 +152,10 @@ def restore_backup(
 
 
 def _report_dispute(head: Head) -> None:
-    """Raise if the backup has disputed objects. Their bytes were written, but they may be the wrong ones."""
+    """Raise if the backup has *disputed* objects: those for which the cluster had other bytes.
+
+    The restore or export has written the backup's bytes, but they may be the wrong ones.
+    """
     if head.disputed_objects:
         raise ChunkFault(Code.DAMAGED, dispute_in_words(head))
 

@@ -2,7 +2,8 @@
 
 The contents come first, and the database last. So until the last step, an existing cluster can start as it was, and a
 new one refuses to start: no client ever sees a name without its contents. An existing cluster also refuses to start
-once ``filling`` has moved away a replica that its old database needs.
+once ``filling`` has moved a replica aside because it differs from the backup: the database from before the restore
+refers to that replica.
 """
 
 import asyncio
@@ -34,7 +35,8 @@ class Restore:
 
     ``source``: where the contents come from; None restores only the metadata. ``again``: the arguments of ``cv
     restore-backup`` that continue this restore after an interruption. ``complete_at_s``: the time of the backup, if it
-    is complete. ``lacking``: the bytes that could not be restored, by chunk. ``replaced``: see ``Filling``.
+    is complete. ``lacking``: the bytes that could not be restored, by chunk. ``replaced``: the folders to which
+    replicas with other contents were moved.
     """
 
     def __init__(
@@ -58,7 +60,7 @@ class Restore:
         restore_files(folder, backup)
         for disk in self._disks:
             attach_disk(folder, expanded(disk).absolute())
-        settings = settled(folder, wish)  # a wrong address fails before the long part
+        settings = settled(folder, wish)  # first, so that a wrong address fails before the long copying
         if self._source is None:
             return restore_database(folder, backup, wish, partial(self._adjust_all, None, adjust))
         files = bucket_files(folder.root)

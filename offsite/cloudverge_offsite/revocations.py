@@ -91,8 +91,9 @@ class Witness:
         for row in restored.tables["auth.grants"]:
             key, later = (row["space_id"], row["given_by"]), self.rows["grants"].get(row["id"])
             may_give = key in self.members and self.members[key]["role"] != "reader"
-            # A grant normally ends when its giver loses the right to write. If it is still alive, a handover has passed
-            # it on. A change of ``given_by`` is no reliable sign of that, because a restore resets that column.
+            # A grant normally ends when its giver loses the right to write. If the witness still has it alive, a
+            # handover has passed it on to the receiver. Comparing ``given_by`` would not show that reliably: if the
+            # witness was restored itself, that column names the first giver again.
             if later and not later["ended_at"] and not may_give:
                 self.inherited.setdefault(key, []).append(int(row["id"]))
         heads = {row["space_id"]: row for row in restored.tables["auth.audit_heads"]}
@@ -174,7 +175,8 @@ class Revocations:
         A personal space of the backup can have become a team space by a handover.
         """
         later = self._latest("spaces", space, space["id"], "space", space["name"].partition(" ")[0])
-        # A personal space is back even if the backup has it as deleted, because ``handovers`` undoes that deletion.
+        # A personal space exists again even if the backup has it as deleted, because ``handovers`` undoes that
+        # deletion.
         is_back = not space["deleted_at"] or space["kind"] == "personal"
         return bool(later["kind"] == "team" and later["deleted_at"] and is_back)
 
@@ -185,7 +187,7 @@ class Revocations:
             why = ""
             if not later["disabled_at"]:
                 why = ", who would have the files again. After the handover, restore and enable this user"
-            elif later["deleted_at"] and not is_leaver:  # ``handovers`` advises on leavers
+            elif later["deleted_at"] and not is_leaver:  # for a leaver, ``handovers`` gives the advice
                 why = f", who was deleted since. The files stay until cv admin user delete {name}"
             yield Step(
                 f"disabled the user {name}{why}",

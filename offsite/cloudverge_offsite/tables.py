@@ -82,7 +82,7 @@ def scratch_database(schema: str) -> sqlite3.Connection:
 
 
 def _clients() -> Iterator[Binaries]:
-    """Whole installations of PostgreSQL, then those without the server."""
+    """The candidates for reading a dump: complete installations of PostgreSQL, then any ``pg_restore``."""
     yield from installed(None, None)
     for folder in (*sorted(Path("/").glob(_CLIENT_FOLDERS), reverse=True), *map(Path, os.get_exec_path())):
         try:

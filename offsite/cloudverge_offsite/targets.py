@@ -170,7 +170,7 @@ class Bucket:
             raise Refused(Code.INVALID, f"{address.location} names no bucket: write s3://BUCKET/FOLDER")
         if address.endpoint and not (endpoint.scheme in ("http", "https") and endpoint.hostname):
             raise Refused(Code.INVALID, f"{address.endpoint!r} is no endpoint: write https://HOST")
-        # Without credentials, the library would ask the metadata address of a cloud for some.
+        # Without credentials, the S3 library would try to fetch some from a cloud's instance metadata service.
         assert address.key_id
         assert address.secret
         for name in [name for name in os.environ if name.startswith("AWS_")]:
@@ -221,7 +221,8 @@ class Bucket:
 
         def next_page(store: S3Store) -> Sequence["ObjectMeta"]:
             nonlocal pages
-            # After an error, the library's listing seems to be at its end. So it is begun again.
+            # After an error, the library's iterator acts as if the listing had ended. So ``pages`` is None while a page
+            # is fetched, and a retry begins a new listing after the last path.
             going_on, pages = pages or iter(store.list(folder, offset=last, chunk_size=1000)), None
             page = next(going_on, ())
             pages = going_on

@@ -22,7 +22,7 @@ Entries = Iterator[tuple[bytes, Node]]
 
 
 def staged(staging: Path, space: int, ino: int) -> Path:
-    """Where a file is until the export has ended. A damaged one stays there."""
+    """The temporary file that collects a file's contents during the export. It stays if bytes are missing."""
     return staging / f"{space}-{ino}"
 
 

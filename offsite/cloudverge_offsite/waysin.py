@@ -1,8 +1,9 @@
-"""The steps after a restore for second factors, single sign-on, mail and groups. Pure; see ``revocations``.
+"""Decides how a restore must update second factors, single sign-on, mail settings and the roles of groups. Pure.
 
 A restore must not bring back a stolen passkey that Ann has removed after the backup, nor remove the one that she has
-added, and a new factor must not vanish. So users get the second factors and the single sign-on account that they have
-in the newest witness (another copy of the database) whose audit log continues that of the backup.
+added since. So users get the second factors and the single sign-on account that they have in a later copy of the
+database, here called a *witness*. The newest witness is used whose audit log contains that of the backup. The result is
+a list of *steps*: SQL statements for the restored database, with a message for the operator (see ``revocations``).
 """
 
 from collections.abc import Iterator, Sequence
@@ -36,9 +37,10 @@ Values = list[tuple[str, ...]]
 
 
 def steps_for(restored: Rights, witnesses: Sequence[Witness]) -> Iterator[Step]:
-    """The steps of this module.
+    """The steps for the restored database.
 
-    Apply them after those of ``Revocations``, which remove the members who had their role through a removed group.
+    Apply them after those of ``Revocations``. If a group was removed from a space, the steps here only delete the
+    group's row, and those of ``Revocations`` remove the members who had their role through it.
     """
     newest = sorted(witnesses, key=lambda each: each.rights.changed_at, reverse=True)
     later = next((each.rights for each in newest if each.continues(ACCOUNTS)), None)

@@ -1,8 +1,9 @@
 """Finds the copies of a cluster's database that may show revocations after a backup (see ``revocations``).
 
-The best one is the database that the restore replaces. If it is lost, or does not continue the backup, the search also
-reads the database that an earlier restore has moved aside, the newest readable metadata backup, and the newest readable
-off-site backup. A copy that cannot be read is reported, and never stops the restore.
+The best one is the database that the restore replaces. It may be lost, or not *continue* the backup: it has another
+database history, or its audit logs lack lines of the backup's. Then the search also reads the database that an earlier
+restore has moved aside, the newest readable metadata backup, and the newest readable off-site backup. A copy that
+cannot be read is reported, and never stops the restore.
 """
 
 import asyncio
@@ -44,8 +45,8 @@ class Search:
     """The search for one restore, and its results.
 
     ``found``: the copies that were read. ``faults``: a message about each copy that could not be read. ``is_complete``:
-    the replaced database continues the backup, so it shows every later revocation. ``counters``: the highest value of
-    each counter in the databases that were read (see ``counters``).
+    the replaced database continues the backup, so it shows every later revocation. ``counters``: the highest ids, seqs
+    and epochs that the databases which were read have given out (see ``counters``).
     """
 
     def __init__(self, folder: Folder, backup: Path, encrypted: EncryptedTarget | None) -> None:
@@ -123,7 +124,7 @@ class Search:
     def _running(self, dsn: str, source: str) -> Rights:
         async def read() -> Rights:
             async with asyncio.timeout(_READ_LIMIT_S), connected(dsn) as connection:
-                with suppress(asyncpg.PostgresError):  # damaged metadata must not hide a revocation
+                with suppress(asyncpg.PostgresError):  # if the counters are unreadable, still read the rights
                     for name, value in (await counters_in(connection)).items():
                         self.counters[name] = max(value, self.counters.get(name, 0))
                 return await rights_in(connection, source)

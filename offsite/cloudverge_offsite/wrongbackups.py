@@ -1,10 +1,13 @@
 """Finds backups of earlier releases that list another chunk's bytes for a file.
 
-After a rollback, such a release gave a chunk id out again, and took the target's objects of the lost chunk for those of
-the new one. An object is *wrong* in a backup if the backup that first listed it has another chunk under that id.
+Suppose that a backup has sent chunk 7, and the cluster's database is then rolled back. An earlier release gave the id 7
+to a new chunk. Its next backup found objects for chunk 7 in the target, and listed them instead of sending the new
+bytes. Such an object is *wrong* in the later backup. It is recognized by the time at which chunk 7 was allocated
+(``born_us``), which differs from that in the first backup that listed the object.
 
-If a run has only found that the cluster has other bytes, the object is *disputed*: a restore or a bucket of such a
-release can have given the cluster the wrong ones. Each backup then keeps its own version, and the operator decides.
+If a backup run has only found that the cluster has other bytes than an object, the object is *disputed*. The cluster's
+bytes may be the wrong ones, because an earlier release can have taken them from a restore or a bucket. Each backup then
+keeps its own version, and the operator decides.
 """
 
 import tempfile
@@ -28,8 +31,8 @@ _SCHEMA: Final = "create table first (name text primary key, born integer) witho
 def are_examined(heads: Sequence[Head]) -> bool:
     """Whether the heads already record all wrong objects, so that ``find_wrong`` need not look for them.
 
-    That is so if the newest head has a number: the first run that wrote a number has examined all older backups, and
-    each later head repeats its findings.
+    That is so if the newest head has a serial ``number``, which earlier releases did not write. The first run that
+    wrote one has examined all older backups, and each later head repeats its findings.
     """
     return not heads or bool(heads[-1].number)
 
@@ -70,7 +73,7 @@ def find_wrong(
 
 
 def without_disputes(head: Head, confirmed: Collection[str]) -> Head:
-    """The head after these objects have turned out right."""
+    """The head without the ``confirmed`` objects among its disputed ones, because these have turned out right."""
     return replace(
         head, disputed_objects=tuple(each for each in head.disputed_objects if each not in confirmed)
     )

@@ -70,7 +70,8 @@ class Cluster:
 
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
-        # The cached hosts, with the ``Activity.count`` from before they were read, and the time at which they expire.
+        # The cached hosts, as: ``Activity.count`` before they were read, the time at which they expire, and the hosts.
+        # Any activity in the cluster raises that count, and so makes the cache invalid.
         self._last_hosts: tuple[int, float, Hosts] | None = None
         self.counts = SharedQuery(partial(count_chunks, self.database))
         self._database_key: dict[str, str] = {}
@@ -103,9 +104,10 @@ class Cluster:
     async def greeting(self, server: ServerId, known_hosts: str = "") -> dict[str, object]:
         """The answer to a registration and to every heartbeat of a chunkserver.
 
-        ``hosts``: the machines of all chunkservers. Chunkservers forward appends to these only, whatever a client
-        says. They are left out if the server knows this version of them. ``epochs``: recently raised membership epochs;
-        tickets with lower ones are not valid, nor those that name a ``removed`` server.
+        ``hosts``: the machines of all chunkservers. Chunkservers forward appends to these only, whatever a client says.
+        ``hosts`` is None if ``known_hosts`` shows that the chunkserver has the current list. ``epochs``: the recently
+        raised membership epochs, by space. The chunkserver refuses tickets with a lower epoch, and tickets that name a
+        ``removed`` server.
         """
         hosts = await self._hosts.get()
         mark = self.continuity.confirmed_mark

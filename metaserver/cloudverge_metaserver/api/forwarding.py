@@ -1,4 +1,4 @@
-"""Brings each frame request to the home of its space.
+"""Brings each request of the binary frame protocol to the home of its space: the metaserver that serves that space.
 
 A caller that has set ``Hello.follows`` is told the address of the home, and connects to it. The requests of other
 callers are forwarded, with the caller's own ticket, on a separate connection for each caller. So the home checks them
@@ -29,7 +29,7 @@ from cloudverge_wire.peer import Answer, Peer
 FIND_WITHIN_S: Final = 2 * SILENT_S  # a dead home is replaced within this time
 AGAIN_S: Final = 0.1
 CONNECT_S: Final = 2.0
-ANSWER_WITHIN_S: Final = 120.0  # callers give up earlier
+ANSWER_WITHIN_S: Final = 120.0  # longer than callers wait for an answer
 
 Serve = Callable[[Identity, FrameType, Message], Awaitable[Answer]]
 
@@ -193,7 +193,10 @@ class Forwarding:
             upstream.close()
 
     def _lose(self, member: Member) -> None:
-        """Close the connections to a metaserver that has left the roster. A frozen process would keep them open."""
+        """Close the connections to a metaserver that has left the list of running ones.
+
+        If its process is frozen, they would otherwise stay open, and their requests would go on waiting.
+        """
         for upstream in self._upstreams.values():
             if upstream.home.run == member.run:
                 upstream.close()

@@ -1,4 +1,4 @@
-"""Passes frame requests to their handlers.
+"""Passes the requests of the binary frame protocol, which mounts use, to their handlers.
 
 Each request comes from a signed-in device on one space. Requests about other spaces get the same answer as requests
 about spaces that do not exist. The work of one user at a time is limited, whatever the number of connections. Handlers
@@ -46,17 +46,20 @@ from cloudverge_wire.routerights import check_declared
 Handler = Callable[[Identity, Any], Awaitable[Message]]
 
 EMPTY: Final = Empty()
-FRAME_BYTES: Final = 2 * 1024 * 1024  # the longest request; a mount's batches have half of it
+# The size of the largest request. A mount's batches stay within half of it.
+FRAME_BYTES: Final = 2 * 1024 * 1024
 # The most bytes in all unanswered requests of one user. Decoded, they take ten times as much memory.
 USER_BYTES: Final = 4 * 1024 * 1024
 # How many requests of one user are handled at the same time. The kinds of requests below have their own limits, in
 # addition to this one.
 AT_ONCE: Final = 3
-SAVES_AT_ONCE: Final = 64  # small batches, while they need no database connection of their own
+SAVES_AT_ONCE: Final = 64  # small batches; one that needs its own database connection also counts for AT_ONCE
 SEALS_AT_ONCE: Final = 1  # seals wait for chunkservers
-RENEWALS_AT_ONCE: Final = 2  # a lease must not expire while other requests wait
+# Renewals have their own limit, so that a session does not expire while its renewal waits behind other requests.
+RENEWALS_AT_ONCE: Final = 2
 RELEASES_AT_ONCE: Final = 8  # other requests may be waiting for a release
-REPORTS_AT_ONCE: Final = 2  # a report of very many locks takes long
+# A LOCKS request lists a mount's file locks, and is slow if there are very many.
+REPORTS_AT_ONCE: Final = 2
 WAITING_AT_ONCE: Final = 4096  # requests that wait for other mounts; a user can have hundreds
 _OWN_TURNS: Final = {
     FrameType.CHUNK_SEAL: SEALS_AT_ONCE,
@@ -67,8 +70,9 @@ _OWN_TURNS: Final = {
     FrameType.LOCK: WAITING_AT_ONCE,
     FrameType.LOCKS: REPORTS_AT_ONCE,
 }
-# These requests do not count as activity. All others may change a space, or end a session. For a renewal,
-# ``IdleSessions`` decides that by its contents.
+# These requests leave an idle session idle. ``IdleSessions`` answers the renewals of such a session from memory. All
+# other requests may change a space or end a session, so it must be told of them. Renewals are listed here because it
+# examines them itself.
 _CHANGE_NOTHING: Final = frozenset({
     FrameType.SESSION_RENEW, FrameType.EVENTS, FrameType.TICKETS, FrameType.TREE, FrameType.LOAD, FrameType.FEED,
     FrameType.CHUNK_LOCATE,
@@ -76,7 +80,7 @@ _CHANGE_NOTHING: Final = frozenset({
 
 
 def caller_of(identity: object) -> tuple[UserId, int]:
-    """The caller for which a request and a connection count."""
+    """The key under which requests and connections are limited: the user, and a group of grants (0: no grant)."""
     assert isinstance(identity, Identity)
     return identity.user, group_of(identity.grant)
 
@@ -137,7 +141,7 @@ class FrameRoutes:
         self._handlers[kind] = handler
 
     def handle(self, peer: Peer, kind: FrameType, message: Message, body: memoryview) -> Awaitable[Answer]:
-        """``answer`` for the present identity of a connection."""
+        """Call ``answer`` with the identity that the connection has now."""
         assert isinstance(peer.identity, Identity)
         return self.answer(peer.identity, kind, message)
 
@@ -181,7 +185,7 @@ class FrameRoutes:
         caller = caller_of(identity)
         turn = self._turns.of(caller)
         first, then = (self._saves.of(caller), turn) if is_small(batch) else (turn, nullcontext())
-        with self._leasing.committing(identity, batch):  # also while it waits for its turn
+        with self._leasing.committing(identity, batch):  # the batch counts as running while it waits, too
             async with first:
                 opened = await self._leasing.open_elsewhere(identity, batch)
                 reply = await commit_batch(self._database, self._kept, identity, batch, opened, then)
@@ -193,8 +197,9 @@ class FrameRoutes:
         try:
             reply = await self._sessions.open(identity, message)
         except Denied as error:
-            # The leases of idle sessions are renewed only in memory. Store their real ends and try again, because the
-            # mount tells a dead device from a running one by the end of its lease.
+            # The space is in use by another session. If that one is idle, its session lease was renewed only in memory,
+            # and the refusal has an outdated expiry. Store the real expiries and try again, because the refused mount
+            # uses the expiry to tell a dead device from a running one.
             if error.code != Code.SPACE_IN_USE or not await self._idle.store_expiries(identity.space):
                 raise
             reply = await self._sessions.open(identity, message)

@@ -1,4 +1,4 @@
-"""The routes of ``cv full-disk``: whether full disks delete history early."""
+"""The routes of ``cv full-disk``: whether history is deleted before its retention ends when the disks are full."""
 
 from typing import Final
 

@@ -1,4 +1,4 @@
-"""HTTP routes about the metaservers themselves: their list, and the secrets for one on another machine."""
+"""HTTP routes that list the metaservers, and that give a new metaserver on another machine its secrets."""
 
 import time
 from dataclasses import dataclass, field

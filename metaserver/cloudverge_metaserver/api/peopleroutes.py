@@ -33,7 +33,9 @@ from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
 ENDINGS_PATTERN: Final = r"^([a-z0-9]{1,10}(,[a-z0-9]{1,10}){0,199})?$"
-COUNTED_WITHIN_S: Final = 1.5  # the first count of a large cluster takes longer than mounts wait
+# How long a request waits for the count of chunks. In a large cluster, the first count takes longer than mounts wait
+# for an answer.
+COUNTED_WITHIN_S: Final = 1.5
 NO_TARGET: Final = "some files lack copies, and no storage server can take them: see cv repairs on the server"
 _REFUSALS: Final = problems(401, 500, 503, 504)
 
@@ -80,7 +82,8 @@ def _add_servers(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
             shown["is_known"] = counts.is_known
             waits = explain(counts.lacks, [row for row in rows if not row.bucket], cluster.servers.lost_in_s)
             if any(each.reason == "no_target" and not each.servers for each in waits):
-                # If a silent server is the cause, that is reported as a problem of its own.
+                # Only if no silent server has copies of these chunks. A silent server is reported as a problem of its
+                # own.
                 shown["problems"].append(NO_TARGET)
         return shown
 
@@ -111,7 +114,10 @@ def _add_status(router: APIRouter, cluster: Cluster) -> None:
 async def _protection(
     cluster: Cluster, rows: list[ServerRow], space: SpaceId | None = None
 ) -> dict[str, object]:
-    """The fields of ``ProtectionOut``. With ``space``, only the history that this space has lost is reported."""
+    """The state of the backups, and the cluster's problems, as the fields of ``ProtectionOut``.
+
+    With ``space``, history that was deleted early is reported only for that space.
+    """
     backup = await complete_backups(cluster.database)
     async with cluster.database.connection() as connection:
         problems = [await rollback_problem(connection), await failover_problem(connection)]

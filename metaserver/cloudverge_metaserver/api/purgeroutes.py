@@ -20,7 +20,8 @@ PURGES: Final = "/v1/purges"
 SPACES_MAX: Final = 100
 SEARCHED_MAX: Final = 1_000_000  # operations of one space; a longer search could time out at each try
 
-# If the oplog since the caller's seq is pruned, lost in a restore, or too long to search, the space counts as purged.
+# Whether each space has had a purge after the seq that the caller sent. If that part of the oplog is pruned, lost in a
+# restore, or too long to search, the answer is yes, to be safe.
 _PURGES: Final = """
     select k.space, coalesce(s.seq, 0) as seq, case
         when s.space is null or s.membership_epoch = $4 then true

@@ -1,6 +1,6 @@
 """The HTTP application: all routes, and the token check in front of them.
 
-Every route needs a token, except ``PUBLIC`` and the paths below ``LINKS``, where the secret in the path is the right.
+Every route needs a token, except ``PUBLIC`` and the paths below ``LINKS``, where the secret in the path gives access.
 Servers and operators use their tokens, users an identity ticket; ``cloudverge_wire.rights`` says who may call what.
 Callers with the wrong kind of token get the same 401 as callers without one.
 """
@@ -89,7 +89,8 @@ def _refusal(rule: Rule, claims: object) -> Denied | None:
     if rule.roles & TICKETS and role is Role.OPERATOR:
         return Denied(Code.FORBIDDEN, "this request is about one space and needs an identity ticket")
     if rule.roles & TICKETS and role in TICKETS:
-        # Only the routes of the log and of indexing refuse some kinds of identity tickets.
+        # The route accepts identity tickets, but not with this role. That happens only for the audit log, which admits
+        # guests, and for the search index, which does not.
         what = "the log" if Role.GUEST in rule.roles else "indexing"
         return Denied(Code.FORBIDDEN, f"{what} is for owners and editors")
     return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
@@ -128,7 +129,8 @@ class _BelieveWeb:
 class _NoteActivity:
     """Middleware that notes each request that may change something as activity of the cluster.
 
-    Heartbeats are left out, because ``Servers.beat`` decides by their contents.
+    Background jobs look for work less often while there is no activity. Heartbeats are left out, because
+    ``Servers.beat`` notes only those that report something new.
     """
 
     def __init__(self, app: ASGIApp, activity: Activity) -> None:
@@ -142,7 +144,7 @@ class _NoteActivity:
         ):
             await self._app(scope, receive, send)
             return
-        self._activity.note()  # note it before, too, because the request may wait for a job
+        self._activity.note()  # also before the request, because it may wait for a job that is pausing
         try:
             await self._app(scope, receive, send)
         finally:

@@ -104,8 +104,9 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
 
 
 async def _certified(cluster: Cluster, node: str, body: RegisterBody) -> str:
-    """A new certificate for a storage node whose old one expires. Without it, the node tries again tomorrow."""
-    if not body.csr or "@" not in node:  # the name contains the host for which the node may have certificates
+    """A new certificate for a storage node that has asked for one, or "". After a failure, it asks again tomorrow."""
+    # A node may get certificates only for the host in its name (ID@HOST). Without one there, it gets none.
+    if not body.csr or "@" not in node:
         return ""
     try:
         return await cluster.certify(body.csr, body.host)

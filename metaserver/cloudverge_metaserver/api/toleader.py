@@ -1,4 +1,7 @@
-"""Passes the requests of chunkservers and operators on to the leader, which has their state in its memory."""
+"""Passes the HTTP requests of chunkservers and operators on to the leader.
+
+They need state that the leader has in its memory, such as that of the chunkservers.
+"""
 
 import asyncio
 import ssl
@@ -16,7 +19,9 @@ from cloudverge_wire.httperrors import response_of
 
 ANSWER_WITHIN_S: Final = 120.0
 CONNECT_S: Final = 2.0
-_PASSED: Final = "x-passed-to-leader"  # two metaservers that take each other for the leader must not loop
+# This header marks a forwarded request, which is not forwarded again. Otherwise it could loop between two metaservers
+# that take each other for the leader.
+_PASSED: Final = "x-passed-to-leader"
 _OF_REQUEST: Final = ("authorization", "content-type", HEARTBEAT_HEADER)
 _OF_ANSWER: Final = ("content-type", "retry-after", "www-authenticate")
 

@@ -36,7 +36,10 @@ class UsageOut(pydantic.BaseModel):
 
 
 def disks_of(rows: Sequence[ServerRow]) -> list[DiskOut]:
-    """Group the servers by disk. Those without a recent heartbeat are left out, because a reboot renames disks."""
+    """Group the servers by the id of their disk.
+
+    Those without a recent heartbeat are left out, because their id may be outdated: a reboot can change it.
+    """
     sharing: dict[str, list[ServerRow]] = {}
     for row in rows:
         if row.is_known and not row.state.silent and row.state.disk:

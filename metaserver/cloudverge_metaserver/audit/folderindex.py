@@ -1,9 +1,10 @@
 """Finds the lines of the audit log below a folder, so that a guest need not read the log of a whole large space.
 
-Commits do not write this index. It follows the log in steps, and readers look through the lines that it lacks. Each
-step stores a bitmap of its lines for each folder. A line is entered for the folders that are above its file at the time
-of the step. When a folder is moved, its lines are added to the folders above its new place. They are never removed from
-the old ones: readers check each line, so a surplus does no harm.
+This module keeps an index from folders to lines (``meta.audit_folders``). Commits do not write it. A job extends it in
+*steps* of ``STEP`` lines, and readers scan the newest lines, which it still lacks. Each step stores, for each folder, a
+bitmap of the step's lines that lie below that folder. A line is entered for the folders that are above its file at the
+time of the step. When a folder is moved, its lines are added to the folders above its new place. They are never removed
+from the old ones: readers check each line, so a surplus does no harm.
 """
 
 from collections import defaultdict
@@ -21,9 +22,10 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 STEP: Final = 500  # lines
 
 _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
-# For each line, the inodes from which to walk up: ``near``, and ``other`` for the target of a rename. A line without a
-# name has only its inode, which may be a folder itself. If that inode has been moved since, ``other`` is the folder in
-# its next line with a name: it was there at the time, and may return there.
+# For each line, the inodes whose ancestors get the line in their bitmaps. ``near`` is the line's folder, and ``other``
+# the target folder of a rename. A line without a name, such as a write, has only its inode as ``near``, which may be a
+# folder itself. If that inode has been moved since, ``other`` is the folder in its next line with a name: the inode was
+# there at the time of the line, and may return there.
 _LINES: Final = f"""
     select n, coalesce(parent, ino) as near, case when parent is not null then new_parent else (
         select parent from meta.audit where space = $1 and ino = a.ino and n > a.n and name is not null
@@ -103,7 +105,7 @@ async def follow_moves(connection: Connection, space: SpaceId, moved: Sequence[I
 
 
 async def forget(connection: Connection, space: SpaceId, last_n: int) -> None:
-    """Delete the steps that have only lines up to ``last_n``, because these lines were deleted."""
+    """Delete the bitmaps of the steps that end at or before line ``last_n``, because their lines were deleted."""
     await connection.execute(_FORGET, space, last_n - STEP + 1)
 
 

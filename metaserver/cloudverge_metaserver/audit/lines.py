@@ -1,9 +1,9 @@
 """Converts operations of the oplog to lines of the audit log, and calculates their hash chain. Pure.
 
-All changes of one session to the contents and attributes of one inode within a minute are one line. For example, a
-new file that is written and gets its mode is "created". Operations on names are never merged, so every name that a
-file ever had can be found. The log leaves out internal operations: access times, the end of chunks, and the removal
-of files without a name.
+All changes of one session to the contents and attributes of one inode within a minute are one line. For example, a new
+file that is written and gets its mode is "created". Operations on names are never merged, so every name that a file
+ever had can be found. The log leaves out internal operations: access times, a mount's note that it is done with a
+chunk, and the removal of orphans.
 """
 
 import hashlib
@@ -52,7 +52,7 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 
 
 class Line(msgspec.Struct):
-    """One line, before its user is known."""
+    """One line of the audit log. Its user is looked up later, from ``session``."""
 
     seq_first: int
     seq_last: int

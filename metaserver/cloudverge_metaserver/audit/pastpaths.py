@@ -50,7 +50,7 @@ _PARENTS: Final = """
 
 
 class Moment(NamedTuple):
-    """An inode at the time of line ``n`` of the audit log. This is not the *moment* of the history."""
+    """An inode at the time of line ``n`` of the audit log. Despite the name, this is no automatic snapshot."""
 
     ino: InodeId
     n: int
@@ -116,7 +116,7 @@ class Whereabouts:
     # --- as it is -------------------------------------------------------------------------------------
 
     async def learn_parents(self, inos: Iterable[InodeId]) -> None:
-        """Load the folders above these inodes (for removed ones, the last ones), for ``is_below``."""
+        """Load the folders above these inodes, for ``is_below``. A removed inode counts as lying in its last folder."""
         level = {ino for ino in inos if ino not in self._parents}
         for _ in range(DEPTH_MAX):
             if not level:

@@ -3,8 +3,8 @@
 Owners and editors may read the log. A guest who may change a folder sees its changes since the grant, with paths
 relative to it. If a file came from outside or went there, the log says so, but not where.
 
-``intact`` says that each line on the page has a correct hash and fits the lines before and after it.
-``AuditLog.check`` checks the chain of a whole space.
+The lines form a hash chain: each contains the hash of the line before it. ``LogOut.intact`` says that each line on the
+page has a correct hash, and is linked to both neighbours. ``AuditLog.check`` checks the chain of a whole space.
 """
 
 from collections.abc import AsyncGenerator, Sequence
@@ -48,7 +48,7 @@ PAGE: Final = cap(1_000, tiny=7)
 AT_ONCE: Final = cap(100, tiny=3)  # lines whose paths are looked up together
 SCANNED_MAX: Final = 50_000  # lines that one request looks through
 CHECK_PAGE: Final = cap(5_000, tiny=7)
-RUN_MAX: Final = 300  # lines shown of one run on a brief page, see ``runs``
+RUN_MAX: Final = 300  # a brief page shows this many lines of a series of similar changes (see ``runs``)
 
 _ROW: Final = ", ".join(f'"{column}"' for column in COLUMNS)
 _DATED: Final = f"{_ROW}, meta.date_of(at) as date"
@@ -132,7 +132,7 @@ class AuditLog:
         self._database, self.auditor = database, auditor
 
     async def page(self, identity: Identity, asked: Asked) -> LogOut:
-        """One page; raises Denied for readers, Refused(NOT_FOUND) for inodes that the caller may not see."""
+        """One page. Raises Denied for the role reader, Refused(NOT_FOUND) for inodes that the caller may not see."""
         if not identity.sees_past and not identity.sees_own_past:
             raise Denied(Code.FORBIDDEN, "the log is for owners and editors")
         if not asked.before:
@@ -228,7 +228,8 @@ class _Reading:
                     break
                 rows.append(row)
                 lines.append(line)
-        # Only owners and editors get the labels of devices, for cv undo. They would tell a guest about other devices.
+        # Replace each device's name by the label that ``cv undo`` accepts. Guests get no labels, because a label
+        # depends on the other devices of the space, and would tell about them.
         if self.identity.sees_past:
             authors = await authors_of(self.connection, self.identity.space, self.identity.name)
             for line in lines:

@@ -1,8 +1,8 @@
 """The files that were added or changed last.
 
 The order is that of the audit log. Ordering by mtime would need an index that each commit has to write, and would miss
-uploads, which keep their old mtime. The answer has only present paths and nothing of the history, so members with the
-role reader may ask, too.
+files that were uploaded with an old mtime. The answer has only present paths and nothing of the history, so members
+with the role reader may ask, too.
 """
 
 from typing import Final

@@ -6,7 +6,8 @@ pass is one transaction under the lock of the space's row in meta.audited. So ev
 even if several processes run the job. The oplog is never pruned beyond the last logged operation (see
 ``oplogpruning``).
 
-Lines older than the configured age are deleted. The row in meta.audited stores where the chain then begins.
+Lines older than the configured age are deleted. Each line contains the hash of the one before it, so the row in
+meta.audited stores the number of the first remaining line, and the hash that precedes it.
 """
 
 import asyncio
@@ -59,7 +60,8 @@ _WHO: Final = """
     select ss.session, ss.user_id, ss.user_name, ss.device, ss.device_name from unnest($1::bigint[]) k(session)
     cross join lateral (select * from meta.sessions where session = k.session offset 0) ss
 """
-# A session can have got another device since its operations were made.
+# The device that each incarnation had at its time, if its session has since been opened under another device or device
+# name.
 _FORMER: Final = """
     select i.session, i.incarnation, i.former_device, i.former_name from unnest($1::bigint[]) k(incarnation)
     cross join lateral (select * from meta.incarnations where incarnation = k.incarnation offset 0) i
@@ -78,7 +80,8 @@ _FORGOTTEN: Final = "update meta.audited set first_n = $2, first_prev = $3 where
 class Auditor:
     """Writes the audit log, and deletes lines that are older than ``keep_days``.
 
-    With 0, all lines stay. With None, the cluster's default applies.
+    With 0, all lines stay. With None, lines stay for ``KEEP_DAYS``, or for ever in clusters that are older than this
+    limit (``meta.whole_log``).
     """
 
     def __init__(self, database: Database, keep_days: float | None = 0) -> None:
@@ -164,11 +167,11 @@ class Auditor:
 async def _gather(
     connection: Connection, space: SpaceId, after: int, upto: int
 ) -> tuple[Gathering, dict[int, int]]:
-    """The lines, and the incarnation of each seq."""
+    """Convert the operations in a range of seqs to lines. Also returns the incarnation that made each operation."""
     gathering, born = Gathering(), dict[int, int]()
     while after < upto:
         rows = await connection.fetch(_NEXT, space, after, upto, PAGE)
-        if not rows:  # pruned before the audit log existed
+        if not rows:  # these operations were pruned from the oplog before the audit log was introduced
             break
         for seq, session, at, op, incarnation in rows:
             born[seq] = incarnation

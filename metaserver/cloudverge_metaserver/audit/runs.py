@@ -1,7 +1,8 @@
-"""Decides which lines a brief page of the log leaves out, so that one large copy does not hide all else.
+"""Shortens a page of the audit log for the web page, so that copying many files does not hide all other changes.
 
-A *run* is what one session adds, or removes, without a pause. It can include several things that a person did. So only
-those lines are left out that the shown ones stand for: the same kind of change, below the same folder.
+A *run* here is a series of lines in which one session adds files, or removes files, without a pause. The page shows the
+newest lines of a long run, and skips older ones. But a run can include several unrelated things that a person did. So
+only lines like the shown ones are skipped: the same kind of change, below the same folder.
 
 Example: Ann saves report.odt, and at once copies 10,000 photos to /trip. The page shows the last few hundred photos,
 skips the others, and goes on with report.odt.
@@ -36,7 +37,7 @@ _PARTS: Final = """
         where session = $5 group by ino
     ) f where kind <> 'created' or parent is not null group by 1, 2
 """
-# The outermost of these folders that the run has created or removed.
+# The outermost of the folders $2 that the run has created or removed.
 _WHOLE: Final = """
     select k.ino from unnest($2::bigint[]) with ordinality k(ino, height) where exists (
         select from meta.audit where space = $1 and ino = k.ino and name is not null and n > $3 and session = $4
@@ -48,9 +49,10 @@ _WHOLE: Final = """
 async def skip(
     connection: Connection, where: Whereabouts, row: asyncpg.Record, sample: int, most: int
 ) -> int:
-    """Skip the rest of the run that ``row`` belongs to. Returns the number below which the page goes on.
+    """Skip the older lines of the run that ``row`` belongs to. Returns the line number below which the page goes on.
 
-    The ``sample`` newer lines, which are shown, tell what the run does. At most ``most`` lines are skipped.
+    The ``sample`` lines after ``row`` are on the page. They determine the kinds of change and the folder whose lines
+    are skipped. At most ``most`` lines are skipped.
     """
     space, n, session, lowest = row["space"], row["n"], row["session"], max(1, row["n"] - most)
     other = await connection.fetchval(_BEFORE_RUN, space, n, lowest, session, _alike(row), TOGETHER_S) or 0

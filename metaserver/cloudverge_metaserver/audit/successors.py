@@ -1,6 +1,7 @@
 """Finds the files that have taken the place of deleted ones, as after a save by rename or a restore from the trash.
 
-This goes by names, so any new file with the old name counts. It serves only favourites that have no item yet.
+This goes by names, so any new file with the old name counts. The web page needs it for those favourites that are stored
+by inode number, and not yet by item.
 """
 
 from collections.abc import Collection
@@ -12,7 +13,7 @@ import pydantic
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import InodeId, SpaceId
 
-ROUNDS_MAX: Final = 100  # of one request: about two for each level of restored folders
+ROUNDS_MAX: Final = 100  # calls of ``present`` in one request; each level of restored folders takes about two
 
 _NAMELESS: Final = """
     select k.ino from unnest($2::bigint[]) k(ino)

@@ -18,10 +18,12 @@ from cloudverge_metaserver.namespace.vaults import IS_VAULT
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.vaultlayout import CONFIG, ENCRYPTED, LOG_DETAIL, SUFFIX, WRITER
 
-Row = asyncpg.Record | dict[str, Any]  # a line of the log, or one that stands for it
+# A line of the audit log, or the line about a vault that is shown in its place.
+Row = asyncpg.Record | dict[str, Any]
 
 _DEPARTED: Final = "space = $1 and action in ('removed', 'renamed', 'replaced')"
-# A deleted vault counts, too. Otherwise its deletion would bring all of its earlier lines back.
+# Which of the folders $2 are vaults. A deleted vault counts, too. Otherwise the lists would show its earlier changes as
+# single encrypted names once it is deleted.
 _VAULTS: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) where {IS_VAULT.format("k.ino")} or exists (
         select from meta.audit e where {_DEPARTED} and parent = k.ino and name = '{ENCRYPTED}'
@@ -62,7 +64,8 @@ class VaultChanges:
         kept = []
         for row, (old, new) in zip(rows, folders, strict=True):
             vault = vaults.get(old)
-            # A line in ``_instead`` was accepted before. It comes again when a page has skipped a run.
+            # An earlier call has already kept the lines in ``_instead``. The reader passes such a line again after it
+            # has skipped a series of similar changes (``runs``), and it must be kept again.
             if vault is None or vault != vaults.get(new or old) or row["n"] in self._instead:
                 kept.append(row)
             elif not _is_marker(row, vault) and self._is_due(row, vault):
@@ -72,7 +75,7 @@ class VaultChanges:
         return kept
 
     def as_told(self, row: asyncpg.Record) -> Row:
-        """A line of ``thinned`` that lies in a vault becomes a change of that vault."""
+        """The line to show for a result of ``thinned``: a change in a vault becomes a change of the vault itself."""
         return self._instead.get(row["n"], row)
 
     def _is_due(self, row: asyncpg.Record, vault: InodeId) -> bool:

@@ -1,8 +1,11 @@
-"""Hands out the files that wait to be read, and stores what an owner's or editor's web server has found in them.
+"""Hands out the files that are not in the search index yet, and stores what the web server has found in them.
+
+The web server reads the files with the rights of an owner or editor.
 
 The *facts* of a file are its words, or the date of a photo. Its *stamp* changes with its contents. Facts are stored
 only if the stamp is the same as when the file was handed out, so they never describe other contents. A migration has
-all files read again by setting ``due_at`` to -infinity, as schema/0058 does. Their facts count until then.
+all files read again by setting ``due_at`` to -infinity, as schema/0058 does. Searches use their old facts until they
+have been read again.
 """
 
 from typing import Annotated, Final, Literal
@@ -38,7 +41,7 @@ _UNCHANGED: Final = f"""
 _POSTPONE: Final = f"""
     update meta.file_facts set due_at = now() + interval '{RETRY_S} s' where {_UNCHANGED} returning true
 """  # noqa: S608
-# The facts of an earlier reading stay, because they are those of the same contents.
+# Records that a file could not be read. Any facts from an earlier reading stay, because the contents are the same.
 _FAIL: Final = f"""
     update meta.file_facts set due_at = null, has_failed = true where {_UNCHANGED} returning true
 """  # noqa: S608
@@ -106,9 +109,10 @@ class Backlog:
         self._database, self._index, self._disk = database, index, disk
 
     async def due(self, identity: Identity) -> BacklogOut:
-        """The files that have waited longest, documents first, and those that are only read again last.
+        """The next files to read: documents before photos, each in the order in which they became due.
 
-        If nothing has changed, this writes nothing.
+        Files that only a migration wants read again come last. If the space has not changed, this call writes nothing
+        to the database.
         """
         async with self._database.connection() as connection:
             await check_epoch(connection, identity)

@@ -1,8 +1,10 @@
-"""Keeps one row of ``meta.file_facts`` for each present document, photo and video.
+"""Keeps one row of ``meta.file_facts``, the search index, for each present document, photo and video.
 
-A change of the contents empties the row, and the file waits to be read again. A rename or a new mode leaves the row. A
-rename can change the date in a file's name, so that date is not stored with what is read from the contents. It replaces
-the mtime in the column ``changed_s``.
+A row has the *facts* that were read from a file's contents: its words, or the date of a photo. A change of the contents
+empties the row, and the file waits to be read again. A rename or a new mode does not.
+
+A photo's name can contain a date, too, and a rename can change it. So that date is stored apart from the facts, in the
+column ``changed_s``. If the name has no date, that column has the mtime.
 """
 
 from collections.abc import Iterable
@@ -24,7 +26,8 @@ from cloudverge_wire.databasedisk import DatabaseDisk
 
 EVERY_S: Final = 5.0
 SETTLE_S: Final = 3  # a file that is still being written is not read
-# Each writer of the rows of a space holds this lock. So a row keeps its ctid until it is deleted.
+# Each writer of a space's rows in meta.file_facts holds this lock. So the statements below can find rows and delete
+# them by ctid (their physical address), which a concurrent update would change.
 LOCK: Final = "select 1 from meta.facts_indexed where space = $1 for update"
 IS_ON: Final = "select is_on from meta.cluster_indexing"
 
@@ -68,7 +71,10 @@ async def forget_earlier_facts(connection: Connection, space: SpaceId, inos: Ite
 
 
 class FactIndex(Follower):
-    """Keeps the rows up to date. Its job never lags behind the oplog, because the words of deleted files must go."""
+    """Updates the index from the oplog.
+
+    Its job leaves no operations for the next reader to apply, because the words of deleted files must be removed.
+    """
 
     def __init__(self, database: Database, disk: DatabaseDisk) -> None:
         super().__init__(database, "facts_indexed", lag=0)
@@ -88,7 +94,8 @@ class FactIndex(Follower):
         return await super().catch_up(space, within_s)
 
     async def _restart(self, connection: Connection, space: SpaceId) -> None:
-        self._database.activity.note()  # have the cluster clock saved before the build stores times
+        # The rebuild stores times of the cluster clock. Report activity, so that this clock is saved first.
+        self._database.activity.note()
         await connection.execute(_DROP_DELETED, space)
 
     async def _add(self, connection: Connection, space: SpaceId, dentries: list[asyncpg.Record]) -> None:

@@ -1,8 +1,8 @@
 """Finds documents by their words, and lists photos and videos by their dates.
 
-A row counts only while its stamp, which changes with the contents, is that of the file, so nobody finds the words of an
-earlier version. For a guest, each query reads only the rows of the shared folder. So no flag, count or delay tells what
-other files contain.
+The search index (``meta.file_facts``) has a row for each such file, with a *stamp* of the contents that were read. A
+row counts only while the file still has that stamp, so nobody finds the words of an earlier version. For a guest, each
+query reads only the rows of the shared folder. So no flag, count or delay tells what other files contain.
 """
 
 from bisect import bisect_left
@@ -152,7 +152,7 @@ class Queries:
     async def photos(self, identity: Identity, before: tuple[int, int], limit: int) -> PhotosOut:
         """A page of the photos and videos whose date and inode are lower than ``before``.
 
-        The page can be short if very many rows are skipped (see ``tiles``).
+        The page can be short if very many photos lie in folders that the timeline leaves out (see ``tiles``).
         """
         is_on = await self._admit(identity)
         is_listed = await self._index.catch_up(identity.space)

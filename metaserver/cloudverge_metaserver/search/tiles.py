@@ -1,9 +1,10 @@
-"""Decides which rows of the index get a tile on the timeline.
+"""Decides which photos and videos of the search index are shown on the web page's timeline, each as a *tile*.
 
-The timeline leaves out some folders: vaults, those with a file such as ``.nomedia``, and those of programs. The index
-still has a row for each picture, because that can change at any time, and must not cost a write for each file. So a
-query reads the rows by date, and skips those in folders that are left out. A NAS can have 50,000 thumbnails with one
-date. So the batches grow, and each folder is judged once for a request.
+The timeline leaves out some folders: vaults, those with a file such as ``.nomedia``, and those in which programs keep
+thumbnails or deleted files. The index still has a row for each picture in them. A ``.nomedia`` can come or go at any
+time, and that must not cost a write for each file below it. So a query reads the rows by date, in batches, and skips
+those in folders that are left out. It may have to skip very many: a copy of a NAS can have 50,000 thumbnails with one
+date. So each batch is larger than the one before, and each folder is judged only once in a request.
 
 No folder above the caller's root counts. Else a guest would learn of a ``.nomedia`` outside the shared folder.
 """
@@ -97,7 +98,10 @@ class Tiles:
         return tiles[:limit], tiles[limit - 1].position if len(tiles) > limit else stop
 
     async def years(self) -> list[int]:
-        """The years with a tile. After SCANNED_MAX rows, a year counts unchecked, so that none is missing."""
+        """The years that have a tile.
+
+        After ``SCANNED_MAX`` rows, a year is listed even if its photos may all be left out, so that no year is missing.
+        """
         self._budget, before, years = SCANNED_MAX, (2 * TIME_MAX_S, 0), list[int]()
         while True:
             tiles, stop = await self._first(before, 1)
@@ -121,7 +125,10 @@ class Tiles:
         return [with_path(each.file) for each in tiles], videos
 
     async def _first(self, before: Position, count: int) -> tuple[list[Tile], Position | None]:
-        """The first tiles below a position. If the budget ends before, also the position that was reached."""
+        """The newest ``count`` tiles before a position.
+
+        If ``_budget``, the number of rows that may still be read, runs out first, also returns the position reached.
+        """
         tiles, size = list[Tile](), count
         while True:
             rows = await self._older(before, size)
@@ -149,7 +156,10 @@ class Tiles:
         return [found[ino] for ino in inos if ino in found]
 
     def _judge(self, rows: Iterable[asyncpg.Record]) -> None:
-        """A folder is shown if its parent is, and nothing leaves it out. Those outside the root are not."""
+        """Note in ``_is_shown`` whether the timeline shows each of these folders.
+
+        A folder is shown if its parent is, and it is not left out itself. Folders outside the caller's root are not.
+        """
         folders, root, is_shown = {row["ino"]: row for row in rows}, self._identity.root, self._is_shown
         if root in folders:
             is_shown[root] = not folders[root]["is_marked"]

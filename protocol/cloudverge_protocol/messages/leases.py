@@ -8,8 +8,8 @@ The metaserver keeps leases in memory. A *term* is the time from one start of th
 each mount declares what it holds with its first EVENTS of the new term. Messages with an old term change nothing: the
 reply then has the new term and nothing else.
 
-Grants and recalls have a version, which rises with each change of leases. Messages can overtake each other, and the
-version tells the newer one.
+Granted leases and recalls have a *version*, a counter that rises with each change of leases. Messages can overtake each
+other, and the version tells the newer one.
 """
 
 from typing import Annotated, Final
@@ -20,10 +20,13 @@ from cloudverge_protocol.ids import Epoch, Incarnation, InodeId, Seq, SessionId
 from cloudverge_protocol.messages.base import Message
 
 WHOLE_SPACE: Final = InodeId(0)
-NAME_UNITS: Final = 1 << 62  # from here on, a unit is the hash of one name in one folder
-NO_VERSION: Final = -1  # older than all that a mount knows, so released mounts ignore it, too
+# A unit with this or a higher number stands for one name in one folder, and is derived from a hash of both.
+NAME_UNITS: Final = 1 << 62
+# A value for ``AcquireReply.version``. It is lower than any real version, so mounts of earlier releases also ignore it.
+NO_VERSION: Final = -1
 UNITS_MAX: Final = 10_000
-AWAITED_MAX: Final = 8  # files that a mount is asked to upload first; a recall of more changes no order
+# If a recall names up to this many dirty files, the mount uploads them first. With more, it keeps its order.
+AWAITED_MAX: Final = 8
 LEASE_WAIT_S: Final = 20.0  # the longest time until a request is answered
 
 Units = Annotated[tuple[InodeId, ...], Meta(max_length=UNITS_MAX)]
@@ -31,9 +34,9 @@ Versions = Annotated[tuple[tuple[InodeId, int], ...], Meta(max_length=UNITS_MAX)
 
 
 class Change(Message, frozen=True):
-    """The rows that the operations ``first`` to ``last`` of the oplog touched, all of one session.
+    """The inodes and names that were changed by the operations with the seqs ``first`` to ``last``, all of one session.
 
-    Inodes that they created are left out, because no other mount knows them.
+    Inodes that these operations created are left out, because no other mount knows them.
     """
 
     first: Seq
@@ -46,16 +49,19 @@ class Change(Message, frozen=True):
 class Recall(Message, frozen=True):
     """The metaserver wants ``units`` back. The mount must answer with RELEASE, even if it does not have them."""
 
-    number: int  # also its version
-    kind: int  # 1: let others read; 2: give up changing and reading; 3: stop reading
+    number: int  # identifies the recall, and is also its version
+    # 1 (LET_READ): stop changing, so that others can read. 2 (GIVE_UP): stop changing and reading. 3 (STOP_READING):
+    # stop reading a unit that another mount is about to change.
+    kind: int
     units: Units
 
 
 class Events(Message, frozen=True):
     """Wait for news: recalls with a number above ``version``, a seq above ``seq``, or a change of ``others``.
 
-    ``held``, ``reads`` and ``opened`` count only in the first request of a term: the units that the mount may change,
-    whether it relies on reading the rest, and its open files and folders.
+    ``held`` and ``reads`` count only in the first request of a term. ``held``: the units that the mount may change.
+    ``reads``: it trusts its cached copy of the other units, and so needs a recall before they change. ``opened``: its
+    open files and folders.
     """
 
     session: SessionId
@@ -69,14 +75,14 @@ class Events(Message, frozen=True):
     reads: bool = False
     wait_s: float = LEASE_WAIT_S
     opened: Units = ()
-    knows_uploads: bool = False  # the mount heeds the marks of files, and knows ``Acquire.parts``
+    knows_uploads: bool = False  # the mount heeds upload marks, and knows ``Acquire.parts``
 
 
 class EventsReply(Message, frozen=True):
-    """The news. ``others``: the names of the other devices that use the space.
+    """The answer to EVENTS. ``others``: the names of the other devices that use the space.
 
-    ``changes`` are all operations after the seq of the request up to ``seq``. They are empty if the metaserver does not
-    remember them all: FEED has them.
+    ``changes`` cover all operations after the seq of the request, up to ``seq``. They are empty if the metaserver does
+    not remember them all. The mount can then fetch the operations with a FEED request.
     """
 
     term: int
@@ -89,11 +95,13 @@ class EventsReply(Message, frozen=True):
 class Acquire(Message, frozen=True):
     """Ask for the right to change or read units. It is answered when it can be granted, or after ``wait_s``.
 
-    A mount repeats a request with the same number until it is granted, so that the request keeps its age: older
-    requests go first. ``version``: the mount knows all leases of others that are not newer; 0: none.
+    A mount repeats a request with the same number in ``request`` until it is granted, so that the request keeps its
+    age: older requests go first. ``version``: the mount already knows the leases of other mounts up to this version; 0:
+    it knows none.
 
-    ``parts``: a guest asks to change the whole space, and gets only these units if an upload is in the way. In a
-    request to read, it is the one folder or file that the call needs. The right to it ends with the next recall.
+    A guest always asks for the whole space, and lists in ``parts`` the units that it really needs. If another mount's
+    upload is in the way, it gets only these. In a request to read, ``parts`` is the one folder or file that the system
+    call needs, and the right to read it ends with the guest's next recall.
     """
 
     session: SessionId
@@ -110,13 +118,18 @@ class Acquire(Message, frozen=True):
 
 
 class AcquireReply(Message, frozen=True):
-    """The granted units with the versions of these rights. None at all: ask again.
+    """The answer to ACQUIRE. ``change`` and ``read``: the granted units, each with the version of that right.
 
-    The mount may use them after it has applied all changes up to ``seq``. Units in ``once`` may be read as they are
-    committed, for a moment: their holder is still storing changes. ``waits_for`` names the devices that have not
-    answered, or that keep a unit which is to be changed. ``taken``: the leases of other mounts after the version of the
-    request, up to ``version``. The mount may read everything else, unless that is ``NO_VERSION``. ``changes``: as in
-    EVENTS. ``kept``: the names among the request's ``parts`` that another mount has refused to release.
+    If the reply has no units, the mount asks again. It may use the units after it has applied all changes up to
+    ``seq``.
+
+    - ``once``: units that the mount may read in their committed state for a short time, without a lease. Their holder
+      may still have uncommitted changes.
+    - ``waits_for``: the devices that have not answered a recall, or that keep a unit which the mount wants to change.
+    - ``taken``: the leases of other mounts after the version of the request, up to ``version``. The mount may read all
+      units that no other mount holds, unless ``version`` is ``NO_VERSION``.
+    - ``changes``: as in ``EventsReply``.
+    - ``kept``: the names among the request's ``parts`` that another mount has refused to release.
     """
 
     term: int
@@ -134,12 +147,15 @@ class AcquireReply(Message, frozen=True):
 
 
 class Release(Message, frozen=True):
-    """Answer recall ``number``, or release units unasked (0). All changes in ``units`` have been committed.
+    """Answer recall ``number``, or release units unasked (0).
 
-    ``version`` counts only without a recall: it is the newest lease that the mount knows, and newer ones stay.
-    ``kept``: parts of the units that the mount goes on holding, because it uses them or cannot commit their changes
-    yet. ``rests``: the mount does not read the space any more, so other mounts need not wait for it. ``opened``: all
-    open files and folders of the mount. If another mount deletes them, they stay until this one has closed them.
+    The mount has committed its changes in ``units``, except for doubtful ones, which it reconciles later.
+
+    ``version`` counts only without a recall. It is the version of the newest lease that the mount knows; leases that it
+    was granted later are not released. ``kept``: parts of the units that the mount goes on holding, because it uses
+    them or cannot commit their changes yet. ``rests``: the mount does not read the space any more, so other mounts need
+    not wait for it. ``opened``: all open files and folders of the mount. If another mount deletes them, they stay until
+    this one has closed them.
     """
 
     session: SessionId

@@ -1,4 +1,8 @@
-"""Messages to the metaserver about earlier states of a space. Inodes have their numbers of the past (``moments``)."""
+"""Messages to the metaserver about earlier states of a space.
+
+A *moment* is a snapshot of a space, automatic or named. Each has a number. An inode of the past has the number of its
+moment in the high bits of its inode number (see ``cloudverge_protocol.moments``). Long answers come in pages.
+"""
 
 from typing import Annotated
 
@@ -16,7 +20,7 @@ START: Cursor = InodeId(0), b""
 
 
 class Moments(Message, frozen=True):
-    """The kept moments in which ``ino`` existed. ``before``: the ``next`` of the previous page."""
+    """Ask for the kept moments in which ``ino`` existed. ``before``: the ``next`` of the previous page."""
 
     space: SpaceId
     ino: InodeId
@@ -24,7 +28,7 @@ class Moments(Message, frozen=True):
 
 
 class Moment(Message, frozen=True):
-    """One of them, with the inode as it was then.
+    """One moment in a ``MomentsReply``, with the requested inode as it was then.
 
     ``at_s``: when the last change before it was committed. ``snapshot``: the name that a user gave it for this folder.
     """
@@ -36,9 +40,10 @@ class Moment(Message, frozen=True):
 
 
 class MomentsReply(Message, frozen=True):
-    """The newest ones, in the order of time. ``next``: asks for older ones; 0: there are none.
+    """One page of moments, in the order of time. The first page has the newest ones.
 
-    The first page also has all older moments with a name, so the later pages repeat these.
+    ``next``: the ``before`` for the page with older moments; 0: there are none. The first page also has all older
+    moments that have a name, and the later pages repeat these.
     """
 
     moments: tuple[Moment, ...]
@@ -46,11 +51,12 @@ class MomentsReply(Message, frozen=True):
 
 
 class Versions(Message, frozen=True):
-    """The kept versions of the file or folder ``name`` in ``parent``. It need not exist any more.
+    """Ask for the kept versions of the file or folder ``name`` in ``parent``. It need not exist any more.
 
-    ``restoring``: the caller is restoring, so the server keeps all states of the space for the next minutes.
-    ``follows``: also list the versions that the files with this name had under earlier names.
-    ``before``: the ``next`` of the previous page. ``state``: an inode in a moment; answer only ``has_other_item``.
+    - ``restoring``: the caller is restoring, so thinning leaves the space alone for the next minutes.
+    - ``follows``: also list the versions that the files with this name had under earlier names.
+    - ``before``: the ``next`` of the previous page.
+    - ``state``: the number of an inode in a moment. If it is set, the reply has only ``has_other_item``.
     """
 
     space: SpaceId
@@ -66,15 +72,18 @@ Period = tuple[int, int]  # from one seq until another
 
 
 class Version(Message, frozen=True):
-    """One of them. ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
+    """One version of a file or folder in a ``VersionsReply``.
 
-    ``ended_s``: when it was deleted; 0: it was changed, or it is the current one. ``ended_seq``: the seq of that
-    deletion, which orders those of one commit. ``is_trashed``: see ``Unlink.trashed``. ``unlinked_ns``: the time of
-    the ``Unlink`` on its device, which may have sent it much later; 0: not known. ``period``: for a folder that
-    has got another path, when it last had this one. ``is_restored``: a deleted file whose item has a newer inode.
-
-    ``item``: of its name. ``name``: its name in the moment of ``inode``. ``earlier_path``: where it was saved, if that
-    is another place; guests get only the name.
+    - ``at_s``: when it was committed, by ``user`` on ``device`` (empty: not known any more).
+    - ``ended_s``: when it was deleted; 0: a change has replaced it, or it is the current version.
+    - ``ended_seq``: the seq of that deletion. It orders the deletions of one commit, which have the same time.
+    - ``is_trashed``: the deletion asked to keep it in the trash even if it was young (``Unlink.trashed``).
+    - ``unlinked_ns``: when it was deleted on the device, which may have sent the ``Unlink`` much later; 0: not known.
+    - ``period``: for a folder that has moved to another path, the seqs between which it last had the requested name.
+    - ``is_restored``: it is a deleted file whose item has a newer inode.
+    - ``item``: the item to which this version belongs.
+    - ``name``: for an item that was followed (``Versions.follows``), its name at the time of this version.
+    - ``earlier_path``: the path under which it was saved, if that is not the requested one. Guests get only the name.
     """
 
     inode: Inode
@@ -93,11 +102,13 @@ class Version(Message, frozen=True):
 
 
 class VersionsReply(Message, frozen=True):
-    """One page of them, the newest first. ``followed``: the items whose earlier names are included.
+    """One page of versions, the newest first.
 
-    ``next``: asks for older versions; None: there are none. ``has_other_item``: a present name of the inode
-    ``Versions.state`` has an item that the inode did not have in that moment. For a guest, it is also true
-    if the guest may not see that state, or one of these names.
+    - ``followed``: the items whose versions under earlier names are included.
+    - ``next``: the ``before`` for the page with older versions; None: there are none.
+    - ``has_other_item``: the inode of ``Versions.state`` now has a name with an item that it did not have in that
+      moment. So a restore that rewrote this inode would change another file. For a guest, it is also true if the guest
+      may not see that earlier state, or one of the inode's present names.
     """
 
     versions: tuple[Version, ...]
@@ -107,16 +118,16 @@ class VersionsReply(Message, frozen=True):
 
 
 class Trash(Message, frozen=True):
-    """What was deleted, and can be restored. Nothing that was in a deleted folder.
+    """Ask for the entries of the trash. A deleted folder is one entry, and its contents are not listed.
 
-    ``folder``: only what was directly in it; 0: everywhere. ``links``: answer only with ``links``, about the
-    deleted folder ``folder``. ``name``: only the entry that the whole trash lists for this name in ``folder``.
-
-    ``before``: only what was deleted before this seq, which is the ``next`` of the previous page; 0: all. With None,
-    from clients that read only one page, that page is full unless it is the last one. ``after``: the same for the
-    pages of ``links``, which begin with ``START``.
-
-    ``until``: list the entries of this seq that the trash still has, also those that later files hide; 0: of now.
+    - ``folder``: list only what was directly in this folder; 0: in any folder.
+    - ``links``: list no entries, and answer with ``TrashReply.links`` for the deleted folder ``folder``.
+    - ``name``: return only the entry for this name in ``folder``, the same one that a list of the whole trash has.
+    - ``before``: list only what was deleted before this seq, which is the ``next`` of the previous page; 0: no limit.
+      Clients that read only one page send None. The server then goes on searching until the page is full.
+    - ``after``: for ``links``, the ``last`` of the previous page, or ``START`` for the first one.
+    - ``until``: list the entries that the trash had at this seq and still has, even if a newer file has their name by
+      now; 0: list the present entries.
     """
 
     space: SpaceId
@@ -142,15 +153,21 @@ class Deleted(Message, frozen=True):
 
 
 class TrashReply(Message, frozen=True):
-    """The newest first. ``is_complete``: there are no older ones. ``folders``: their parents with their paths.
+    """One page of the trash, the newest entry first.
 
-    ``links``: the names at any depth of a deleted folder whose files still exist under other names, as parent, name
-    and inode, with the numbers of the present. TREE does not show them. ``missing``: how many files of that folder were
-    deleted early from the trash. ``names``: how many names this page has looked at for both. ``last``: asks for the
-    next page of links; None: there is none.
+    - ``is_complete``: there are no older entries.
+    - ``folders``: the parents of the entries, with their paths.
+    - ``next``: the ``before`` for the page with older entries; 0: there are none. A page can be empty although others
+      follow.
+    - ``seq``: the seq of the space's last change.
 
-    ``next``: asks for older entries; 0: there are none. A page can be empty although others follow. ``seq``: of the
-    space's last change.
+    The other fields answer ``Trash.links``, which asks about one deleted folder:
+
+    - ``links``: the hard links at any depth in that folder whose files still exist under other names. Each is a parent,
+      a name and an inode, with inode numbers of the present. A TREE request for the deleted folder does not list them.
+    - ``missing``: how many files of that folder were deleted early from the trash.
+    - ``names``: how many names this page has examined to find ``links`` and ``missing``.
+    - ``last``: the ``after`` for the next page of links; None: there is none.
     """
 
     deleted: tuple[Deleted, ...]
@@ -165,13 +182,16 @@ class TrashReply(Message, frozen=True):
 
 
 class ChangedBy(Message, frozen=True):
-    """What a device (empty: all) has changed since a time.
+    """Ask what a device (empty: any device) has changed since a time, so that ``cv undo`` can undo it.
 
-    ``exact``: answer with the fields from ``before`` on, in place of ``names`` and ``inodes``.
+    The reply has one of four forms (see ``ChangedByReply``):
 
-    That answer has a limit. With ``after``, the answer is a page of ``operations`` instead, from which the client
-    learns the same: 0 for the first page, and then the ``last`` of the previous one. With ``places``, the answer has
-    only the paths of these inodes.
+    - By default, it lists the changed names and inodes, each with a moment. Mounts of earlier releases ask for this.
+    - With ``exact``, it describes the earlier states in detail. Both of these forms are refused if there are too many
+      changes for one reply.
+    - With ``after``, it is a page of the oplog, from which the client works out the earlier states itself. ``after`` is
+      0 for the first page, and then the ``last`` of the previous one.
+    - With ``places``, it has only the paths of these inodes.
     """
 
     space: SpaceId
@@ -183,24 +203,37 @@ class ChangedBy(Message, frozen=True):
 
 
 class ChangedByReply(Message, frozen=True):
-    """``moment``: the number of the last moment before that time, and ``at_s`` its time.
+    """The answer to ``ChangedBy``. The *earlier state* of a name or inode is the one before the changes to undo.
 
-    ``names`` were made, replaced or removed, and ``inodes`` changed, each with the number of the last moment before the
-    first of these changes. Files in ``theirs`` were changed later by others. ``places``: the paths of the folders of
-    ``names``, and of ``inodes``, as far as they fit.
+    ``caller``: the name of the device that asks. ``places``: inodes with their paths, as many as fit. ``theirs``: the
+    files that other devices have changed later.
 
-    ``before``: the changed names, with the inode that each had (0: none). ``states``: an inode, the moment with its
-    earlier state (0: none), and whether it was edited. Others have changed the names of ``moved`` later. ``mtimes``: of
-    folders; None: as in ``states``. ``caller``: the name of the device that asks.
+    The default form:
 
-    ``name_seqs``: for each of ``before``, the seq that changed it. ``spans``: for each of ``states``, the seqs that
-    began and ended the earlier state (0: it has not ended). ``blank_logs``: new logs of databases that only undone
-    operations have written, if any. ``ended_logs``: the names from which any device has removed another log, with its
-    inode (0: others have changed it) and the seq.
+    - ``moment``, ``at_s``: the number and the time of the last moment before ``ChangedBy.since_s``.
+    - ``names``, ``inodes``: the names that were made, replaced or removed, and the inodes that were changed. Each has
+      the number of the last moment before its first change to undo.
 
-    ``operations``: of all devices, each with its seq, in its stored form, and whether it is to be undone. ``last``: the
-    seq up to which the page reaches. ``end``: the seq of the space's last change; 0: this is no page. ``moments``:
-    in the first page, the seq and number of each moment that can have an earlier state.
+    With ``ChangedBy.exact``:
+
+    - ``before``: each changed name, as its folder, the name, and the inode that it had earlier (0: none).
+    - ``name_seqs``: for each of ``before``, the seq of its first change to undo.
+    - ``states``: each inode concerned, the moment with its earlier state (0: none), and whether its contents or
+      attributes were changed.
+    - ``spans``: for each of ``states``, the seqs that began and ended the earlier state (0: it has not ended).
+    - ``moved``: the inodes whose names other devices have changed later.
+    - ``mtimes``: the earlier mtimes of folders; None: the mtime is that of the folder's state in ``states``.
+    - ``blank_logs``: the new log files of users' databases (such as SQLite's ``-wal``) that no operation has written
+      to, except those to undo.
+    - ``ended_logs``: the names from which any device has removed a log file that is not one of these. Each has that
+      file's inode (0: other devices have changed the file) and the seq of the removal.
+
+    With ``ChangedBy.after``:
+
+    - ``operations``: the operations of all devices, each as its seq, its stored form, and whether it is to be undone.
+    - ``last``: the seq up to which the page reaches.
+    - ``end``: the seq of the space's last change. It is 0 in the other forms.
+    - ``moments``: in the first page, the seq and number of each moment that can have an earlier state.
     """
 
     moment: int
@@ -227,7 +260,10 @@ class ChangedByReply(Message, frozen=True):
 
 
 class Snapshot(Message, frozen=True):
-    """Give the present a name for ``folder``, or with ``remove``, forget this name. Without a name, change nothing."""
+    """Make a named snapshot for ``folder``, or with ``remove``, delete the snapshot's name.
+
+    Without a name, the request changes nothing, and only gets the list of named snapshots.
+    """
 
     space: SpaceId
     folder: InodeId = InodeId(0)
@@ -236,7 +272,7 @@ class Snapshot(Message, frozen=True):
 
 
 class Named(Message, frozen=True):
-    """A moment with a name."""
+    """A named snapshot of a folder."""
 
     folder: InodeId
     name: bytes
@@ -245,9 +281,9 @@ class Named(Message, frozen=True):
 
 
 class SnapshotsReply(Message, frozen=True):
-    """All moments with a name, the newest first. ``folders``: their folders with their paths.
+    """All named snapshots, the newest first. ``folders``: their folders with their paths.
 
-    ``warning``: as in RetentionReply.
+    ``warning``: as in ``RetentionReply``.
     """
 
     snapshots: tuple[Named, ...]
@@ -258,8 +294,9 @@ class SnapshotsReply(Message, frozen=True):
 class Retention(Message, frozen=True):
     """Set for how long the space keeps its past, such as ``all=1d,daily=31d,trash=7d``; empty: change nothing.
 
-    Rules that are not named stay. ``default`` sets the policy of the cluster. ``dry_run``: only answer.
-    With ``dry_run`` and no policy, each writer may ask, and gets no warning.
+    Rules that are not named stay. The policy ``default`` returns the space to the cluster's policy. ``dry_run``: change
+    nothing, and only answer. ``dry_run`` without a policy just reads the present one. Anyone who may write can do that,
+    and the reply has no ``warning``.
     """
 
     space: SpaceId
@@ -282,18 +319,20 @@ class RetentionReply(Message, frozen=True):
 
 
 class Purge(Message, frozen=True):
-    """Remove these inodes of the present or of the trash from the past.
+    """Remove the history of these inodes, which either exist or are in the trash.
 
-    ``snapshots``: also from moments with a name. None, from older clients: only if one of them still exists.
-    ``period``: when they had the path that the user has named. If the purge would remove what never had that path,
-    it is refused with NOT_EMPTY. ``items``: see ``VersionsReply.followed``; their versions go, too.
-    Without ``snapshots``, they tell which hard links in the trash are meant: see ``Deleted.item``. If one of them
-    has been restored, the purge is refused with NOT_FOUND.
-
-    ``until``: the seq at which the user confirmed. What was changed or deleted later stays; 0: no such limit.
-    ``after``: take only the next part of the files below the inodes: ``START``, and then the ``last`` of the previous
-    answer. With None, the request is refused if there are very many.
-    ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
+    - ``snapshots``: true for a full purge, which also reaches named snapshots; false to delete from the trash. Older
+      clients send None, which means a full purge if one of the inodes still exists.
+    - ``period``: the seqs between which the inodes had the path that the user has named. If the purge would remove
+      something that never had that path, it is refused with NOT_EMPTY.
+    - ``items``: in a full purge, items whose versions are removed, too (from ``VersionsReply.followed``). Otherwise
+      they tell which hard links in the trash are meant (from ``Deleted.item``), and if one of these items has been
+      restored, the request is refused with NOT_FOUND.
+    - ``until``: what was changed or deleted after this seq stays; 0: no such limit. It is the seq at which the user saw
+      the list of the trash, or the one that the mount has read after its sync at the start of the purge.
+    - ``after``: purge only the next part of the files below the inodes. It is ``START``, and then the ``last`` of the
+      previous answer. With None, all are purged at once, or the request is refused if there are very many.
+    - ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
     """
 
     space: SpaceId
@@ -308,9 +347,10 @@ class Purge(Message, frozen=True):
 
 
 class PurgeStep(Message, frozen=True):
-    """One part is purged. ``last``: asks for the next part; None: the purge is complete.
+    """The answer when one part of a purge is done.
 
-    ``names``: how many names the part had. ``total``: in the first answer, how many all parts have.
+    ``last``: the ``Purge.after`` for the next part; None: the purge is complete. ``names``: how many names this part
+    had. ``total``: in the first answer, how many names all parts have.
     """
 
     last: Cursor | None
