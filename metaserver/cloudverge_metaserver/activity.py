@@ -32,7 +32,7 @@ class Activity:
     def note(self) -> None:
         """Record an event that may give work to a job, or change the answer to a mount that renews its session.
 
-        Pauses that were lengthened end after their usual length at the latest.
+        Pauses that were lengthened go on for at most their usual length, counted from now.
         """
         self.count += 1
         self.is_quiet = False

@@ -1,8 +1,8 @@
 """The files of the disk cache: records, one after the other.
 
 A record is a header (magic, chunk, offset, length, a CRC per block, the header's own CRC) and up to ``RECORD_BYTES`` of
-verified bytes, whole blocks from a block's start. A file is read only up to the first incomplete or invalid record,
-which a crash during a write can leave.
+verified bytes, whole blocks from a block's start. A file is read only up to the first record that is incomplete or has
+an invalid header. A crash during a write can leave such a record.
 
 If a chunkserver has freed some pages of these blocks, a second header precedes the normal one. In place of the CRCs, it
 has a bit for each freed page. These pages read as zeroes, which must not be taken for the contents of a file.

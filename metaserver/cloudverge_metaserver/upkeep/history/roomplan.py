@@ -22,7 +22,8 @@ from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES
 from cloudverge_metaserver.chunks.shortage import Shortage
 from cloudverge_protocol.ids import CHUNK_BYTES, SpaceId
 
-# An amount is *noticeable* if it is at least this share of the free space (for ``Wait``: of the lacking space).
+# An amount is *noticeable* if it is at least this share of the free space, and at least ``CHUNK_AT_LEAST_BYTES``.
+# ``Wait`` uses the same share of the wanted space, and ``plan_room`` of the most that one backup keeps.
 NOTICEABLE: Final = 0.05
 REPORTED_AFTER_S: Final = 9.0  # freed space shows in the servers' heartbeats within this time
 WAIT_MAX_S: Final = 900.0
