@@ -1,6 +1,9 @@
-"""Finds the copies of a cluster's database that may show revocations after a backup (see ``revocations``).
+"""Finds other copies of a cluster's database, from which a restore learns what was revoked after its backup was made.
 
-The best one is the database that the restore replaces. It may be lost, or not *continue* the backup: it has another
+Restoring a backup would give access back to the devices, users and links that were revoked since. So ``revocations``
+compares the restored database with these copies, and plans to revoke those rights again.
+
+The best copy is the database that the restore replaces. It may be lost, or not *continue* the backup: it has another
 database history, or its audit logs lack lines of the backup's. Then the search also reads the database that an earlier
 restore has moved aside, the newest readable metadata backup, and the newest readable off-site backup. A copy that
 cannot be read is reported, and never stops the restore.
@@ -85,8 +88,9 @@ class Search:
             self._ask(REPLACED, partial(self._running, dsn), restored)
         self.is_complete = any(each.knows_all for each in self.found)
         if not self.is_complete and (data := max(folder.postgres.glob("before-*"), default=None)):
-            # An earlier restore has moved this database aside. If its last change is older than the backup, ignore it:
-            # that restore has discarded its changes, perhaps on purpose.
+            # An earlier restore has moved this database aside. Use it only if its audit logs have a line that is newer
+            # than the backup. Otherwise it shows no revocation after the backup. It could only add older revocations
+            # that the earlier restore has discarded, perhaps on purpose.
             self._ask(str(data), partial(self._stopped, settings, data.name), restored, must_be_newer=True)
 
     def _ask(

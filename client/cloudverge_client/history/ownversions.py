@@ -40,7 +40,12 @@ class OwnVersions:
         )
 
     async def has_other_item(self, state: Inode) -> bool:
-        """Whether the inode of this earlier state belongs to another item by now, under any of its names."""
+        """Whether the inode of this earlier state now has a name with an item that it did not have in that state.
+
+        For example, after ``mv draft.odt report.odt`` has replaced a file, the draft's inode has the item of
+        report.odt. Writing the draft's old contents into that inode would show them to the guests of report.odt.
+        For a guest, the answer is also True if the inode has a name outside the grant.
+        """
         return (
             await self._meta.versions(Versions(self._space, ROOT_INODE, b"", state=state.ino))
         ).has_other_item

@@ -49,7 +49,10 @@ class TrashPolicy:
     """Asks the metaserver whether the space keeps a trash, lists the trash, and purges its entries.
 
     While the servers are away, their last answer counts. Without any answer, the space is assumed to keep a trash.
-    ``forget_past`` makes this mount drop the earlier states that it has read. ``steps`` grows during a long purge.
+    ``forget_past`` makes this mount drop the earlier states that it has read.
+
+    ``steps`` counts the answered requests of purges. ``Vfs.progress`` includes this counter, so that the system call
+    that waits for a long purge does not time out while the purge advances (I30).
     """
 
     def __init__(
@@ -93,7 +96,8 @@ class TrashPolicy:
     async def listed(self) -> TrashReply | None:
         """The entries of the trash, or None while the servers are away.
 
-        A machine token may delete files but not list the trash, so its trash looks empty.
+        A mount that uses a machine token (a grant to a machine instead of a user) can move files to the trash, but the
+        metaserver refuses to list the trash for it, with NOT_FOUND. Such a mount gets an empty list.
         """
         if self._rights.contact.is_away:
             return None

@@ -1,8 +1,8 @@
 """Decides which names an undo changes, and how. Pure.
 
-Each name should get the inode that it had before the changes that are undone. The plan begins with all of these
-changes, and drops those that would do harm, and those that depend on them. Above all, an inode may lose its last name
-only if it was created by the changes that are undone.
+Each name should get back the inode that it had before the operations that are undone. At first, the plan contains every
+change of a name that this requires. Then it drops each planned change that would do harm, or that depends on a dropped
+change. Above all, an inode may lose its last name only if one of the undone operations has created that inode.
 """
 
 from collections import Counter, defaultdict

@@ -50,10 +50,12 @@ class LentFolders:
         ledger.on_held = self._keep_locked
 
     def _keep_locked(self, held: Held) -> None:
-        """Make a waiting deletion also keep the leases of the locked files in its folder.
+        """If ``held`` deletes, replaces or moves away a file, note which files in its folders have a file lock here.
 
-        sqlite commits by deleting its journal. While that deletion waits, sqlite on another device could otherwise get
-        the lock, find the journal, and roll the committed transaction back.
+        The mount keeps the leases of these files while it lends the folder. This protects SQLite databases: SQLite
+        commits a transaction in app.db by deleting app.db-journal, and then unlocks app.db. While that deletion is
+        held, other devices still see app.db-journal. If SQLite there could lock app.db, it would roll the committed
+        transaction back.
         """
         if held.overlap.after is not None and self._locks.rules:
             rows = (self._ledger.entries.row(key.ino) for key, _ in self._locks.rules.owners())

@@ -45,7 +45,9 @@ class _Turns:
 
 
 class KeptStore:
-    """Implements ``Kept``. Reads have a connection of their own, so that programs never wait for a write.
+    """Stores the contents of pinned files, and serves reads from them (the protocol ``filedata.interface.Kept``).
+
+    Reads have an SQLite connection of their own, so that programs never wait for a write.
 
     ``losses`` counts the times that bytes were found damaged, and must be fetched again.
     """
@@ -57,7 +59,10 @@ class KeptStore:
         self.losses = 0
 
     async def views(self, extents: Extents, offset: int, length: int) -> list[Buffer] | None:
-        """See ``Kept``."""
+        """Read ``length`` bytes at ``offset`` of the file that has these extents, and verify their checksums.
+
+        Returns None if a part of the range is not stored here, is damaged, or cannot be read.
+        """
         inside = clip(extents, offset, offset + length)
         try:
             data = await self.read(lambda tables: tables.read(inside, offset, length)) if inside else None

@@ -3,11 +3,16 @@
 Many calls can be in progress at once. Replies arrive in any order and wake their callers. After any failure (a lost
 connection, invalid data, an incomplete send) the connection is closed for ever, and ``Link`` opens the next one.
 
-Timeouts count time without progress. While bytes arrive or leave on the connection, a call may take up to ``STRETCH``
-times its timeout, so that a large body on a slow network does not fail. A reply can also be queued behind the replies
-to earlier calls. So until a later call has been answered, that longer limit counts from the last received bytes. One
-watchdog per connection checks all timeouts, because two cancel scopes per call would double a call's cost. The watchdog
-sleeps while no call is in progress.
+A call times out at the earlier of two limits:
+
+- No bytes have arrived or left on the connection for the call's timeout. So a large body on a slow network does not
+  fail merely because it takes longer than the timeout.
+- ``STRETCH`` times the timeout has passed, even if bytes still move. This time starts again whenever bytes arrive,
+  because the call's reply may be queued behind other replies. It stops starting again once the server has answered a
+  call that began later than this one.
+
+One watchdog per connection checks all timeouts, because two cancel scopes per call would double a call's cost. The
+watchdog sleeps while no call is in progress.
 
 The timeouts are extended further while the network is congested (see ``Congestion``).
 """

@@ -132,7 +132,10 @@ class Link:
                 contact.failed(asked_at, error)
             raise
         except CloudVergeError as error:
-            if not _is_refusal(error):  # the session decides what a refused ticket means
+            # An error reply shows that the server works, unless it refuses the token. In that case, the mount's
+            # ``Session._refused`` asks auth. Either this device has lost its right, or the metaserver refuses a ticket
+            # although the right stands, and then the servers count as away.
+            if not _is_refusal(error):
                 contact.answered()
             raise
         contact.answered()

@@ -27,7 +27,9 @@ _log = structlog.get_logger("cloudverge.metaserver")
 POLL_S: Final = 0.5
 KEEP_S: Final = 180.0
 TELL_AGAIN_S: Final = 1.0
-TRUST_S: Final = 180.0  # after this time, auth does not list everything that has ended meanwhile
+# When auth has not answered for this long, ``Revocations.ended`` treats every link as ended. Auth lists only the last
+# three minutes, so after a longer gap its next answer may lack a revocation.
+TRUST_S: Final = 180.0
 
 OnRaised = Callable[[dict[SpaceId, Epoch]], Awaitable[None]]
 
@@ -89,8 +91,9 @@ class Revocations:
             self._epochs[space] = (max(known, Epoch(epoch)), now_s)
         self._links = frozenset(ended.links)
         before, self.deleted = self.deleted, frozenset(map(SpaceId, ended.deleted))
-        # The list also shrinks when the data of a deleted space has been removed, which frees a part of its owner's
-        # quota.
+        # ``_on_deleted`` wakes the job that removes the data of deleted spaces. Call it not only for a newly deleted
+        # space, but also when a space leaves the list because its data is gone. That frees a part of its owner's quota,
+        # and waking a job counts as activity (``Activity.note``), so idle sessions learn of the free quota sooner.
         if self.deleted != before:
             self._on_deleted()
         return raised

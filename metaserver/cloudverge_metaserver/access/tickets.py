@@ -1,7 +1,11 @@
 """Signs tickets: rights to chunks for mounts, and this server's own identity for chunkservers.
 
 A chunkserver must not be able to use a ticket anywhere else. So a ticket names either one server, or one chunk and its
-servers. A mount's ticket contains the membership epoch of its user's identity ticket, and ends when that right ends.
+servers.
+
+A mount's ticket copies the membership epoch from the user's identity ticket, so that chunkservers can refuse it after a
+revocation has raised the epoch. If a grant has an expiry time (``Identity.until``), its tickets expire by then.
+
 Signing takes 50 us, so read tickets are kept for a while per session and server. The caller passes the time. The caches
 are bounded; the oldest entries are removed first.
 """

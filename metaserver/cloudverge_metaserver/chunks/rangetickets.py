@@ -56,7 +56,11 @@ class RangeTickets:
     async def tickets(
         self, identity: Identity, spans: Sequence[Span], now_s: float
     ) -> tuple[RangeTicket, ...]:
-        """For each contiguous range of a chunk that the spans use, a ticket. Several ranges may share one ticket."""
+        """Sign tickets for the bytes of these parts of files. A span that the caller may not read gets no ticket.
+
+        The result has one ``RangeTicket`` for each contiguous range of a chunk in which these bytes are stored. Up to
+        ``RANGES_PER_TICKET`` ranges of one chunk carry the same signed token.
+        """
         if len(spans) > SPANS_MAX:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {SPANS_MAX} spans at once")
         scope = Scope(identity.root)
@@ -101,8 +105,9 @@ async def _extents(connection: Connection, space: SpaceId, spans: Sequence[Span]
     for span in dict.fromkeys(spans):
         first, last = region_of(span.offset), region_of(span.offset + span.length - 1)
         for region in range(first, min(last, first + REGIONS_MAX) + 1):
-            # Always look up the first region of a span, even beyond the limit. That costs little, and many spans have
-            # no extents.
+            # Look up the first region of every span, even beyond ``REGIONS_MAX``. A mount also asks for the inode
+            # numbers near a small file, and many of these are no files. They would otherwise use up the limit, and real
+            # files would get no tickets. The query still returns at most ``REGIONS_MAX`` regions.
             if region == first or len(keys) < REGIONS_MAX or (span.ino, region) in keys:
                 keys.setdefault((span.ino, region), []).append(span)
     found: list[Extent] = []

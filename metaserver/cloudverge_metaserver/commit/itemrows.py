@@ -22,8 +22,9 @@ DEPARTURES: Final = f"""array(select departure from (
     (select seq, departure {_FIRST} limit {DEPARTURES_MAX})
     union all (select seq, second_departure {_SECOND} limit {DEPARTURES_MAX})
 ) found order by seq desc limit {DEPARTURES_MAX})"""  # noqa: S608  # our own texts
-# The time of the last departure. A rename that vacates two names stores a second departure. That does not count here,
-# because no new file takes over its item as part of a save.
+# SQL for the time of the last departure from the name ``k``, which tells whether a new file there may continue a save.
+# A rename vacates both of its names if it exchanges two established files, or replaces a file by a restored copy of
+# another item. Its ``second_departure`` is ignored here, because no save continues such a rename (see ``items``).
 VACATED_NS: Final = f"(select vacated_ns {_FIRST} limit 1)"
 
 _encode: Final = msgspec.msgpack.Encoder().encode
@@ -32,9 +33,11 @@ _encode: Final = msgspec.msgpack.Encoder().encode
 def columns_of(
     items: Items, seq: int
 ) -> tuple[bytes | None, int | None, bytes | None, bytes | None, str | None]:
-    """The columns vacated, vacated_ns, departure, second_departure and vacated_by_others of the oplog.
+    """The values that record the departures of the operation ``seq`` in its row of the oplog.
 
-    The last column is returned as the text of an array, because ``unnest`` cannot take one array for each row.
+    They are for the columns vacated, vacated_ns, departure, second_departure and vacated_by_others. The last column is
+    an array, but its value is returned as text, such as ``{"a","b"}``. The rows of a batch are inserted together with
+    ``unnest``, which would flatten an array of arrays instead of giving one array to each row.
     """
     keys = [f'"\\\\x{vacated_key(*place).hex()}"' for place in items.vacated_by_others.get(seq, ())]
     others = "{" + ",".join(keys) + "}" if keys else None

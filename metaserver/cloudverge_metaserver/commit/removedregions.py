@@ -44,7 +44,11 @@ _COUNT: Final = """
 
 
 async def remove_regions(connection: Connection, space: SpaceId, ws: BatchSet, past: Past) -> None:
-    """Write what ``write_rows`` and ``usage_of`` leave out: the regions of ``ws.sized`` that the batch has removed."""
+    """Delete the rows of removed regions, or move them to the history, and update the byte counts of their chunks.
+
+    This handles only the regions in ``ws.sized``, which were loaded without their extents. ``write_rows`` and
+    ``usage_of`` handle all other regions of the batch.
+    """
     rows = [
         (*key, *past.regions.get(key, (None, False))) for key in sorted(ws.sized) if key in ws.changed_regions
     ]

@@ -35,12 +35,19 @@ def stand_in(ino: int, kind: int) -> Inode:
 
 
 def as_stand_in(row: Inode) -> Inode:
-    """Turn the servers' row of a file that others have written into a stand-in for the row that this mount has lost."""
+    """A copy of the servers' row of a file, with the creation time that makes it a stand-in.
+
+    It is used when both this mount and another device have written the file, and this mount lacks its own earlier row.
+    """
     return replace(row, btime_ns=_UNBORN_NS)
 
 
 def is_stand_in(row: Inode) -> bool:
-    """Whether this row is a stand-in. The real file may have had bytes where a stand-in has holes."""
+    """Whether this row is a stand-in, and so does not describe the file as this device had it.
+
+    Where a stand-in has a hole (a range without extents), the real file may have had data. So a conflict copy that is
+    made from a stand-in reports the bytes of its holes as missing.
+    """
     return row.btime_ns == _UNBORN_NS
 
 
