@@ -8,7 +8,7 @@ from pathlib import Path
 import pytest
 
 ROOT = Path(__file__).parents[1]
-LINES_PER_FILE = 700  # a backstop: a file has one job, whatever its length
+LINES_PER_FILE = 660  # of code. A backstop: a file has one job, whatever its length
 FILE_NAME = re.compile(r"`([\w./-]+\.(?:py|md|sql|toml))`")
 TEST_NAME = re.compile(r"`(test_\w+|test_case\[\w+\])`")
 
@@ -28,9 +28,20 @@ PACKAGES = sorted(
 )
 
 
+def lines_of_code(path: Path) -> int:
+    """Comments and docstrings do not count, or the limit would make authors shorten the explanation of a hard file."""
+    text = path.read_text()
+    docstrings = sum(
+        node.end_lineno - node.lineno + 1
+        for node in ast.walk(ast.parse(text))
+        if isinstance(node, ast.Expr) and isinstance(node.value, ast.Constant)
+    )
+    return sum(not line.lstrip().startswith("#") for line in text.splitlines()) - docstrings
+
+
 def test_files_are_short():
     product = [path for path in SOURCES if not path.is_relative_to(ROOT / "tests")]
-    sizes = {str(path.relative_to(ROOT)): len(path.read_text().splitlines()) for path in product}
+    sizes = {str(path.relative_to(ROOT)): lines_of_code(path) for path in product}
     too_long = {name: size for name, size in sizes.items() if size > LINES_PER_FILE}
     assert not too_long, f"longer than {LINES_PER_FILE} lines: split them by subject"
 
