@@ -60,9 +60,21 @@ class InMount:
         os.link(self._cloud / path[1:], self._cloud / to[1:])
 
 
+@contextlib.contextmanager
+def as_device(device):
+    with pytest.MonkeyPatch.context() as patch:
+        for name, value in device.environment.items():
+            patch.setenv(name, value)
+        yield
+
+
 class InPython:
-    def __init__(self, space):
-        self.write, self.move, self.remove = space.write_bytes, space.rename, space.remove
+    """The API closes an idle space. To open it again, each call must find the sign-in of the device."""
+
+    def __init__(self, space, device):
+        self.write, self.move, self.remove = (
+            as_device(device)(call) for call in (space.write_bytes, space.rename, space.remove)
+        )
 
 
 class Ann:
@@ -79,15 +91,13 @@ class Ann:
         app = httpx.Client(base_url=url, auth=("ann", self.other.new_password()), timeout=60)
         self.device = self.new_device(CURRENT)
         self.cloud = stack.enter_context(self.device.mounted())
-        with pytest.MonkeyPatch.context() as patch:
-            for name, value in self.device.environment.items():
-                patch.setenv(name, value)
+        with as_device(self.device):
             space = stack.enter_context(connect("ann", server=self.cluster.report["auth_url"]))
         self.doors = {
             "mount": InMount(self.cloud),
             "page": Page(self.browser),
             "app": App(stack.enter_context(app)),
-            "python": InPython(space),
+            "python": InPython(space, self.device),
         }
 
     def new_device(self, programs):

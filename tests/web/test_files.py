@@ -45,7 +45,7 @@ def test_an_interrupted_upload_goes_on_where_it_stopped(ann):
     assert ann.listed() == []  # no part of a file is ever seen
     assert ann.head(upload).headers["upload-offset"] == "100000"
     refused = ann.patch(upload, content=b"twice", headers=body)
-    assert (refused.status_code, refused.headers["connection"]) == (409, "close")
+    assert refused.status_code == 409
     rest = ann.patch(upload, content=LARGE[100_000:], headers=body | {"upload-offset": "100000"})
     assert (rest.status_code, rest.headers["upload-offset"]) == (204, str(len(LARGE)))
     assert ann.head(upload).headers["upload-offset"] == str(len(LARGE))

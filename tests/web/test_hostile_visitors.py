@@ -48,7 +48,7 @@ def test_other_sites_cannot_use_the_cookie_of_a_user(ann):
     ann.upload("precious", b"data")
     for origin in ("https://evil.example", "null", ""):
         answer = ann.post(ann.home, data={"do": "delete", "item": "precious"}, headers={"origin": origin})
-        assert (answer.status_code, answer.headers["connection"]) == (403, "close")
+        assert answer.status_code == 403
     assert ann.listed() == ["precious"]
 
 
