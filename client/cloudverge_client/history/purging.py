@@ -2,7 +2,8 @@
 
 The metaserver takes a large folder in steps, so one purge can be many requests. The caller can give them all one seq
 (``Purge.until``), so that a file that is deleted while the purge runs stays in the trash. ``cv purge`` takes the
-space's seq just after the mount has committed its unsent changes.
+space's seq just after the mount has committed its unsent changes. With ``Purge.confirmed``, the metaserver refuses the
+purge if its files have got further changes during that wait.
 """
 
 from collections.abc import Awaitable, Callable, Sequence

@@ -600,8 +600,9 @@ class PastRequests:
     @_explained
     async def purge(self, request: PurgeRequest) -> Answer:
         """Remove earlier states for good."""
+        form, refusal = await self._begin_purge()
         try:
-            return await self._purge(request, self._purge_in_steps())
+            return await self._purge(request, self._purge_in_steps(), form, refusal)
         finally:
             await self._vfs.changes.forget_past()
 
@@ -612,18 +613,25 @@ class PastRequests:
 
     async def empty_trash(self, until: int) -> None:
         """Purge all entries that were deleted up to this seq; with 0, up to now."""
-        await self._sync_what_fits()
-        form = Purge(
-            self._space, self._vfs.ledger.rights.session, (), False, until=await self._seq_up_to(until)
-        )
+        form, _ = await self._begin_purge(until)
         try:
             await empty_trash(self._meta, self._purge_in_steps(), form)
         finally:
             await self._vfs.changes.forget_past()
 
-    async def _seq_up_to(self, until: int = 0) -> int:
-        now = (await self._vfs.loader.look((ROOT_INODE,), ())).seq
-        return min(until or now, now)
+    async def _begin_purge(self, until: int = 0) -> tuple[Purge, NoRoom | None]:
+        """Commit what fits. Returns the template of the purge's requests, and the refusal of a full disk or quota."""
+        at_ns = self._vfs.ledger.clock_ns()
+        confirmed = await self._present_seq(), at_ns
+        begin_work("waiting for uploads")
+        refusal, now = await self._sync_what_fits(), await self._present_seq()
+        session = self._vfs.ledger.rights.session
+        return Purge(
+            self._space, session, (), False, until=min(until or now, now), confirmed=confirmed
+        ), refusal
+
+    async def _present_seq(self) -> int:
+        return (await self._vfs.loader.look((ROOT_INODE,), ())).seq
 
     def _purge_in_steps(self) -> Send:
         progress = begin_work("purging")
@@ -640,6 +648,7 @@ class PastRequests:
         This is a request of its own, because a mount of an earlier release would ignore a new field of ``purge``, and
         really purge.
         """
+        form, refusal = await self._begin_purge()
         paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
         top = shown(_names(request.path)).rstrip("/") + "/"
 
@@ -658,12 +667,11 @@ class PastRequests:
                 more, after = more + preview.more + len(left_out), preview.last
                 progress.done = len(paths) + more
 
-        await self._purge(request, look)
+        await self._purge(request, look, form, refusal)
         return {"paths": sorted(paths), "more": more}
 
-    async def _purge(self, request: PurgeRequest, send: Send) -> Answer:
-        refusal, path = await self._sync_what_fits(), _names(request.path)
-        until = await self._seq_up_to()
+    async def _purge(self, request: PurgeRequest, send: Send, form: Purge, refusal: NoRoom | None) -> Answer:
+        path = _names(request.path)
         if request.items:
             plan = PurgePlan(path, set(map(present, request.items)))
         else:
@@ -681,10 +689,7 @@ class PastRequests:
             await self._vfs.changes.forget_past()
         links = await chosen_items(self._meta, self._files, self._space, chosen) if chosen else unnamed
         check_still_wanted()
-        form = Purge(
-            self._space, self._vfs.ledger.rights.session, (), not request.items, items=links, until=until
-        )
-        purged, moved = await plan.run(send, form)
+        purged, moved = await plan.run(send, replace(form, snapshots=not request.items, items=links))
         return {"purged": purged, "moved": moved}
 
 

@@ -333,6 +333,8 @@ class Purge(Message, frozen=True):
     - ``after``: purge only the next part of the files below the inodes. It is ``START``, and then the ``last`` of the
       previous answer. With None, all are purged at once, or the request is refused if there are very many.
     - ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
+    - ``confirmed``: the seq, and the time of the mount's clock in ns, at which the user confirmed. A part is refused
+      with STALE if its files have other changes between this seq and ``until`` than those that the mount had by then.
     """
 
     space: SpaceId
@@ -344,6 +346,7 @@ class Purge(Message, frozen=True):
     until: int = 0
     after: Cursor | None = None
     only_own: bool = False
+    confirmed: tuple[int, int] | None = None
 
 
 class PurgeStep(Message, frozen=True):

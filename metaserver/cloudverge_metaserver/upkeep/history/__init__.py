@@ -3,7 +3,7 @@
 Reading order:
 
 - by age: ``thinning``;
-- at an owner's request: ``purgereach`` (finds what goes), ``purging`` (removes it);
+- at an owner's request: ``purgereach`` (finds what goes), ``purgewait`` (checks it), ``purging`` (removes it);
 - for a full disk: ``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``,
   ``makingroom``;
 - for a full quota: ``quotashare``.

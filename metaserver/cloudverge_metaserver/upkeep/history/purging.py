@@ -4,7 +4,7 @@ A full purge (``cv purge``) also changes named snapshots. Emptying the trash is 
 the other entries of the trash as they are. ``purgereach`` decides which inodes lose what, and explains the terms.
 
 A large purge goes in steps, one request each. A step:
-1. finds its ``Reach``, the inodes that lose history, in one database snapshot;
+1. finds its ``Reach``, the inodes that lose history, in one database snapshot, and lets ``purgewait`` check them;
 2. writes the requested inodes (the *roots*) into the oplog, for the audit log, if it is the first step;
 3. removes the words of the files' earlier versions from the search index;
 4. deletes the rows of the history, in the order of ``_steps``. Rows that were replaced or deleted after the seq
@@ -38,6 +38,7 @@ from cloudverge_metaserver.database.places import last_paths
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
 from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching
+from cloudverge_metaserver.upkeep.history.purgewait import check_all_confirmed
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
@@ -139,6 +140,9 @@ class Purging:
             reach = await self._reach(identity, message)
             if message.snapshots is False and message.items:
                 await self._check_still_in_trash(message, message.items)
+            async with self._database.connection() as connection:
+                for part in _parts(reach.whole.union(reach.partly)):
+                    await check_all_confirmed(connection, message, part)
             return await self._erase(message, reach)
 
     async def _check_still_in_trash(self, message: Purge, items: Sequence[int]) -> None:
@@ -179,7 +183,7 @@ class Purging:
     async def preview(self, identity: Identity, message: Purge) -> PurgePreview:
         """List the paths whose history a step would remove.
 
-        Raises the same errors as ``step``, except that it does not check whether an entry has been restored.
+        Raises the same errors as ``step``, except that it does not check for restores and other recent changes.
         """
         _check_owner(identity, message)
         reach, names = await self._reach(identity, message), set[Name]()

@@ -1,0 +1,93 @@
+"""A purge waits for the uploads of its mount. What is deleted, replaced or moved in meanwhile keeps its versions."""
+
+import os
+from pathlib import Path
+
+import pytest
+
+from cloudverge_mount.process.controlclient import ask as answers_to
+from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_protocol.errors import Refused
+from tests.fixtures.cluster import program
+from tests.history.conftest import ask
+
+CHANGES = {
+    "deletes": lambda top: (top / "docs/report").unlink(),
+    "overwrites": lambda top: (top / "docs/report").write_text("third"),
+    "moves in": lambda top: (top / "thesis").rename(top / "docs/thesis"),
+}
+
+
+@pytest.fixture
+def uploading(mount):
+    """A mount with three files that have two versions each, an unsent deletion, and an upload that takes minutes."""
+    (mount / "docs").mkdir()
+    for text in ("first", "the second"):
+        for name in ("docs/report", "docs/secret", "thesis"):
+            (mount / name).write_text(text)
+        program("cv", "sync", mount.path)
+    program("cv", "limit", "--path", mount.path, "upload=64K")
+    (mount / "video").write_bytes(os.urandom(16 << 20))
+    (mount / "docs/secret").unlink()
+    return mount
+
+
+def purge_around(mount, do, path, change):
+    """Make the change while the request waits, and then let the upload finish."""
+    answers = answers_to(Path(mount_at(mount.path).socket), do, arguments={"path": path})
+    next(each for each in answers if each.get("progress", {}).get("work") == "waiting for uploads")
+    change()
+    program("cv", "limit", "--path", mount.path, "upload=none")
+    return list(answers)[-1]
+
+
+def trash(mount):
+    return {each["path"] for each in ask(mount, "trash", path="")["deleted"]}
+
+
+def sizes(mount, path):
+    return {each["size"] for each in ask(mount, "history", path=path)["versions"]}
+
+
+@pytest.mark.parametrize("change", CHANGES)
+@pytest.mark.parametrize("who", ["another device", "the same mount"])
+def test_a_purge_stops_if_its_files_change_while_it_waits_for_uploads(cluster, uploading, who, change):
+    actor = uploading if who == "the same mount" else cluster.mount(user=uploading.user)
+
+    def make_change():
+        CHANGES[change](actor.path)
+        if actor is not uploading:
+            program("cv", "sync", actor.path)
+
+    with pytest.raises(Refused, match="The purge has stopped"):
+        purge_around(uploading, "purge", "docs", make_change)
+    assert sizes(uploading, "docs/report") >= {5, 10}
+    assert sizes(uploading, "docs/thesis" if change == "moves in" else "thesis") >= {5, 10}
+    program("cv", "purge", uploading / "docs", "--yes")
+    assert trash(uploading) == set()
+
+
+@pytest.mark.parametrize("who", ["another device", "the same mount"])
+def test_emptying_the_trash_stops_if_a_file_is_deleted_while_it_waits_for_uploads(cluster, uploading, who):
+    actor = uploading if who == "the same mount" else cluster.mount(user=uploading.user)
+
+    def delete():
+        (actor / "thesis").unlink()
+        if actor is not uploading:
+            program("cv", "sync", actor.path)
+
+    with pytest.raises(Refused, match="The purge has stopped"):
+        purge_around(uploading, "empty-trash", "", delete)
+    assert "/thesis" in trash(uploading)
+
+
+def test_a_purge_takes_the_earlier_changes_of_its_mount_and_ignores_changes_elsewhere(cluster, uploading):
+    other = cluster.mount(user=uploading.user)
+    (uploading / "docs/report").write_bytes(os.urandom(2 << 20))
+
+    def change_elsewhere():
+        (other / "thesis").unlink()
+        program("cv", "sync", other.path)
+
+    assert purge_around(uploading, "purge", "docs", change_elsewhere)["purged"] == 1
+    assert (trash(uploading), sizes(uploading, "docs/report")) == ({"/thesis"}, {2 << 20})
