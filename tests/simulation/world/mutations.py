@@ -23,8 +23,8 @@ FIXES = {
     "reused-marks": ("journal/uploadmarks.py", "has_bytes(item)]", "item.receipts]"),
     "terms": (
         "servers/leases.py",
-        "if reply.term != self.term:\n            return False",
-        "if False:\n            pass",
+        "if reply.term != self.term:\n            # Drop these rights",
+        "if False:\n            # Drop these rights",
     ),
 }
 
