@@ -9,18 +9,31 @@ from cloudverge_mount.process.controlclient import ask as answers_to
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
 from tests.fixtures.cluster import program
-from tests.history.conftest import ask
+from tests.history.conftest import ask, space_of
+
+
+def overwrite(top):
+    with open(top / "docs/report", "w") as file:
+        os.fchmod(file.fileno(), 0o600)
+        file.write("x")
+
+
+def save_and_move_in(top):
+    (top / "new").write_text("x")
+    (top / "new").rename(top / "thesis")
+    (top / "thesis").rename(top / "docs/thesis")
+
 
 CHANGES = {
     "deletes": lambda top: (top / "docs/report").unlink(),
-    "overwrites": lambda top: (top / "docs/report").write_text("third"),
-    "moves in": lambda top: (top / "thesis").rename(top / "docs/thesis"),
+    "overwrites": overwrite,
+    "moves in": save_and_move_in,
 }
 
 
 @pytest.fixture
 def uploading(mount):
-    """A mount with three files that have two versions each, an unsent deletion, and an upload that takes minutes."""
+    """A mount with three files that have two versions each, a deletion, and an upload that takes minutes."""
     (mount / "docs").mkdir()
     for text in ("first", "the second"):
         for name in ("docs/report", "docs/secret", "thesis"):
@@ -53,6 +66,11 @@ def sizes(mount, path):
 @pytest.mark.parametrize("who", ["another device", "the same mount"])
 def test_a_purge_stops_if_its_files_change_while_it_waits_for_uploads(cluster, uploading, who, change):
     actor = uploading if who == "the same mount" else cluster.mount(user=uploading.user)
+    # With the usual pause between snapshots, a young state leaves no row in the history.
+    cluster.sql(
+        "update meta.spaces set moment_every_s = 60, revision = revision + 1 where space = $1",
+        space_of(uploading),
+    )
 
     def make_change():
         CHANGES[change](actor.path)
@@ -81,12 +99,31 @@ def test_emptying_the_trash_stops_if_a_file_is_deleted_while_it_waits_for_upload
     assert "/thesis" in trash(uploading)
 
 
+def test_a_purge_stops_if_its_path_becomes_that_of_another_folder(cluster, uploading):
+    other = cluster.mount(user=uploading.user)
+    (other / "a/docs").mkdir(parents=True)
+    (other / "b").mkdir()
+    (other / "docs").rename(other / "b/docs")
+    program("cv", "sync", other.path)
+
+    def swap():
+        (other / "a").rename(other / "old")
+        (other / "b").rename(other / "a")
+        program("cv", "sync", other.path)
+
+    with pytest.raises(Refused, match="a folder was moved or renamed"):
+        purge_around(uploading, "purge", "a/docs", swap)
+    assert sizes(uploading, "a/docs/report") >= {5, 10}
+
+
 def test_a_purge_takes_the_earlier_changes_of_its_mount_and_ignores_changes_elsewhere(cluster, uploading):
     other = cluster.mount(user=uploading.user)
-    (uploading / "docs/report").write_bytes(os.urandom(2 << 20))
+    (uploading / "docs/part").write_bytes(os.urandom(2 << 20))
+    (uploading / "docs/part").rename(uploading / "docs/report")  # the mount sends this after the bytes
 
     def change_elsewhere():
         (other / "thesis").unlink()
+        (other / "docs/new").write_text("has no versions")
         program("cv", "sync", other.path)
 
     assert purge_around(uploading, "purge", "docs", change_elsewhere)["purged"] == 1

@@ -334,7 +334,7 @@ class Purge(Message, frozen=True):
       previous answer. With None, all are purged at once, or the request is refused if there are very many.
     - ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
     - ``confirmed``: the seq, and the time of the mount's clock in ns, at which the user confirmed. A part is refused
-      with STALE if its files have other changes between this seq and ``until`` than those that the mount had by then.
+      with STALE if later changes, up to ``until``, have touched its files or may have changed what its path means.
     """
 
     space: SpaceId

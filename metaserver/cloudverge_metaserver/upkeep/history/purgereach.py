@@ -179,7 +179,7 @@ _PRESENT_FOLDERS: Final = f"""
     select ino from meta.inodes
         where space = $1 and ino = any($2::bigint[]) and mode & {TYPE_BITS} = {FOLDER} and nlink > 0
 """  # noqa: S608
-_FOLDERS_AMONG: Final = f"""
+FOLDERS_AMONG: Final = f"""
     select k.ino from unnest($2::bigint[]) k(ino) cross join lateral (
         select from meta.inodes where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FOLDER}
         union all select from meta.past_inodes where space = $1 and ino = k.ino and mode & {TYPE_BITS} = {FOLDER}
@@ -283,7 +283,7 @@ class Reaching:
             and row["item"] not in reach.partly.get(row["last_ino"], ())
         }
         if reach.last is not None:
-            reach.staying = await self._numbers(_FOLDERS_AMONG, reach.folders)
+            reach.staying = await self._numbers(FOLDERS_AMONG, reach.folders)
             reach.folders_inside.clear()
         return reach
 

@@ -8,50 +8,89 @@ Example: Ann deletes docs/secret, and runs ``cv purge docs`` at seq 100. Her mou
 docs/report at seq 101, and Ann's deletion is committed at seq 102. A purge up to 102 would erase Bob's report, and one
 up to 100 would leave Ann's secret in the trash. So the purge is refused, and Ann can look and confirm again.
 
-Skipping only the rows that Bob's operation has ended would not work: the states of a file share rows of extents, so a
-spared state could lose its contents.
+The check reads the operations of the wait, and not the rows that they have left: a young state leaves no row, and one
+row can stand for several operations. It refuses, instead of sparing single rows, because the states of a file share
+rows of extents. A needless refusal costs little, since the uploads are done when the user runs the command again.
 """
 
-from collections.abc import Sequence
+from dataclasses import dataclass, field
 from typing import Final
 
-from cloudverge_metaserver.database.filetypes import FOLDER, TYPE_BITS
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
+from cloudverge_metaserver.upkeep.history.purgereach import FOLDERS_AMONG, Reach
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import Purge
-from cloudverge_protocol.operations import Link, Operation, Rename, Rmdir, Truncate, Unlink
+from cloudverge_protocol.operations import (
+    ChunkDone,
+    CloneRange,
+    Create,
+    Forget,
+    Link,
+    Operation,
+    PunchHole,
+    Reap,
+    Rename,
+    Rmdir,
+    Truncate,
+    Unlink,
+)
 
-# The operations after the seq $3, up to $4, that have made or ended a name of the inodes $2, or ended a state of a file
-# among them. An inode without any history has nothing to lose, so a new file does not count.
-_CHANGES: Final = f"""
-    select session, op from meta.oplog where space = $1 and seq > $3 and seq <= $4 and seq in (
-        select changed.seq from unnest($2::bigint[]) k(ino) cross join lateral (
-            select unnest(array[version, until]) from meta.names_of_inode($1, k.ino)
-            union all
-            select until from meta.past_inodes where space = $1 and ino = k.ino and mode & {TYPE_BITS} <> {FOLDER}
-        ) changed(seq) where exists (
-            select from meta.past_inodes where space = $1 and ino = k.ino
-            union all select from meta.names_of_inode($1, k.ino) where not is_now offset 0
-        )
-    )
-"""  # noqa: S608  # our own texts and numbers
+CHECKED_MAX: Final = 100_000  # each step reads all operations of the wait again, so a longer wait is refused
+
+_OPERATIONS: Final = (
+    "select session, op from meta.oplog where space = $1 and seq > $2 and seq <= $3 order by seq"
+)
 
 
-async def check_all_confirmed(connection: Connection, message: Purge, inos: Sequence[InodeId]) -> None:
-    """Raise Refused(STALE) if one of these inodes was changed between ``message.confirmed`` and ``message.until``."""
+@dataclass(slots=True)
+class _Unconfirmed:
+    """Collects the inodes that the operations after the confirmation have changed."""
+
+    changed: set[InodeId] = field(default_factory=set)
+    renamed: set[InodeId] = field(default_factory=set)
+    new: set[InodeId] = field(default_factory=set)
+
+    def add(self, op: Operation) -> None:
+        match op:
+            case Create(like=0):
+                self.new.add(op.ino)
+            case Rename():
+                self.renamed.update((op.ino, op.target) if op.target else (op.ino,))
+            case ChunkDone() | Forget() | Reap():
+                pass
+            # Filling a new file replaces no version. But a name can connect a new file with the history of an item.
+            case _ if isinstance(op, Link) or op.ino not in self.new:
+                self.changed.add(op.ino)
+
+
+async def check_all_confirmed(connection: Connection, message: Purge, reach: Reach) -> None:
+    """Raise Refused(STALE) if the step would take something that was changed after ``message.confirmed``.
+
+    The connection must be in a transaction.
+    """
     if message.confirmed is None:
         return
-    seq, at_ns = message.confirmed
+    (seq, at_ns), found = message.confirmed, _Unconfirmed()
     if message.until <= seq:
         return
-    for session, op in await connection.fetch(_CHANGES, message.space, inos, seq, message.until):
-        if session != message.session or _is_later(unpack_operation(op), at_ns):
-            raise Refused(
-                Code.STALE,
-                "files were deleted, moved or changed while this device was still uploading. The purge has stopped, "
-                "and their versions stay. To remove these, too, run it again",
-            )
+    if message.until - seq > CHECKED_MAX:
+        raise _stopped("very many files were changed")
+    async for session, packed in connection.cursor(
+        _OPERATIONS, message.space, seq, message.until, prefetch=1_000
+    ):
+        op = unpack_operation(packed)
+        if session != message.session or _is_later(op, at_ns):
+            found.add(op)
+    if not reach.whole.union(reach.partly).isdisjoint(found.changed | found.renamed):
+        raise _stopped("files were deleted, moved or changed")
+    # A full purge finds its files by their path after the wait. After ``mv a old; mv b a``, a/docs is another folder.
+    if (
+        reach.snapshots
+        and found.renamed
+        and await connection.fetch(FOLDERS_AMONG, message.space, found.renamed)
+    ):
+        raise _stopped("a folder was moved or renamed")
 
 
 def _is_later(op: Operation, at_ns: int) -> bool:
@@ -60,4 +99,15 @@ def _is_later(op: Operation, at_ns: int) -> bool:
     Writes do not count. The mount joins the writes to a file into one operation with the time of the last one, so
     nobody could purge a folder with a log file that a program keeps writing.
     """
-    return isinstance(op, Link | Rename | Rmdir | Truncate | Unlink) and op.now_ns > at_ns
+    return (
+        isinstance(op, CloneRange | Link | PunchHole | Rename | Rmdir | Truncate | Unlink)
+        and op.now_ns > at_ns
+    )
+
+
+def _stopped(why: str) -> Refused:
+    return Refused(
+        Code.STALE,
+        f"{why} while this device was still uploading. The purge has stopped, so that these changes can be undone. "
+        "Other versions may be removed already. To remove all, run it again",
+    )

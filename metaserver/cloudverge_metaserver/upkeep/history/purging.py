@@ -140,9 +140,8 @@ class Purging:
             reach = await self._reach(identity, message)
             if message.snapshots is False and message.items:
                 await self._check_still_in_trash(message, message.items)
-            async with self._database.connection() as connection:
-                for part in _parts(reach.whole.union(reach.partly)):
-                    await check_all_confirmed(connection, message, part)
+            async with self._database.snapshot() as connection:
+                await check_all_confirmed(connection, message, reach)
             return await self._erase(message, reach)
 
     async def _check_still_in_trash(self, message: Purge, items: Sequence[int]) -> None:
