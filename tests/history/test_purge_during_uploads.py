@@ -1,6 +1,8 @@
 """A purge waits for the uploads of its mount. What is deleted, replaced or moved in meanwhile keeps its versions."""
 
 import os
+import threading
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
@@ -85,18 +87,24 @@ def test_a_purge_stops_if_its_files_change_while_it_waits_for_uploads(cluster, u
     assert trash(uploading) == set()
 
 
+@pytest.mark.parametrize(("do", "path"), [("empty-trash", ""), ("purge", "docs")])
 @pytest.mark.parametrize("who", ["another device", "the same mount"])
-def test_emptying_the_trash_stops_if_a_file_is_deleted_while_it_waits_for_uploads(cluster, uploading, who):
+def test_a_file_that_is_made_and_deleted_during_the_wait_stays_in_the_trash(
+    cluster, uploading, who, do, path
+):
     actor = uploading if who == "the same mount" else cluster.mount(user=uploading.user)
 
     def delete():
-        (actor / "thesis").unlink()
+        with open(actor / "docs/new", "wb", buffering=0) as file:
+            file.write(b"the only copy")
+            os.fsync(file.fileno())
+        (actor / "docs/new").unlink()
         if actor is not uploading:
             program("cv", "sync", actor.path)
 
     with pytest.raises(Refused, match="The purge has stopped"):
-        purge_around(uploading, "empty-trash", "", delete)
-    assert "/thesis" in trash(uploading)
+        purge_around(uploading, do, path, delete)
+    assert "/docs/new" in trash(uploading)
 
 
 def test_a_purge_stops_if_its_path_becomes_that_of_another_folder(cluster, uploading):
@@ -118,13 +126,41 @@ def test_a_purge_stops_if_its_path_becomes_that_of_another_folder(cluster, uploa
 
 def test_a_purge_takes_the_earlier_changes_of_its_mount_and_ignores_changes_elsewhere(cluster, uploading):
     other = cluster.mount(user=uploading.user)
+    (other / "large").write_bytes(os.urandom(1 << 20))
+    program("cv", "sync", other.path)
     (uploading / "docs/part").write_bytes(os.urandom(2 << 20))
     (uploading / "docs/part").rename(uploading / "docs/report")  # the mount sends this after the bytes
 
     def change_elsewhere():
         (other / "thesis").unlink()
-        (other / "docs/new").write_text("has no versions")
+        with open(other / "large", "rb") as source, open(other / "copy", "wb") as copy:
+            os.copy_file_range(source.fileno(), copy.fileno(), 1 << 20)
         program("cv", "sync", other.path)
 
     assert purge_around(uploading, "purge", "docs", change_elsewhere)["purged"] == 1
     assert (trash(uploading), sizes(uploading, "docs/report")) == ({"/thesis"}, {2 << 20})
+
+
+def test_a_mount_without_unsent_changes_purges_a_folder_that_another_device_keeps_changing(cluster, mount):
+    other, is_done = cluster.mount(user=mount.user), threading.Event()
+    (other / "docs").mkdir()
+    (other / "docs/secret").write_text("first")
+    program("cv", "sync", other.path)
+    (other / "docs/secret").unlink()
+    program("cv", "sync", other.path)
+
+    def keep_writing():
+        with open(other / "docs/log", "wb", buffering=0) as log:
+            while not is_done.is_set():
+                log.write(b"x")
+                os.fsync(log.fileno())
+
+    with ThreadPoolExecutor() as pool:
+        writing = pool.submit(keep_writing)
+        try:
+            for _ in range(5):
+                program("cv", "purge", mount / "docs", "--yes")
+        finally:
+            is_done.set()
+        writing.result()
+    assert trash(mount) == set()

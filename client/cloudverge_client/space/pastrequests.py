@@ -621,14 +621,15 @@ class PastRequests:
 
     async def _begin_purge(self, until: int = 0) -> tuple[Purge, NoRoom | None]:
         """Commit what fits. Returns the template of the purge's requests, and the refusal of a full disk or quota."""
-        at_ns = self._vfs.ledger.clock_ns()
-        confirmed = await self._present_seq(), at_ns
+        ledger = self._vfs.ledger
+        at_ns, settled = ledger.clock_ns(), ledger.outbox.settled
+        seq = await self._present_seq()
         begin_work("waiting for uploads")
-        refusal, now = await self._sync_what_fits(), await self._present_seq()
-        session = self._vfs.ledger.rights.session
-        return Purge(
-            self._space, session, (), False, until=min(until or now, now), confirmed=confirmed
-        ), refusal
+        refusal = await self._sync_what_fits()
+        # A mount that had nothing to commit keeps the first seq, so that busy other devices cannot stop its purge.
+        now = seq if ledger.outbox.settled == settled else await self._present_seq()
+        form = Purge(self._space, ledger.rights.session, (), False, until=min(until or now, now))
+        return replace(form, confirmed=(seq, at_ns)), refusal
 
     async def _present_seq(self) -> int:
         return (await self._vfs.loader.look((ROOT_INODE,), ())).seq

@@ -10,10 +10,9 @@ up to 100 would leave Ann's secret in the trash. So the purge is refused, and An
 
 The check reads the operations of the wait, and not the rows that they have left: a young state leaves no row, and one
 row can stand for several operations. It refuses, instead of sparing single rows, because the states of a file share
-rows of extents. A needless refusal costs little, since the uploads are done when the user runs the command again.
+rows of extents. A needless refusal costs little, because a mount without unsent changes has no wait to check.
 """
 
-from dataclasses import dataclass, field
 from typing import Final
 
 from cloudverge_metaserver.database.rows import Connection, unpack_operation
@@ -24,7 +23,6 @@ from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.operations import (
     ChunkDone,
     CloneRange,
-    Create,
     Forget,
     Link,
     Operation,
@@ -43,27 +41,6 @@ _OPERATIONS: Final = (
 )
 
 
-@dataclass(slots=True)
-class _Unconfirmed:
-    """Collects the inodes that the operations after the confirmation have changed."""
-
-    changed: set[InodeId] = field(default_factory=set)
-    renamed: set[InodeId] = field(default_factory=set)
-    new: set[InodeId] = field(default_factory=set)
-
-    def add(self, op: Operation) -> None:
-        match op:
-            case Create(like=0):
-                self.new.add(op.ino)
-            case Rename():
-                self.renamed.update((op.ino, op.target) if op.target else (op.ino,))
-            case ChunkDone() | Forget() | Reap():
-                pass
-            # Filling a new file replaces no version. But a name can connect a new file with the history of an item.
-            case _ if isinstance(op, Link) or op.ino not in self.new:
-                self.changed.add(op.ino)
-
-
 async def check_all_confirmed(connection: Connection, message: Purge, reach: Reach) -> None:
     """Raise Refused(STALE) if the step would take something that was changed after ``message.confirmed``.
 
@@ -71,26 +48,37 @@ async def check_all_confirmed(connection: Connection, message: Purge, reach: Rea
     """
     if message.confirmed is None:
         return
-    (seq, at_ns), found = message.confirmed, _Unconfirmed()
+    seq, at_ns = message.confirmed
     if message.until <= seq:
         return
     if message.until - seq > CHECKED_MAX:
         raise _stopped("very many files were changed")
+    inos, renamed = reach.whole.union(reach.partly), set[InodeId]()
     async for session, packed in connection.cursor(
         _OPERATIONS, message.space, seq, message.until, prefetch=1_000
     ):
         op = unpack_operation(packed)
-        if session != message.session or _is_later(op, at_ns):
-            found.add(op)
-    if not reach.whole.union(reach.partly).isdisjoint(found.changed | found.renamed):
-        raise _stopped("files were deleted, moved or changed")
+        if session == message.session and not _is_later(op, at_ns):
+            continue
+        if not inos.isdisjoint(changed := _changed_by(op)):
+            raise _stopped("files were added, deleted, moved or changed")
+        if isinstance(op, Rename):
+            renamed.update(changed)
     # A full purge finds its files by their path after the wait. After ``mv a old; mv b a``, a/docs is another folder.
-    if (
-        reach.snapshots
-        and found.renamed
-        and await connection.fetch(FOLDERS_AMONG, message.space, found.renamed)
-    ):
+    if reach.snapshots and renamed and await connection.fetch(FOLDERS_AMONG, message.space, renamed):
         raise _stopped("a folder was moved or renamed")
+
+
+def _changed_by(op: Operation) -> tuple[InodeId, ...]:
+    match op:
+        case ChunkDone() | Forget() | Reap():
+            return ()
+        case CloneRange():
+            return (op.dst,)
+        case Rename() if op.target:
+            return op.ino, op.target
+        case _:
+            return (op.ino,)
 
 
 def _is_later(op: Operation, at_ns: int) -> bool:
