@@ -148,8 +148,7 @@ class Reconciler:
     """Fits this mount's uncommitted operations to the changes of others, one by one.
 
     ``label`` is the device and date for conflict names. ``above`` maps each folder to its parent, as this mount knew
-    it. ``again`` maps the inode of a conflict copy, whose original others have deleted, to the name that the copy gets
-    if that name is unused.
+    it.
     """
 
     def __init__(
@@ -158,11 +157,10 @@ class Reconciler:
         own: Iterable[Operation],
         label: bytes,
         above: Mapping[int, int],
-        again: Mapping[int, bytes],
     ) -> None:
         self.is_committed = others.is_committed
         self._contents, self._placed = others.contents, others.placed
-        self._label, self._above, self._again = label, above, again
+        self._label, self._above = label, above
         # A name that this mount has used -> the conflict name that its file got instead.
         self._moved: dict[Place, bytes] = {}
         # Own new folder -> the folder of the same name that another device has made.
@@ -205,15 +203,14 @@ class Reconciler:
             return replace(op, parent=parent)
         if isinstance(op, Link) and _is_gone(op.ino, ws):
             return None
-        wanted = self._again.get(op.ino, op.name)
-        there = ws.dentry(parent, self._moved.get((op.parent, wanted), wanted))
+        there = ws.dentry(parent, self._moved.get((op.parent, op.name), op.name))
         if there is not None and there.ino == op.ino:
             return None  # it has this name already
         if there is not None and isinstance(op, Create) and self._merges(op, there):
             self._merged[op.ino] = there.ino
             return None
         return replace(
-            op, parent=parent, name=self._settle((op.parent, wanted), parent, there is not None, ws)
+            op, parent=parent, name=self._settle((op.parent, op.name), parent, there is not None, ws)
         )
 
     def _merges(self, op: Create, there: Dentry) -> bool:

@@ -18,7 +18,7 @@ report.odt offline meanwhile, her version would become a conflict copy.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
+from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from contextlib import suppress
 from typing import Final
 
@@ -297,16 +297,13 @@ class RemoteChanges(Subscriber):
         self._unsettled, self._stale, self.is_outdated = others.touched, others.stale, True
         self._behind.set()
 
-    async def fit_own(
-        self, others: Others, label: bytes, copies: Mapping[int, bytes], kept: Collection[int] = ()
-    ) -> None:
+    async def fit_own(self, others: Others, label: bytes, kept: Collection[int] = ()) -> None:
         """Rebuild rows, except those of ``kept`` inodes, and adapt the uncommitted operations of this mount to them.
 
-        ``label`` goes into the names of conflict copies. ``copies`` maps the conflict copies of deleted files to the
-        names that they should get.
+        ``label`` goes into the names of conflict copies.
         """
         own = list(uncommitted(self._ledger, others))
-        reconciler = Reconciler(others, own, label, self._above(own), copies)
+        reconciler = Reconciler(others, own, label, self._above(own))
         refused = await self.rebase.rebase(others.touched, reconciler, kept, stale=others.stale)
         amend(self._ledger, reconciler.entries, reconciler.held)
         # Operations have changed. The kernel has cached the results of the old ones, so their names count as changed.

@@ -307,7 +307,7 @@ class _Start:
         else:
             others.touched.include(*replay.doubtful)
             kept = await vfs.copies.restore(others)
-            await vfs.changes.fit_own(others, label_now(vfs.ledger.clock_ns()), {}, kept)
+            await vfs.changes.fit_own(others, label_now(vfs.ledger.clock_ns()), kept)
         vfs.guard.doubt()
         if not vfs.ledger.cover.is_doubtful and not must_reconcile:
             ledger.seq = others.seq
