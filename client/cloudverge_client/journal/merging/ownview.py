@@ -147,7 +147,7 @@ class Insisting(Reconciler):
     """
 
     def __init__(self, others: Others, mine: Outcome, rows: Rows) -> None:
-        super().__init__(others, (), b"", {}, {})
+        super().__init__(others, (), b"", {})
         self._rows = rows
         self._folders = {folder for folder, _ in mine.after}
         self._folders.update(op.ino for op in mine.name_changes if isinstance(op, Rmdir))
