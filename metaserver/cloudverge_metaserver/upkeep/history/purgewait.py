@@ -97,5 +97,5 @@ def _stopped(why: str) -> Refused:
     return Refused(
         Code.STALE,
         f"{why} while this device was still uploading. The purge has stopped, so that these changes can be undone. "
-        "Other versions may be removed already. To remove all, run it again",
+        "Other versions may be removed already. To remove all, run it again while no program changes these files",
     )
