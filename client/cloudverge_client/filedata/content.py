@@ -110,8 +110,8 @@ class Content:
         self._upload_pace, self._download_pace = Pace(), Pace()
         self._clients = ChunkClients(self._hello, tls=tls)
         self._troubles = Troubles(meta, rights)
-        # ``cv status`` shows this as a problem while bytes of closed files are only in memory, because the spill file
-        # could not be written.
+        # ``cv status`` shows this as a problem after a failed write to the spill file, until a write succeeds or the
+        # disk has free space.
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
         self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
         # These methods of the parts are offered as methods of ``Content``.

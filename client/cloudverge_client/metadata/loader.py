@@ -1,7 +1,7 @@
 """Fetches rows that an operation needs, and rows that will probably be needed next.
 
-A loaded row never replaces a known one. The known row may have uncommitted changes of this mount. It is not outdated
-either: when another mount changes a row, this mount *forgets* it, so that it is unknown again. If rows were forgotten
+A loaded row never replaces a known one. The known row may have uncommitted changes of this mount. When this mount
+learns that another one has changed a row, it *forgets* that row, so that it is unknown again. If rows were forgotten
 since a request was sent, its reply can be stale. Then the reply is dropped, and the rows are requested again.
 
 A LOAD request fetches single rows. A TREE reply contains a folder and as much of the tree below it as fits. It also

@@ -8,7 +8,7 @@ Bytes come from reads (``offer``) and from this mount's own appends (``appended`
 the bytes wait in a ``WriteQueue``, and a thread writes them. ``depth`` is the offset of the bytes in a large file, or
 None for bytes of small files. A file is cached whole if it is at most a quarter of the cache. While ``is_third_copy``
 says that the servers store their replicas on the same disk, appended bytes of large files wait in memory
-(``uncommitted``), and are cached only if their commit is late.
+(``uncommitted``), and are cached only if their commit is late, or too many bytes wait.
 
 A block that fails its checksum when it is read back is forgotten. A full or failing disk only switches the cache off.
 

@@ -43,8 +43,8 @@ class Segment:
 class Segments:
     """The segment files in ``folder``, by number. ``evicted`` gets the number and the keys of each removed file.
 
-    While ``must_keep`` is true, no file is removed to free space, because the cache may have the last copy of bytes
-    that restored servers lack (I34).
+    While ``must_keep`` is true, no file is removed to free space, because the cache may have the last copy of some
+    bytes: after a restore of the servers (I34), or when this mount has lost its right to the space.
     """
 
     def __init__(

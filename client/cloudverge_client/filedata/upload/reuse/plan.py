@@ -106,7 +106,7 @@ def extents_of(cuts: Iterable[Cut]) -> list[Extent]:
 
 
 class Uploading:
-    """A cut that is being uploaded. ``seq`` is the number of the last write call before the cut was hashed."""
+    """A cut that is being uploaded. ``seq`` is the number of the last write call in its window before hashing."""
 
     __slots__ = ("_at", "_end", "_seq", "digest", "stored")
 
