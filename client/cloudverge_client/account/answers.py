@@ -245,7 +245,7 @@ class LogEntry(msgspec.Struct, frozen=True):
 
 
 class Log(msgspec.Struct, frozen=True):
-    """A page of a log, newest first. ``intact``: nobody has tampered with the stored entries.
+    """A page of a log, newest first. ``intact``: nobody has tampered with the entries of this page.
 
     ``next``: the value to pass as ``before`` for the next page. An empty page is not always the last one.
     """

@@ -30,7 +30,7 @@ LOOPBACK = ("127.0.0.1", "localhost", "::1")
 class Endpoints:
     """The addresses that a mount needs.
 
-    The CA certificate is the file ``ca``, or the text ``ca_pem`` from a profile.
+    The CA certificate is the file ``ca``, or the text ``ca_pem``.
     """
 
     auth_url: str

@@ -79,7 +79,7 @@ class Profiles:
     def account(self, cluster: str, user: str, folder: Path | None) -> tuple[str, CredentialFile]:
         """The name and the credentials of ``user``, or of the default user if that is empty.
 
-        ``folder`` is that of a cluster on this machine, if any. The owner of that folder may lack credentials, because
+        ``folder`` is that of a cluster on this machine, if any. The owner of that cluster may lack credentials, because
         the owner's account is created when it is first needed. For any other unknown name, which may be a typing error,
         it raises Refused(NOT_FOUND).
         """

@@ -30,7 +30,7 @@ class Target:
     server_url: str | None = None
     metaserver: str | None = None
     ca: Path | None = None
-    ca_pem: str = field(default="", repr=False)  # the CA certificate from the user's profile
+    ca_pem: str = field(default="", repr=False)  # the CA certificate, from the profile or the server
     user: str = ""
     space: str = ""
     grant: int | None = None
