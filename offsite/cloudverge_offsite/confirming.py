@@ -2,9 +2,9 @@
 
 A *piece* is an object with bytes of one chunk. Its chunk id is not proof enough, because an id can be used again after
 a rollback (see ``identities``). So a piece is reused without being read only if its chunk's time of allocation
-(``born_us``) and fingerprint also match the cluster's. Other pieces are called *doubtful* here: they are read from the
-target and compared with the cluster. That concerns pieces of earlier releases, which recorded neither value, and pieces
-that were sent before their chunk was sealed.
+(``born_us``) and fingerprint also match the cluster's. Pieces for which that is unknown are called *doubtful* here:
+they are read from the target and compared with the cluster. That concerns pieces of earlier releases, which recorded
+neither value, and pieces that were sent before their chunk was sealed or got its digest.
 """
 
 import asyncio

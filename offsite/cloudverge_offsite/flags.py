@@ -47,7 +47,7 @@ def key_for(folder: Folder, target: Target, key_file: Path | None) -> RecoveryKe
         with suppress(Denied):
             EncryptedTarget(target, own).check_key()
             return own
-        # ``Denied`` means either a wrong key, or that S3 refuses access. Listing needs no key, so in the second case it
+        # ``Denied`` can mean a wrong key, or that S3 refuses access. Listing needs no key, so in the second case it
         # raises ``Denied`` again, before the user is asked for the key.
         EncryptedTarget(target, own).names()
         if not sys.stdin.isatty():

@@ -71,7 +71,7 @@ class Cluster:
     def __post_init__(self) -> None:
         self._hosts = SharedQuery(self._read_hosts)
         # The cached hosts, as: ``Activity.count`` before they were read, the time at which they expire, and the hosts.
-        # Any activity in the cluster raises that count, and so makes the cache invalid.
+        # Any activity that this metaserver notes raises that count, and so makes the cache invalid.
         self._last_hosts: tuple[int, float, Hosts] | None = None
         self.counts = SharedQuery(partial(count_chunks, self.database))
         self._database_key: dict[str, str] = {}

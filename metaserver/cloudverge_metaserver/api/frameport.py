@@ -46,7 +46,7 @@ from cloudverge_wire.routerights import check_declared
 Handler = Callable[[Identity, Any], Awaitable[Message]]
 
 EMPTY: Final = Empty()
-# The size of the largest request. A mount's batches stay within half of it.
+# The size of the largest request. A mount limits the entries of a batch to half of it.
 FRAME_BYTES: Final = 2 * 1024 * 1024
 # The most bytes in all unanswered requests of one user. Decoded, they take ten times as much memory.
 USER_BYTES: Final = 4 * 1024 * 1024

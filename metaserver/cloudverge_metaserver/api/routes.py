@@ -90,7 +90,7 @@ def _refusal(rule: Rule, claims: object) -> Denied | None:
         return Denied(Code.FORBIDDEN, "this request is about one space and needs an identity ticket")
     if rule.roles & TICKETS and role in TICKETS:
         # The route accepts identity tickets, but not with this role. That happens only for the audit log, which admits
-        # guests, and for the search index, which does not.
+        # guests, and for indexing (/v1/backlog), which does not.
         what = "the log" if Role.GUEST in rule.roles else "indexing"
         return Denied(Code.FORBIDDEN, f"{what} is for owners and editors")
     return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)

@@ -22,7 +22,7 @@ from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 STEP: Final = 500  # lines
 
 _HEAD: Final = "select n, first_n, indexed_n from meta.audited where space = $1"
-# For each line, the inodes whose ancestors get the line in their bitmaps. ``near`` is the line's folder, and ``other``
+# For each line, the inodes from which to walk up when it is indexed. ``near`` is the line's folder, and ``other``
 # the target folder of a rename. A line without a name, such as a write, has only its inode as ``near``, which may be a
 # folder itself. If that inode has been moved since, ``other`` is the folder in its next line with a name: the inode was
 # there at the time of the line, and may return there.

@@ -80,8 +80,8 @@ _FORGOTTEN: Final = "update meta.audited set first_n = $2, first_prev = $3 where
 class Auditor:
     """Writes the audit log, and deletes lines that are older than ``keep_days``.
 
-    With 0, all lines stay. With None, lines stay for ``KEEP_DAYS``, or for ever in clusters that are older than this
-    limit (``meta.whole_log``).
+    With 0, all lines stay. With None, lines stay for ``KEEP_DAYS``, or for ever in clusters that were in use before
+    this limit was introduced (``meta.whole_log``).
     """
 
     def __init__(self, database: Database, keep_days: float | None = 0) -> None:

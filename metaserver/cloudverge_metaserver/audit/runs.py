@@ -1,8 +1,9 @@
 """Shortens a page of the audit log for the web page, so that copying many files does not hide all other changes.
 
-A *run* here is a series of lines in which one session adds files, or removes files, without a pause. The page shows the
-newest lines of a long run, and skips older ones. But a run can include several unrelated things that a person did. So
-only lines like the shown ones are skipped: the same kind of change, below the same folder.
+A *run* here is a series of lines in which one session adds or changes files, or repeats another action such as
+removing, without a pause. The page shows the newest lines of a long run, and skips older ones. But a run can include
+several unrelated things that a person did. So only lines like the shown ones are skipped: the same kind of change,
+below the same folder.
 
 Example: Ann saves report.odt, and at once copies 10,000 photos to /trip. The page shows the last few hundred photos,
 skips the others, and goes on with report.odt.

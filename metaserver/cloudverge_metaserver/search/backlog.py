@@ -1,4 +1,4 @@
-"""Hands out the files that are not in the search index yet, and stores what the web server has found in them.
+"""Hands out the files that wait to be read for the search index, and stores what the web server has found in them.
 
 The web server reads the files with the rights of an owner or editor.
 

@@ -1,10 +1,11 @@
 """Decides which photos and videos of the search index are shown on the web page's timeline, each as a *tile*.
 
-The timeline leaves out some folders: vaults, those with a file such as ``.nomedia``, and those in which programs keep
-thumbnails or deleted files. The index still has a row for each picture in them. A ``.nomedia`` can come or go at any
-time, and that must not cost a write for each file below it. So a query reads the rows by date, in batches, and skips
-those in folders that are left out. It may have to skip very many: a copy of a NAS can have 50,000 thumbnails with one
-date. So each batch is larger than the one before, and each folder is judged only once in a request.
+The timeline leaves out some folders: vaults, hidden ones, those with a file such as ``.nomedia``, and those in which
+programs keep thumbnails, earlier versions or deleted files. The index still has a row for each picture in them. A
+``.nomedia`` can come or go at any time, and that must not cost a write for each file below it. So a query reads the
+rows by date, in batches, and skips those in folders that are left out. It may have to skip very many: a copy of a NAS
+can have 50,000 thumbnails with one date. So the batches grow, up to ``BATCH_MAX``, and each folder is judged only once
+in a request.
 
 No folder above the caller's root counts. Else a guest would learn of a ``.nomedia`` outside the shared folder.
 """
