@@ -10,9 +10,9 @@ from typing import Final
 class ObjectState(IntEnum):
     """The values of meta.objects.state.
 
-    SENDING: the object may exist, but nothing relies on it. SENT: it waits to be verified. STORED: it is verified. BAD:
-    it is missing or damaged. RETURNING: it is good, and its chunk is getting replicas on disks again. DOOMED: the
-    database knows no such chunk, so the object is to be deleted.
+    SENDING: the object may exist, but nothing relies on it. SENT: it waits to be verified. STORED: it is verified, or
+    ``movedcopies`` has found it. BAD: it is missing or damaged. RETURNING: it is good, and its chunk is getting
+    replicas on disks again. DOOMED: the database knows no such chunk, so the object is to be deleted.
     """
 
     SENDING = 1

@@ -42,7 +42,7 @@ class Slots:
     def take(self, link: str, address: str) -> bool:
         """Count a new download; returns False if the limits allow none.
 
-        Local addresses have no limit of their own, because all visitors behind a proxy have one.
+        Local addresses have no limit of their own, because visitors share one if a proxy sends no X-Forwarded-For.
         """
         is_local = address.startswith("127.") or address in ("", "::1")
         if self._total >= AT_ONCE or self._taken[link] >= AT_ONCE_OF_LINK:

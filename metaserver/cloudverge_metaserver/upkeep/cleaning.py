@@ -207,7 +207,7 @@ class Cleaning:
     async def _find(self, space: SpaceId, chunk_share: float, pause_factor: int) -> None:
         """Find and store the unused pages of the space's emptiest chunks.
 
-        From then on, commits refuse ``write`` operations that refer to these chunks.
+        From then on, commits refuse ``write`` operations that refer to these chunks, unless they are pinned again.
         """
         async with self._database.on_space(space) as connection:
             rows = await connection.fetch(_BEGIN, space, CHUNKS_MAX, chunk_share)

@@ -3,7 +3,7 @@
 A chunk is deleted when it is sealed, is not pinned, no backup needs it, and no extent has referred to it for a *grace
 period*, in which reads that are under way can finish. While a chunkserver is getting full, the grace period is short.
 Under the space's lock, the chunk becomes DELETED, and its replicas are marked for deletion (DOOMED). Doomed replicas
-are removed as soon as their servers can be reached. The row of the chunk stays for a day after the last of them, so
+are removed as soon as their servers can be reached. The row of the chunk stays for at least a day, so
 that late requests get a clear answer. ``bucketjob`` deletes the objects of DELETED chunks.
 """
 

@@ -67,7 +67,7 @@ class Barring:
         self._owners_changed()
 
     async def bar_servers(self, removed: tuple[ServerId, ...]) -> None:
-        """Have the chunkservers refuse the tickets that were given to these removed servers."""
+        """Have the chunkservers refuse all tickets that name one of these removed servers."""
         await self._tell_chunkservers({}, removed)
 
     async def _tell_chunkservers(

@@ -112,8 +112,8 @@ class BucketJob:
     async def _delete_dead(self, bucket: Bucket, gateways: Sequence[Place]) -> bool:
         """Delete the objects of deleted and unknown chunks; returns whether there were any.
 
-        An object stays in the bucket, and only loses its row, if its waiting time is not over or this database does not
-        own the bucket. A later listing finds it again.
+        An object stays in the bucket, and only loses its row, if a drain comes before its waiting time is over, or if
+        this database does not own the bucket. A later listing finds it again.
         """
         async with self._database.connection() as connection:
             chunks = [

@@ -3,8 +3,8 @@ database.
 
 A listing can be outdated, so an object that it lacks is looked up directly before it counts as missing. An object
 without a row gets one, and is then deleted together with its chunk. If the database does not know the chunk, the
-database was restored from a backup that is older than the object. Like the replicas of such chunks (``lostchunks``),
-the object stays for a week, so that a newer backup can still be restored.
+database may have been restored from a backup that is older than the object. Like the replicas of such chunks
+(``lostchunks``), the object stays for a week after the last restore, so that a newer backup can still be restored.
 """
 
 from typing import Final

@@ -49,8 +49,8 @@ _HISTORIES: Final = f"""
 # The bytes that only daily backups hold: one row for each backup, and a first row without a name for the total, in
 # which each chunk counts once. ``counted`` is the part of the total that is known exactly.
 # The size is estimated from the counters until ``cleaning`` has found the unused pages of a chunk, and for chunks that
-# an earlier release has cleaned. ``kept_bytes``, the bytes in use at the last cleaning, falls as soon as pages are
-# found unused, although they are still on the disk. So it is used only when no found pages wait to be freed.
+# an earlier release has cleaned. ``kept_bytes`` falls as soon as pages are found unused, although they are still on the
+# disk. So it is used only when no found pages wait to be freed.
 _HELD: Final = f"""
     with unused as (
         select c.*, case when c.live_bytes = 0 then c.idle_since else coalesce(u.found_at, now()) end as unused_at,

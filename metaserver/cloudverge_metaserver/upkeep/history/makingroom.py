@@ -45,7 +45,8 @@ from cloudverge_protocol.retention import DAY_S
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-# How often one pass may select and delete history in one space. Once is enough unless very many files must go.
+# How often one pass may select and delete history in one space, for each age limit. Once is enough unless very many
+# files must go.
 STEPS_MAX: Final = 20
 
 _END_HOLD: Final = """

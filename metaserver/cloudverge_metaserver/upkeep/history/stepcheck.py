@@ -21,8 +21,8 @@ the next one. A step is DISTURBED instead of FAILED if users have written meanwh
 they are on the same disk, can have taken the freed space. Its retry waits until the disk refuses writers, because then
 their mounts can hardly disturb the measurement again.
 
-A *retry* allows one more deletion. A FAILED step gets a single retry, and the count begins anew only after a step has
-surely freed space. Only the operator allows more, never time alone.
+A *retry* allows one more deletion. A FAILED step gets at most one retry, and the count begins anew only after a step
+has surely freed space. Only the operator allows more, never time alone.
 """
 
 from collections import defaultdict

@@ -325,7 +325,7 @@ class Repairer:
         chunk = plan.chunk
         await self._note_tried([chunk])
         if not await self._has_same_contents(plan):
-            return False  # the differing copy has been recorded, and the next plan leaves it out
+            return False  # if a copy differs, that has been recorded, and the next plan leaves it out
         if plan.surplus:
             return await self._drop_surplus(plan)
         is_doubtful = bool(plan.holders) and len(plan.holders) == len(plan.mend) + len(plan.take_back)
