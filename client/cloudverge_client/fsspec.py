@@ -288,8 +288,9 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
     ) -> None:
         """Move files or folders.
 
-        A single file or folder that stays in its space is renamed in one step. Otherwise, as for lists and patterns,
-        each name is moved separately, to where fsspec's ``copy`` would put it.
+        A single file or folder that stays in its space is renamed in one step, unless ``path1`` ends with a slash or
+        ``maxdepth`` is set. Otherwise, as for lists and patterns, each name is moved separately, to where fsspec's
+        ``copy`` would put it.
         """
         path1, path2 = _as_text(path1), _as_text(path2)
         if maxdepth is not None and maxdepth < 1:

@@ -59,7 +59,7 @@ class Quota:
     def claims(self, wants: bool) -> tuple[int, int]:
         """The levels of bytes and inodes to claim: slightly above the used ones, or higher if ``wants``."""
         rights, used = self._rights, (self.used_bytes, self.used_inodes)
-        # The caller sends these levels with a renewal of the session. If all is committed, the reply includes all
+        # The caller sends these levels with a renewal of the session. If all is committed, the reply counts all
         # extended attributes, so their growth need not be counted here any more.
         if self.attribute_bytes and self._is_settled():
             self.attribute_bytes = 0
@@ -97,7 +97,7 @@ class Quota:
             raise attributelimit.no_room(rights.quota_bytes)
 
     def has_room(self, more: int) -> bool:
-        """Whether another file with this many bytes fits, without counting on uncommitted deletions."""
+        """Whether another file with this many bytes fits. Bytes of uncommitted deletions still count as used."""
         rights = self._rights
         return not (
             0 < rights.quota_bytes < self.used_bytes + more or 0 < rights.quota_inodes <= self.used_inodes

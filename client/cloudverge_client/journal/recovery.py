@@ -136,8 +136,8 @@ def fall_back(path: Path) -> None:
 def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
     """Whether a local database can be used: it belongs to this space and database history, and fits the journal.
 
-    The database stores the journal position up to which it includes all records. The journal must still have the
-    records from there on.
+    The database stores the journal position up to which it includes all records. The journal must reach that
+    position, and still have all later segments.
     """
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
@@ -170,10 +170,10 @@ class CatchUp:
     def note_proposals(self, known: dict[int, int], verdicts: Verdicts, newest: int) -> dict[int, int]:
         """At each start, note the proposals that never became entries, but may have been committed.
 
-        A proposal is *withdrawn* if another entry comes first (see ``earlycommit``). If it is older than the
-        incarnation ``newest``, and its bytes are not in the spill file, programs have since worked on the file without
-        these bytes. So the proposal counts as a change by another device. The files of all other proposals are only
-        loaded again.
+        A proposal is *withdrawn* if another entry comes first (see ``earlycommit``). If any noted proposal is older
+        than the incarnation ``newest``, and its bytes are not in the spill file, programs have since worked on the file
+        without these bytes. So the proposal counts as a change by another device. The files of all other proposals are
+        only loaded again.
 
         ``known`` has our highest entry number for each incarnation. Returns it, raised to the numbers of the proposals.
         """

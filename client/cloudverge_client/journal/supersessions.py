@@ -8,8 +8,8 @@ of such an inode also syncs the local journal (I2).
 Example: Ann saves report.odt, and the bytes are spilled, uploaded and committed. She overwrites them and calls fsync.
 If the journal lost its end now, the next start would upload the first version over the synced one.
 
-A file that is synced before it is closed or renamed needs no such sync of the journal: its bytes are not spilled, and
-its rename is not held.
+A file that is synced before it is closed or renamed usually needs no such sync of the journal: its bytes are normally
+not spilled, and its rename does not wait for them.
 """
 
 from collections.abc import Iterable

@@ -4,8 +4,8 @@ The kernel ends a request at the end of a page that it has not cached, and at th
 say that more will follow. If another device got the file's lease between two such requests, its line would land inside
 ours. So after a request that looks like the beginning of a longer append, a recall of the file waits a moment.
 
-A mount hands a file's lease to another device only after uploading its dirty bytes, but a busy log file always has
-some. So the mount can pause the file's writers until the handover.
+A mount normally hands a file's lease to another device only after uploading its dirty bytes, but a busy log file always
+has some. So the mount can pause the file's writers until the handover.
 """
 
 import mmap

@@ -6,7 +6,7 @@
   that knows of it.
 - Waiting has no time limit. It ends with the lock, with a cancellation, or with the end of the owner.
 
-Releasing a lock must never wait, or it could deadlock with a request that waits for this lock.
+Releasing a lock must never wait.
 """
 
 from typing import Final, Protocol

@@ -216,7 +216,7 @@ class Runner:
         await self._ledger.writes.content.upload(InodeId(ino))
         if self._ledger.holding.waits_for(ino) and not self._ledger.writes.content.is_dirty(InodeId(ino)):
             await self._gate.passed()
-            # An earlier write to the journal has failed, so the operations were not released.
+            # The operations were not released, because a write to the journal failed or rows were being rebuilt.
             self._ledger.writes.retry()
 
     async def _ask_promise(self, give_up_at: float | None) -> float:
