@@ -41,8 +41,8 @@ def belongs(log: Version, database: Version, history: Sequence[Version], *, is_n
         return False
     if log.inode.mtime_ns > database.inode.ctime_ns or 0 < database.ended_seq < log.ended_seq:
         return True  # the log has newer rows than the database, or has outlived it
-    # ``is_trashed`` says that a user has moved the log to the trash. Earlier releases do not record it, so the time of
-    # the deletion counts, too.
+    # ``is_trashed`` says that the mount has flagged the deletion for the trash, as it does when a user deletes a log.
+    # Earlier releases do not record it, so the time of the deletion counts, too.
     is_by_user = log.is_trashed or _was_left_behind(log, database)
     if not is_by_user or log.ended_seq <= database.inode.version:
         return False

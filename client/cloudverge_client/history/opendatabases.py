@@ -127,8 +127,8 @@ class OpenDatabases:
     def _check_same(self, database: Place, ino: int) -> None:
         """Raise Refused if the database was replaced, or if this restore has made it and it was written since.
 
-        A restored database is not locked between its creation and this check. If a program has written to it, the logs
-        that are restored next would damage it.
+        A restored database is locked only after its creation. If a program has written to it in between, the logs that
+        are restored next would damage it.
         """
         there = self._there(*database)
         if there is None or there.ino != ino:

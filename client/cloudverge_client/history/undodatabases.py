@@ -128,7 +128,7 @@ class Mismatches:
     async def _absent_since(self, place: Place) -> float:
         """The seq since which this name has had no log, or only an empty one.
 
-        0 if no log with contents was removed from it.
+        0 if no log was removed from it. New logs that only the undone operations have written to do not count.
         """
         ino, seq = self._ended_logs.get(place, (0, 0))
         then = await self._earlier(ino) if ino else None

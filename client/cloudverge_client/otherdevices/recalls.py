@@ -420,7 +420,8 @@ class Recalls:
     async def _commit(self, leaving: Leaving, asked: set[int], *, lets_read: bool = False) -> set[int] | None:
         """Commit the changes of these units; afterwards, no new ones can begin.
 
-        Returns the units that the mount must keep, or None if the final request to the metaserver has failed.
+        Returns the units that the mount must keep. Returns None if the final request to the metaserver has failed, or
+        if the changes have become doubtful meanwhile.
         """
         with self._ledger.cover.committing():
             self._leases.pause(Leaving(set()))

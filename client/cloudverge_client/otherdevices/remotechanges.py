@@ -209,8 +209,9 @@ class RemoteChanges(Subscriber):
         async with self._shipper.paused():
             others = await self._read_oplog()
             if not others.is_complete:
-                # The next read of the oplog must begin after the gap, but not after the opening of the session: a later
-                # batch of this mount may have been committed without a reply, which only the oplog shows.
+                # The next read of the oplog must begin after the gap, but not after the last opening or renewal of the
+                # session: a later batch of this mount may have been committed without a reply, which only the oplog
+                # shows.
                 self._acknowledged = min(others.seq, self._ledger.rights.seq_now)
             others.written |= self._in_use
             others.touched.inodes.update(self._in_use)
@@ -393,7 +394,7 @@ class RemoteChanges(Subscriber):
         self._loader.generation += 1
         others, self._has_all_names = Others(self._ledger.rights.seq_now, is_complete=False), False
         # Advance to the latest seq, or each round would find the same gap again. But a restore of the servers raises
-        # the seq by RESTORE_JUMP, and that must stay a gap until the session has been reopened.
+        # the seq by at least RESTORE_JUMP, and that must stay a gap until the session has been reopened.
         if not await self._compare(others) and others.seq < latest < others.seq + RESTORE_JUMP:
             others.seq = latest
         await self._touch_all(others)

@@ -105,7 +105,7 @@ class PurgeRequest(PathRequest, frozen=True):
     """Purges these ``items`` of the trash, or else the whole history of the path.
 
     The hard links of a file have the same number in ``items``, so ``paths`` gives the path of each chosen entry.
-    Without ``paths``, all of a file's hard links in the trash are purged.
+    Without ``paths``, all of a file's hard links that the trash lists are purged.
     """
 
     items: tuple[int, ...] | None = None

@@ -123,7 +123,7 @@ class Setup(NamedTuple):
 class Vfs:
     """The file system. Each call, such as ``lookup``, is a method of one of its parts, such as ``Names``.
 
-    The parts do not refer back to this object.
+    The parts do not import this class.
     """
 
     def __init__(
@@ -516,7 +516,7 @@ class Vfs:
     def progress(self, call: str) -> int:
         """A counter of the progress for which this system call may be waiting.
 
-        The call's time limit counts only time in which the counter does not grow (invariant I30).
+        The call's time limit starts again whenever the counter grows (invariant I30).
         """
         if call in LOADING_CALLS:
             return self.loader.replies
