@@ -102,7 +102,7 @@ class Measure(NamedTuple):
 
 
 class Told(NamedTuple):
-    """The quota and the promise that a mount receives. It may add ``promised_bytes - used_bytes`` bytes."""
+    """The quota and the promise that a mount receives. A promise lets it add ``promised_bytes - used_bytes``."""
 
     seq: Seq
     used_bytes: int

@@ -66,8 +66,8 @@ State = tuple[int, int, int]  # the creation time, mtime and size of a file, whi
 class Restorable:
     """What one batch needs to know about the items that may come back."""
 
-    # The item of each past file that the batch copies. The key has the file's inode, the item of the folder in which it
-    # was last, and its last name there.
+    # The item of each past file that the batch copies. The key has the file's inode and the last place of the item,
+    # which is the item of a folder and a name.
     sources: dict[tuple[InodeId, int, bytes], int] = field(default_factory=dict)
     folders: dict[InodeId, int] = field(default_factory=dict)  # the items of the folders that get the copies
     # Those of the items here that have a name now. Rule 2 must not give them to a second file.

@@ -79,7 +79,7 @@ def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> di
         is_in_place = isinstance(op, Setattr | Truncate)
         if inode.is_dir and is_in_place:
             found[inode.ino] = False
-        # An empty file is not preserved, because some WebDAV clients create each file empty, and then replace it.
+        # An empty file gets no moment, because some WebDAV clients create each file empty, and then replace it.
         elif ws.versions.inodes[inode.ino] > last and (inode.size or not inode.is_file):
             found[inode.ino] = is_in_place
     return found

@@ -65,7 +65,7 @@ class Snapshots:
 
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
         """Return the retention policy of a space. An owner may also change it."""
-        # Every mount sends this request, which only reads the policy. So it takes no lock and does not measure the
+        # Every mount that may write asks just for the policy. So this case takes no lock and does not measure the
         # history.
         if message.dry_run and not message.policy:
             check_space(identity, message.space)

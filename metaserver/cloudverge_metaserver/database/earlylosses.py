@@ -3,7 +3,7 @@
 *Early* means before its retention has ended, because the disks were full or it took too much of the quota. The
 transaction that deletes history also writes its record, so no crash can make a deletion silent. The warnings and the
 operator's setting are in the database, too, because only one metaserver runs the job that decides what to delete
-(``makingroom``), and all of them answer ``cv status``.
+(``thinning``), and all of them answer ``cv status``.
 """
 
 import time
@@ -69,7 +69,7 @@ class Reason(StrEnum):
 class Loss(NamedTuple):
     """How many moments (``states``), items in the trash and backup holds were deleted early.
 
-    All that was deleted dates from before ``until_s``.
+    These moments and items date from before ``until_s``.
     """
 
     states: int = 0

@@ -42,7 +42,7 @@ LEASES_MAX: Final = 250_000  # leases of one mount
 class Kind(IntEnum):
     """What a mount is asked to do with units.
 
-    A unit is not recalled again from a mount that has an unanswered recall of it, of the same or a higher kind.
+    ``_recall`` skips a unit if the mount has an unanswered recall of it, of the same or a higher kind.
     """
 
     LET_READ = 1  # commit, and stop changing them
@@ -237,7 +237,7 @@ class FolderLeases:
     def recall_unused(self, session: SessionId) -> None:
         """Send a recall without units.
 
-        With each answer to a recall, a mount also returns the units that it does not use.
+        With its answer to LET_READ or GIVE_UP, a mount also returns the units that it does not use.
         """
         if all(asked != session for _, asked in self.recalls):
             self.version += 1

@@ -102,8 +102,8 @@ class DeviceChanges:
                 )
             log = await _read(connection, message, after, wanted)
             shown = [*{parent for parent, _ in log.before}, *filter(log.is_edited, log.spans)]
-            # Also send the paths of files that the undo may have to leave alone, because other devices have changed or
-            # moved them since.
+            # Also send the paths of files that the undo may have to leave alone, for example because other devices
+            # have changed or moved them since.
             shown += {*log.theirs, *log.moved, *log.before.values()} - {0, *shown}
             places = await places_of(connection, space, shown[:PLACES_MAX])
         if message.exact:

@@ -1,4 +1,4 @@
-"""Finds two kinds of names below a deleted folder that its restore cannot see in listings (TREE).
+"""Finds two kinds of names below a deleted folder that are not among the entries of its listings (TREE).
 
 These are hard links of files that still exist elsewhere, and *lost* files, which were removed from the trash early to
 free space.

@@ -68,8 +68,8 @@ _NAMESAKE: Final = f"""cross join lateral (
     where space = $1 and parent = {{}} and name = d.name and kind = {FOLDER} and version <= $2 offset 0
 ) n"""  # noqa: S608
 # Pairs of a present folder and a source. A deleted folder is a source of the folder that has its item now, or else its
-# path. A folder that got its name after the seq $2 has no sources, because the list at that seq did not show their
-# files in it.
+# path. A folder that got its name after the seq $2 has no sources, because the list at that seq may not have shown
+# their files in it.
 _SOURCES: Final = f"""
     with recursive folders as ({_DELETED_FOLDERS} is not null), pairs(earlier, item, folder) as (
         select d.ino, null::bigint, n.ino from folders d cross join lateral (
