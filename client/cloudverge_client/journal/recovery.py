@@ -136,8 +136,8 @@ def fall_back(path: Path) -> None:
 def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
     """Whether a local database can be used: it belongs to this space and database history, and fits the journal.
 
-    The database stores the journal position up to which it includes all records. The journal must reach that
-    position, and still have all later segments.
+    The database stores the journal position up to which it includes all records. The journal must still have the
+    records from there on. Position 0 lies before segment 1.
     """
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
@@ -147,7 +147,7 @@ def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: 
     position = replica.state("position")
     if not same or position is None or journal.damaged:
         return False
-    return int(position) <= journal.end and (int(position) >> 32) + 1 >= journal.first_segment
+    return int(position) <= journal.end and max(int(position) >> 32, 1) >= journal.first_segment
 
 
 class CatchUp:

@@ -206,7 +206,7 @@ class ChangedByReply(Message, frozen=True):
     """The answer to ``ChangedBy``. The *earlier state* of a name or inode is the one before the changes to undo.
 
     ``caller``: the name of the device that asks. ``places``: inodes with their paths, as many as fit. ``theirs``: the
-    files that other devices have changed later.
+    files that other devices have changed later. Each form fills only those of these three that its client needs.
 
     The default form:
 

@@ -10,6 +10,7 @@ from hypothesis import strategies as st
 
 from cloudverge_client.journal import segments as journals
 from cloudverge_client.journal.records import ENTRY, FORMAT, HEADER, HeaderRecord, frame, unframe
+from cloudverge_client.journal.recovery import belongs
 from cloudverge_client.journal.segments import Journal
 from cloudverge_protocol.errors import NoRoom
 
@@ -102,6 +103,24 @@ def test_trimming_removes_old_segments_but_never_the_current_one(journal, tmp_pa
     assert journal.size_bytes == sum(path.stat().st_size for path in tmp_path.glob("*.log"))
     first = payloads(again(journal, tmp_path))
     assert first[-1] == b"record 19"
+
+
+def test_a_local_database_is_not_used_if_the_segment_of_its_position_is_gone(journal, monkeypatch) -> None:
+    """A power cut can undo the database's last writes, but keep the deletion of the segments that they included."""
+    rights = SimpleNamespace(cluster="c", history="h", space=1)
+    state = vars(rights) | {"position": journal.end}
+    replica = SimpleNamespace(state=state.get)
+    assert belongs(replica, rights, journal)
+    monkeypatch.setattr(journals, "SEGMENT_BYTES", 64)
+    journal.append(ENTRY, b"first")
+    assert belongs(replica, rights, journal)
+    state["position"], segment = journal.end, journal.segment
+    for number in range(20):
+        journal.append(ENTRY, b"record %d" % number)
+    journal.trim(segment)
+    assert belongs(replica, rights, journal)
+    journal.trim(segment + 1)
+    assert not belongs(replica, rights, journal)
 
 
 def test_a_full_disk_leaves_no_trace_of_the_record(journal, tmp_path, monkeypatch) -> None:
