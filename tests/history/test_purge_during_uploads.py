@@ -10,7 +10,7 @@ import pytest
 from cloudverge_mount.process.controlclient import ask as answers_to
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
-from tests.fixtures.cluster import program
+from tests.fixtures.cluster import program, wait_until
 from tests.history.conftest import ask, space_of
 
 
@@ -79,7 +79,7 @@ def test_a_purge_stops_if_its_files_change_while_it_waits_for_uploads(cluster, u
         if actor is not uploading:
             program("cv", "sync", actor.path)
 
-    with pytest.raises(Refused, match="The purge has stopped"):
+    with pytest.raises(Refused, match="The deletion has stopped"):
         purge_around(uploading, "purge", "docs", make_change)
     assert sizes(uploading, "docs/report") >= {5, 10}
     assert sizes(uploading, "docs/thesis" if change == "moves in" else "thesis") >= {5, 10}
@@ -102,7 +102,7 @@ def test_a_file_that_is_made_and_deleted_during_the_wait_stays_in_the_trash(
         if actor is not uploading:
             program("cv", "sync", actor.path)
 
-    with pytest.raises(Refused, match="The purge has stopped"):
+    with pytest.raises(Refused, match="The deletion has stopped"):
         purge_around(uploading, do, path, delete)
     assert "/docs/new" in trash(uploading)
 
@@ -164,3 +164,13 @@ def test_a_mount_without_unsent_changes_purges_a_folder_that_another_device_keep
             is_done.set()
         writing.result()
     assert trash(mount) == set()
+
+
+def test_the_question_before_the_purge_of_a_folder_says_that_snapshots_lose_its_unchanged_files(mount):
+    (mount / "docs").mkdir()
+    (mount / "docs/unchanged").write_text("stays in the present")
+    program("cv", "snapshot", mount.path, "named")
+    (mount / "docs/later").write_text("changes the folder")
+    assert "even its unchanged files" in program("cv", "purge", mount / "docs", input="y\n")
+    wait_until(lambda: not (mount / ".snapshots/named/docs").exists())
+    assert (mount / "docs/unchanged").read_text() == "stays in the present"

@@ -492,13 +492,20 @@ def _show_purge(path: Path) -> None:
 
 
 def purge(path: AnyPath, yes: Yes = False) -> None:
-    """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners."""
+    """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners.
+
+    The file or folder also leaves the snapshots, even named ones. The command first waits for the uploads of the mount.
+    """
     if not yes:
         _show_purge(path)
+        if path.is_dir():
+            typer.echo("The snapshots, also named ones, lose this whole folder, even its unchanged files.")
         typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
     answer = _ask_to_change(path, "purge")
     which = "only some" if answer.get("moved") else "all"
-    typer.echo(f"{which} earlier versions of {clean(str(path))} are removed; cv log names this")
+    typer.echo(
+        f"{which} earlier versions of {clean(str(path))} are removed, also from named snapshots; cv log lists the purge"
+    )
     if answer.get("moved"):
         say(
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"

@@ -66,7 +66,7 @@ async def check_all_confirmed(connection: Connection, message: Purge, reach: Rea
             renamed.update(changed)
     # A full purge finds its files by their path after the wait. After ``mv a old; mv b a``, a/docs is another folder.
     if reach.snapshots and renamed and await connection.fetch(FOLDERS_AMONG, message.space, renamed):
-        raise _stopped("a folder was moved or renamed")
+        raise _stopped("a folder was moved or renamed in this space")
 
 
 def _changed_by(op: Operation) -> tuple[InodeId, ...]:
@@ -96,6 +96,6 @@ def _is_later(op: Operation, at_ns: int) -> bool:
 def _stopped(why: str) -> Refused:
     return Refused(
         Code.STALE,
-        f"{why} while this device was still uploading. The purge has stopped, so that these changes can be undone. "
-        "Other versions may be removed already. To remove all, run it again while no program changes these files",
+        f"{why} while this device was still uploading. The deletion has stopped, so that these changes can be undone, "
+        "but it may have removed other versions or files of the trash. See cv log, and run the command again",
     )
