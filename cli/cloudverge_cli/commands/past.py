@@ -494,12 +494,14 @@ def _show_purge(path: Path) -> None:
 def purge(path: AnyPath, yes: Yes = False) -> None:
     """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners.
 
-    The file or folder also leaves the snapshots, even named ones. The command first waits for the uploads of the mount.
+    The versions also leave named snapshots, which can lose a whole folder. It first waits for the uploads of the mount.
     """
     if not yes:
         _show_purge(path)
-        if path.is_dir():
-            typer.echo("The snapshots, also named ones, lose this whole folder, even its unchanged files.")
+        if not path.is_file():
+            typer.echo(
+                "Snapshots, also named ones, can lose a whole purged folder, even its unchanged files."
+            )
         typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
     answer = _ask_to_change(path, "purge")
     which = "only some" if answer.get("moved") else "all"

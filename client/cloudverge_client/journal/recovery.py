@@ -133,11 +133,17 @@ def fall_back(path: Path) -> None:
         _fallback_of(path).replace(path)
 
 
-def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: bool = False) -> bool:
+def belongs(
+    replica: Replica, rights: Rights, journal: Journal, *, is_resumable: bool, any_history: bool = False
+) -> bool:
     """Whether a local database can be used: it belongs to this space and database history, and fits the journal.
 
     The database stores the journal position up to which it includes all records. The journal must still have the
     records from there on. Position 0 lies before segment 1.
+
+    With ``is_resumable``, the segment of the position itself may be gone: a mount that starts on a full disk works on a
+    copy of the database, and deletes the segments that this copy includes. Other programs do not sync the database
+    before they delete a segment, so for them the same state means that a power cut has undone writes to the database.
     """
     same = (replica.state("cluster"), replica.state("history"), replica.state("space")) == (
         rights.cluster,
@@ -147,7 +153,9 @@ def belongs(replica: Replica, rights: Rights, journal: Journal, *, any_history: 
     position = replica.state("position")
     if not same or position is None or journal.damaged:
         return False
-    return int(position) <= journal.end and max(int(position) >> 32, 1) >= journal.first_segment
+    segment = int(position) >> 32
+    needed = segment + 1 if is_resumable else max(segment, 1)
+    return int(position) <= journal.end and needed >= journal.first_segment
 
 
 class CatchUp:

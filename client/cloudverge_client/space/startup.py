@@ -146,7 +146,7 @@ class _Start:
         """
         read_journal(self._journal, self._verdicts)
         replica = self._replica = recovery.open_replica(self._path)
-        if not recovery.belongs(replica, self._rights, self._journal, any_history=True):
+        if not recovery.belongs(replica, self._rights, self._journal, is_resumable=True, any_history=True):
             raise self._needs_servers("has no usable list of your files")
         self._numbers = {int(k): v for k, v in json.loads(replica.state("numbers") or "{}").items()}
         self._seen, known, spare = int(replica.state("seq") or 0), self._known(), self._rights.incarnation
@@ -187,7 +187,11 @@ class _Start:
         """The local database, and what others have done since then."""
         replica = self._replica = recovery.open_replica(self._path)
         if recovery.belongs(
-            replica, self._rights, self._journal, any_history=self._verdicts.may_have_unsent()
+            replica,
+            self._rights,
+            self._journal,
+            is_resumable=self._setup.behaviour.is_resumable,
+            any_history=self._verdicts.may_have_unsent(),
         ):
             has_room = self._room is None or self._room.fits_second_database
             if self._setup.behaviour.is_resumable and has_room and has_unsent(self._cache_dir):

@@ -110,17 +110,18 @@ def test_a_local_database_is_not_used_if_the_segment_of_its_position_is_gone(jou
     rights = SimpleNamespace(cluster="c", history="h", space=1)
     state = vars(rights) | {"position": journal.end}
     replica = SimpleNamespace(state=state.get)
-    assert belongs(replica, rights, journal)
+    assert belongs(replica, rights, journal, is_resumable=False)
     monkeypatch.setattr(journals, "SEGMENT_BYTES", 64)
     journal.append(ENTRY, b"first")
-    assert belongs(replica, rights, journal)
+    assert belongs(replica, rights, journal, is_resumable=False)
     state["position"], segment = journal.end, journal.segment
     for number in range(20):
         journal.append(ENTRY, b"record %d" % number)
     journal.trim(segment)
-    assert belongs(replica, rights, journal)
+    assert belongs(replica, rights, journal, is_resumable=False)
     journal.trim(segment + 1)
-    assert not belongs(replica, rights, journal)
+    assert not belongs(replica, rights, journal, is_resumable=False)
+    assert belongs(replica, rights, journal, is_resumable=True)  # a mount after a start on a full disk
 
 
 def test_a_full_disk_leaves_no_trace_of_the_record(journal, tmp_path, monkeypatch) -> None:
