@@ -494,7 +494,8 @@ def _show_purge(path: Path) -> None:
 def purge(path: AnyPath, yes: Yes = False) -> None:
     """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners.
 
-    The versions also leave named snapshots, which can lose a whole folder. It first waits for the uploads of the mount.
+    Named snapshots lose these versions, too, and can lose a whole purged folder. The command first waits for the
+    uploads of the mount.
     """
     if not yes:
         _show_purge(path)
