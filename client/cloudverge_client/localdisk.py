@@ -29,23 +29,23 @@ class DiskTrouble:
     def __init__(self, folder: Path, room_bytes: int = ROOM_BYTES) -> None:
         self._folder = folder
         self._room_bytes = room_bytes
-        self._reason = ""
+        self.noted = ""  # like ``reason``, but without a look at the free space
 
     def write_failed(self, error: CloudVergeError) -> None:
         """Remember the reason."""
-        self._reason = error.message
+        self.noted = error.message
 
     def write_succeeded(self) -> None:
         """Forget the reason."""
-        self._reason = ""
+        self.noted = ""
 
     @property
     def reason(self) -> str:
         """The reason, for ``cv status``; empty if there is none."""
         with contextlib.suppress(OSError):  # the folder was deleted
-            if self._reason and shutil.disk_usage(self._folder).free > self._room_bytes:
-                self._reason = ""
-        return self._reason
+            if self.noted and shutil.disk_usage(self._folder).free > self._room_bytes:
+                self.noted = ""
+        return self.noted
 
 
 class LocalDisk:

@@ -1,5 +1,6 @@
 """Pods of a real Kubernetes with two nodes use a volume. A start costs much, so one test takes all steps."""
 
+import contextlib
 import json
 import os
 import re
@@ -171,7 +172,11 @@ def a_revoked_token_is_an_event_and_a_new_one_helps(site):
     for node in site.nodes:
         site.wait_for_event(f"new-{node}", "FailedMount", "revoked")
     token = next(yaml.safe_load_all(site.manifests))["stringData"]["token"]
-    assert not [log for log in site.cluster.folder.glob("**/*.log") if token.encode() in log.read_bytes()]
+    # Unlike ``glob``, ``os.walk`` skips a folder that containerd deletes meanwhile.
+    for folder, _, names in os.walk(site.cluster.folder):
+        for log in (Path(folder, name) for name in names if name.endswith(".log")):
+            with contextlib.suppress(FileNotFoundError):
+                assert token.encode() not in log.read_bytes(), log
     site.create("--reuse")
     for node in site.nodes:
         site.plane.wait_for(f"new-{node}", "Succeeded")

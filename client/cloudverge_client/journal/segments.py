@@ -131,7 +131,8 @@ class Journal:
                 if not (isinstance(error, NoRoom) and self.make_room(len(payload))):
                     self.trouble.write_failed(error)
                     raise
-        self.trouble.write_succeeded()
+        if self.trouble.noted:  # this saves a call for each record
+            self.trouble.write_succeeded()
         self.appended.notify()
         return segment
 
