@@ -6,6 +6,7 @@ another user's things, and by somebody who was given a folder in another's space
 
 import contextlib
 import json
+import shutil
 import time
 from collections.abc import Callable, Iterator
 from functools import partial
@@ -232,6 +233,8 @@ def test_a_guest_reads_the_very_bytes_he_was_given_and_no_others_of_the_chunk(cl
 
 
 def test_a_session_holds_no_more_than_so_many_chunks_it_has_not_committed(cluster):
+    if shutil.disk_usage(cluster.folder).free < 2 * 260 * CHUNK_BYTES:
+        pytest.skip("the two copies of 256 chunks reserve 32 GiB, and the disk has less free space")
     liar = liar_at_home(cluster, settle(cluster, "bob"))
     try:
         while not isinstance(
