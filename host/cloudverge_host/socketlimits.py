@@ -8,6 +8,9 @@ from pathlib import Path
 from typing import Final, Literal
 
 STREAM_BUFFER_BYTES: Final = 4 * 1024 * 1024
+# A connection that is already open keeps the limit of its first window, about 64 KiB, when its receive buffer is set.
+# That allows only 4 MB/s at 20 ms. So TCP_WINDOW_CLAMP must be set, too. The kernel doubles the size of a buffer.
+STREAM_WINDOW_BYTES: Final = 2 * STREAM_BUFFER_BYTES
 SETTINGS: Final = Path("/proc/sys/net/core")
 
 

@@ -35,3 +35,17 @@ def test_a_buffer_is_fixed_only_if_the_limit_allows_its_size(tmp_path, monkeypat
     with NotingSocket() as sock:
         tune(sock)
         assert sock.fixed == fixed
+
+
+@pytest.mark.parametrize("tune", [PlainTransport, tune_stream])
+def test_a_connection_with_a_large_receive_buffer_may_offer_a_window_of_that_size(
+    tune, tmp_path, monkeypatch
+):
+    monkeypatch.setattr(socketlimits, "SETTINGS", tmp_path)
+    (tmp_path / "rmem_max").write_text(f"{4 << 20}\n")
+    with (
+        socket.create_server(("127.0.0.1", 0)) as server,
+        socket.create_connection(server.getsockname()) as sock,
+    ):
+        tune(sock)
+        assert sock.getsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP) >= 4 << 20

@@ -20,7 +20,7 @@ from typing import Any
 
 import structlog
 
-from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, allows_stream_buffer
+from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, STREAM_WINDOW_BYTES, allows_stream_buffer
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.typed import pem_of
 
@@ -211,6 +211,7 @@ def tune_stream(sock: socket.socket) -> None:
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
     if allows_stream_buffer("rmem_max"):
         sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, STREAM_BUFFER_BYTES)
+        sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, STREAM_WINDOW_BYTES)
     sock.setsockopt(socket.SOL_SOCKET, socket.SO_KEEPALIVE, 1)
     for option, seconds in ((socket.TCP_KEEPIDLE, 15), (socket.TCP_KEEPINTVL, 5), (socket.TCP_KEEPCNT, 3)):
         sock.setsockopt(socket.IPPROTO_TCP, option, seconds)

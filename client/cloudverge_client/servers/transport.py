@@ -20,7 +20,7 @@ import trio
 
 from cloudverge_client.servers.tls import TlsTransport
 from cloudverge_client.servers.tlserrors import Untrusted, tls_expected, tls_fault
-from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, allows_stream_buffer
+from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, STREAM_WINDOW_BYTES, allows_stream_buffer
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
@@ -67,6 +67,7 @@ class PlainTransport:
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_SNDBUF, STREAM_BUFFER_BYTES)
         if allows_stream_buffer("rmem_max"):
             sock.setsockopt(socket.SOL_SOCKET, socket.SO_RCVBUF, STREAM_BUFFER_BYTES)
+            sock.setsockopt(socket.IPPROTO_TCP, socket.TCP_WINDOW_CLAMP, STREAM_WINDOW_BYTES)
         self._sock = sock
         self._turns = 0
         self.sent_at = 0.0
