@@ -314,3 +314,17 @@ def test_the_metaserver_learns_how_much_a_server_must_free_to_get_below_its_own_
         return {row[0] for row in cluster.sql("select over_limit_bytes from meta.servers")}
 
     wait_until(lambda: reported() == {CHUNK_BYTES + reserve - limit}, 30, "each server has reported it")
+
+
+@pytest.mark.parametrize("how", ["killed", "unmounted"])
+def test_a_file_that_is_closed_at_the_limit_of_unsent_bytes_outlasts_the_mount(cluster, how):
+    mount = cluster.mount("-o", "unsent=64M,upload=8M")
+    data = os.urandom(90 << 20)  # more than the spill takes, and less than the spill and the memory together
+    (mount / "film").write_bytes(data)
+    if how == "killed":
+        mount.end()
+    else:
+        subprocess.run(["umount", mount.path], check=True)
+    mount = cluster.remount_cold(cluster.mount_again(mount))
+    is_whole = (mount / "film").read_bytes() == data
+    assert is_whole

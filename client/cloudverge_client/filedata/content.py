@@ -11,7 +11,7 @@ Guarantees:
 - A written byte is readable at once, and stays readable.
 - A byte is dirty until the journal contains a Write that names it. A Write names only bytes that every replica of their
   chunk has on its disk.
-- Bytes of a closed file survive a kill of the mount.
+- Bytes of a closed file survive a kill of the mount. Otherwise, the close fails (``secure``).
 - Every returned clean byte has passed its checksum in this process.
 - All buffers are bounded. ``write``, ``upload`` and ``read`` return an error instead of waiting for ever.
 
@@ -366,22 +366,44 @@ class Content:
             return 0
         return self._disk.give_way(count) if is_shared else 0
 
-    def save_locally(self, ino: InodeId) -> None:
+    def save_locally(self, ino: InodeId, *, is_last_resort: bool = False) -> None:
         """Save all bytes of ``ino`` that are not durable in the spill file, and upload them soon.
 
-        Called when a descriptor is closed. A full cache disk is noted and makes the upload urgent; it is not an error.
+        If the spill refuses some, their upload becomes urgent, and they are only in memory until then: see
+        ``is_spilled`` and ``secure``. ``is_last_resort`` is for a caller that cannot wait for that upload.
         """
         file = self._files.get(ino)
         if file is None:
             return
         try:
-            self._keeper.keep(file)
+            self._keeper.keep(file, is_last_resort=is_last_resort)
             self._spill_trouble.write_succeeded()
         except CloudVergeError as error:
             log.warning("closed bytes could not be spilled", ino=ino, error=str(error))
             self._spill_trouble.write_failed(error)
             self._uploader.hurry(file)
         self._uploader.closed(file)
+
+    async def secure(self, ino: InodeId) -> None:
+        """Wait until the bytes of ``ino`` that the spill has refused are uploaded or spilled. Raises if both fail.
+
+        Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount or a kill
+        would lose them, so its close waits until uploads have made space in the spill, or have sent these bytes.
+        """
+        file, contact = self._files.get(ino), self._rights.contact
+        if file is None:
+            return
+        failure = None
+        with contact.limited(0):
+            try:
+                return await self._uploader.flush(
+                    file, self._seq, may_give_up=True, is_enough=self._keeper.try_to_keep
+                )
+            except CloudVergeError as error:
+                failure = error
+        self.save_locally(ino, is_last_resort=True)
+        if not self.is_spilled(ino):
+            raise contact.out_of("written bytes") if failure is None or contact.is_away else failure
 
     def keep(self, ino: InodeId) -> None:
         """Save all dirty bytes of ``ino`` in the spill, also of an open file. Raises if that fails."""
@@ -394,7 +416,7 @@ class Content:
     def is_spilled(self, ino: InodeId) -> bool:
         """Whether all dirty bytes of ``ino`` are in the spill file, so that a kill would lose none.
 
-        This can be false after ``save_locally``, if the cache disk was full.
+        This can be false after ``save_locally``, if the spill is at its limit or its disk is full.
         """
         file = self._files.get(ino)
         return file is None or not file.unspilled

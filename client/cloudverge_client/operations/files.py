@@ -201,10 +201,10 @@ class Files:
             self._orphans.reap(ino)
             # ``flush`` has saved the dirty bytes, but more can arrive through a memory map after the last close(2).
             if not self._content.is_spilled(ino):
-                self._content.save_locally(ino)
+                self._content.save_locally(ino, is_last_resort=True)
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
-        """Handle close(2): save the dirty bytes locally, so that they outlast a crash, and end the program's locks."""
+        """Handle close(2): make the dirty bytes outlast a crash of the mount, or raise. End the program's locks."""
         handle = self._handles.file(fh)
         handle.is_written, ino = False, InodeId(handle.ino)
         try:
@@ -212,8 +212,8 @@ class Files:
                 self._aside.check_whole(ino)
             if self._content.is_dirty(ino):
                 self._content.save_locally(ino)
-                if self._ledger.rights.contact.is_away and not self._content.is_spilled(ino):
-                    raise self._ledger.rights.contact.out_of("written bytes")
+                if handle.writable and not self._content.is_spilled(ino):
+                    await self._content.secure(ino)
         finally:
             if lock_owner:
                 await self._locking.unlock_closed(ino, fh, lock_owner)

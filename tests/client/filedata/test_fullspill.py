@@ -2,16 +2,19 @@
 
 import os
 import shutil
+from contextlib import nullcontext
 from types import SimpleNamespace
 
 import pytest
+import trio
+import trio.testing
 
 from cloudverge_client.filedata.limits import MIB, Budgets
 from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_client.filedata.upload.spillroom import Claim, allowed
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_protocol.errors import Code, NoRoom, Unavailable
-from tests.client.filedata.conftest import INO
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
+from tests.client.filedata.conftest import INO, slow_down
 from tests.fixtures.fakespace import contents_of
 from tests.fixtures.openfiles import content_of, opened
 
@@ -39,6 +42,57 @@ async def test_offline_a_write_fails_before_its_close_would_and_a_small_file_sti
             mount.content.save_locally(ino)
             assert mount.content.is_spilled(ino)
         assert [mount.content.dirty_size(ino)[0] for ino in (INO, INO + 1)] == [24 * MIB, 8 * MIB]
+
+
+async def close_at_the_limit(mount, megabytes):
+    """Write a part of a large file, for which a limit of 8 MiB leaves 6 MiB, and close it as ``Files.flush`` does."""
+    await mount.names.write(INO, 100 * MIB, os.urandom(megabytes * MIB))
+    mount.content.save_locally(INO)
+    assert not mount.content.is_spilled(INO)
+    await mount.content.secure(INO)
+
+
+@pytest.mark.trio
+async def test_a_close_waits_for_the_upload_of_bytes_that_the_spill_refuses(open_mount):
+    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+        await close_at_the_limit(mount, 7)
+        assert not mount.content.is_dirty(INO)
+
+
+@pytest.mark.trio
+async def test_a_close_uses_the_reserve_of_the_spill_if_uploads_fail(open_mount):
+    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        await close_at_the_limit(mount, 7)
+        assert mount.content.is_spilled(INO)
+        assert mount.content.is_dirty(INO)
+
+
+@pytest.mark.trio
+async def test_a_close_fails_if_nothing_takes_its_bytes_and_they_are_uploaded_later(open_mount):
+    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        with pytest.raises(CloudVergeError, match="no room anywhere"):
+            await close_at_the_limit(mount, 9)
+        mount.cluster.metaserver.refuse_allocate = None
+        await mount.content.upload(INO)
+        assert mount.names.journaled_size(INO) == 109 * MIB
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize(("megabytes", "fits"), [(7, True), (9, False)])
+async def test_a_waiting_close_ends_when_the_servers_go_away(open_mount, megabytes, fits):
+    async def leave():
+        await trio.testing.wait_all_tasks_blocked()
+        mount.rights.contact.lapsed(LOST)
+
+    budgets = Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)
+    async with open_mount(budgets) as mount, trio.open_nursery() as nursery:
+        slow_down(mount, 3600)
+        nursery.start_soon(leave)
+        with nullcontext() if fits else pytest.raises(NoRoom, match="until the servers are back"):
+            await close_at_the_limit(mount, megabytes)
+        assert mount.content.is_spilled(INO) == fits
 
 
 @pytest.mark.trio

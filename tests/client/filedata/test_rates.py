@@ -99,6 +99,24 @@ async def test_with_a_full_spill_a_copy_waits_for_the_line_without_an_error(cloc
         assert mount.names.durable_bytes(INO) == data
 
 
+async def test_a_close_ends_once_the_spill_has_space_and_does_not_wait_for_the_whole_upload(
+    clock, open_mount, monkeypatch
+):
+    async def raise_the_limit():
+        await trio.sleep(5)
+        mount.content.set_limits(Limits(unsent=64 * MIB))
+
+    slow_uploads(monkeypatch, 250e3)
+    budgets = Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)
+    async with open_mount(budgets) as mount, trio.open_nursery() as nursery:
+        await copy(mount, os.urandom(16 * MIB))
+        mount.content.save_locally(INO)
+        nursery.start_soon(raise_the_limit)
+        await mount.content.secure(INO)
+        assert mount.content.is_spilled(INO)
+        assert 0 < mount.content.progress < 8 * MIB
+
+
 @both
 async def test_a_seek_drops_the_read_ahead_of_the_old_position(clock, open_mount, monkeypatch, confined):
     slow_downloads(monkeypatch, 2.5e6)

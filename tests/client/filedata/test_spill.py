@@ -133,7 +133,7 @@ async def test_closed_files_free_their_memory_when_it_is_needed(open_mount, stea
             assert mount.names.durable_bytes(ino) == data
 
 
-async def test_a_full_cache_disk_does_not_fail_the_close(open_mount, monkeypatch):
+async def test_on_a_full_cache_disk_a_close_uploads_the_bytes_instead(open_mount, monkeypatch):
     def full(*_):
         raise NoRoom(Code.NO_SPACE, "the cache disk is full")
 
@@ -143,7 +143,7 @@ async def test_a_full_cache_disk_does_not_fail_the_close(open_mount, monkeypatch
         await mount.names.write(INO, 0, b"abc")
         mount.content.save_locally(INO)
         assert [note.endswith("disk is full") for note in mount.content.notes] == [True]
-        await mount.content.upload(INO)
+        await mount.content.secure(INO)
         assert mount.names.durable_bytes(INO) == b"abc"
 
 

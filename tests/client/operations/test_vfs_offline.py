@@ -184,15 +184,15 @@ async def test_without_servers_changes_beyond_the_local_limits_fail_at_once_and_
         assert (await vfs.open(ino, os.O_RDONLY, ROOT)).fh
 
 
-async def test_closing_a_file_tells_when_its_bytes_cannot_be_kept_without_servers(
-    mounts, monkeypatch
-) -> None:
+async def test_a_writer_s_close_fails_if_its_bytes_can_be_neither_spilled_nor_uploaded(mounts, monkeypatch):
     vfs = await mounts.start()
-    _, fh = await opened(mounts)
+    ino, fh = await opened(mounts)
     await vfs.write(fh, 0, b"bytes")
-    leave(mounts)
+    reader = (await vfs.open(ino, os.O_RDONLY, ROOT)).fh
+    vfs.content.fail_upload = True
     monkeypatch.setattr(vfs.content, "save_locally", lambda _: None)
-    with refused(Code.NO_SPACE):
+    await vfs.flush(reader)
+    with refused(Code.UNREACHABLE):
         await vfs.flush(fh)
 
 

@@ -5,7 +5,6 @@ bytes of open files are moved to the spill file, too, up to its limit. A writer 
 progress. It does not wait after an upload error that a retry would meet again, or while the servers are away.
 """
 
-import structlog
 import trio
 
 from cloudverge_client.filedata.upload.budget import Budget
@@ -14,10 +13,8 @@ from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.spillroom import claim_of, reserved_memory
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.servers.contact import Contact
-from cloudverge_protocol.errors import CloudVergeError, NoRoom
+from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.ids import InodeId
-
-log = structlog.get_logger(__name__)
 
 PATIENCE_S = 20.0
 STALL_S = 2.0  # after this time without progress, bytes of open files are spilled
@@ -56,7 +53,9 @@ class Room:
         if self._fits_spill(self._budget.held_bytes + length, end):
             return
         # The check above counts bytes twice that are both in memory and spilled. Spill everything, and check again.
-        is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
+        is_spilled = all(
+            self._keeper.try_to_keep(file) for file in list(self._files.values()) if file.unspilled
+        )
         self._budget.charge(-sum(file.release() for file in self._files.values() if file.weight))
         if not (is_spilled and self._fits_spill(length, end)):
             raise self._contact.out_of("written bytes")
@@ -108,7 +107,7 @@ class Room:
         freed = 0
         for file in list(reversed(self._files.values())):
             if spill_open and file.unspilled:
-                spill_open = self._spill(file)
+                spill_open = self._keeper.try_to_keep(file)
             freed += file.release() if file.weight else 0
             if freed >= goal:
                 break
@@ -116,11 +115,3 @@ class Room:
             self._looked_at = now
         self._budget.charge(-freed)
         return freed
-
-    def _spill(self, file: DirtyFile) -> bool:
-        try:
-            self._keeper.keep(file)
-        except CloudVergeError as error:
-            log.info("bytes of an open file could not be spilled", ino=file.ino, error=str(error))
-            return False
-        return True

@@ -61,19 +61,32 @@ class Keeper:
 
     # --- before a crash ---------------------------------------------------------------------------------
 
-    def keep(self, file: DirtyFile) -> None:
-        """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part."""
+    def keep(self, file: DirtyFile, *, is_last_resort: bool = False) -> None:
+        """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part.
+
+        As a last resort, and while the servers are away, the bytes may also use the reserves of ``spillroom``.
+        """
+        is_last_resort = is_last_resort or self._contact.is_away
         group: list[Piece] = []
         length = 0
         for piece in file.to_spill():
             size = piece.end - piece.start
             if group and (group[-1].end != piece.start or length + size > RECORD_BYTES):
-                self._keep_group(file, group)
+                self._keep_group(file, group, is_last_resort)
                 group, length = [], 0
             group.append(piece)
             length += size
         if group:
-            self._keep_group(file, group)
+            self._keep_group(file, group, is_last_resort)
+
+    def try_to_keep(self, file: DirtyFile) -> bool:
+        """Like ``keep``, but returns whether all bytes are spilled, instead of raising."""
+        try:
+            self.keep(file)
+        except CloudVergeError as error:
+            log.debug("bytes could not be spilled", ino=file.ino, error=str(error))
+            return False
+        return True
 
     def has_room_for(self, extents: Extents) -> bool:
         """Whether the spill would take the bytes of these extents now."""
@@ -83,9 +96,9 @@ class Keeper:
             return False
         return True
 
-    def _keep_group(self, file: DirtyFile, group: list[Piece]) -> None:
+    def _keep_group(self, file: DirtyFile, group: list[Piece], is_last_resort: bool) -> None:
         buffers: list[Buffer] = [piece.view(piece.start, piece.end) for piece in group]
-        claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
+        claim = Claim.ACCEPTED if is_last_resort else claim_of(group[-1].end)
         self._spill.check_room(sum(map(len, buffers)), claim)
         record = self._spill.append(file.ino, group[0].start, buffers)
         self._log_spill(record)

@@ -20,7 +20,7 @@ class Claim(enum.Enum):
 
     LARGE = enum.auto()
     SMALL = enum.auto()
-    # Bytes that must be spilled, because ``write`` has accepted them and the servers are away.
+    # Bytes that must be spilled, because ``write`` has accepted them and they cannot be uploaded now.
     ACCEPTED = enum.auto()
 
 

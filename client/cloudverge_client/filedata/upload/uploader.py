@@ -174,8 +174,18 @@ class Uploader:
 
     # --- waiting ----------------------------------------------------------------------------------------
 
-    async def flush(self, file: DirtyFile, seq: int, *, may_give_up: bool = False) -> None:
-        """Wait until the journal names all bytes of ``file`` up to write number ``seq``. Raises the reason if not."""
+    async def flush(
+        self,
+        file: DirtyFile,
+        seq: int,
+        *,
+        may_give_up: bool = False,
+        is_enough: Callable[[DirtyFile], bool] | None = None,
+    ) -> None:
+        """Wait until the journal names all bytes of ``file`` up to write number ``seq``. Raises the reason if not.
+
+        ``is_enough`` is asked whenever more bytes of the file have landed, and can end the wait earlier.
+        """
         if self._rests.pop(file, 0):
             self.settle((file,))
         hurry: Callable[[DirtyFile], Lane] = self.prefer if may_give_up else self.hurry
@@ -185,7 +195,7 @@ class Uploader:
         if file.unsent and lane.name is LaneName.SMALL and not may_give_up:
             await lane.ship_now()
         deadline = trio.current_time() + PATIENCE_S
-        while not file.settled_through(seq):
+        while not (file.settled_through(seq) or (is_enough is not None and is_enough(file))):
             self._raise_if_hopeless(file, lane, refusals)
             lane = hurry(file)
             if lane.progress != progress:
