@@ -508,7 +508,7 @@ class Content:
         """Remove the bytes of these extents from both caches. Returns the freed disk space.
 
         ``unsent`` has the extents of Writes that are not committed yet, and their bytes stay. If these Writes are never
-        committed, the disk cache is the only source from which the bytes can be copied to the recovery folder.
+        committed, the disk cache may be the only source from which the bytes can be copied to the recovery folder.
         """
         unwanted = unwanted_of(extents, unsent)
         try:

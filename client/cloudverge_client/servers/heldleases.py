@@ -34,8 +34,8 @@ class HeldLeases:
         # Unit -> the version at which another mount got it.
         self.foreign: dict[InodeId, int] = {WHOLE_SPACE: 0}
         self.version = 0  # the mount knows all leases of others up to this version
-        # True for a guest that got only single units instead of the whole space. Other mounts may then hold single
-        # files and names inside the folders that the guest holds.
+        # True for a guest that got only single units instead of the whole space, or got a recall of a single file.
+        # Other mounts may then hold single files and names inside the folders that the guest holds.
         self.is_by_parts = False
         # The single folders and files that a guest may read without the right to the whole space.
         self._readable: set[InodeId] = set()

@@ -61,8 +61,8 @@ class SoleUse:
         Returns the units that their holder cannot release now. Only the operation that has waited may read them, in
         their committed state. A later operation must ask again, because the holder may have finished.
 
-        To look a name up, a guest passes the name's unit in both arguments. That raises NameComing if another mount
-        keeps the name.
+        A guest that claims a name only to look it up passes the name's unit in both arguments. That raises NameComing
+        if another mount keeps the name.
         """
         return ()
 

@@ -117,7 +117,7 @@ class MemberAccess(_Pieces):
         return start - start % BLOCK_BYTES, end + -end % BLOCK_BYTES
 
     async def range_for(self, wanted: Wanted, pattern: str) -> tuple[int, int]:
-        """See ``Access``. A read at the start of a file is extended at most to whole blocks.
+        """See ``Access``. With the patterns "start" and "header", a read is extended at most to whole blocks.
 
         More is not needed there: ``readahead.Trails`` fetches the neighbours of a small file, and the program may not
         want the rest of a large file.

@@ -35,7 +35,7 @@ from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply
 log = structlog.get_logger(__name__)
 
 READ_TIMEOUT_S = 4.0  # a request to one replica fails after this time without progress
-PATIENCE_S = 10.0  # short, because a program's read may already have waited this long for read-ahead
+PATIENCE_S = 10.0  # short, because a program's read may already have waited for read-ahead
 CONGESTED_TRIES = 3  # a congested network gets this many tries, even beyond ``PATIENCE_S``
 RETRY = RetryPolicy(0.1, 1.0)
 LOCATING = RETRY.within(PATIENCE_S)

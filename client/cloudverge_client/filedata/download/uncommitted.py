@@ -1,8 +1,8 @@
 """Holds uploaded bytes of large files in memory until their ``write`` operations are committed. Pure.
 
 If the servers use the same disk as the mount, caching a large file would put a third copy on that disk, beside the
-servers' replicas. But if a Write is never committed, its bytes must be copied to the recovery folder, and only this
-mount's own copy can supply them. So these bytes go to the disk cache only if their commit is late.
+servers' replicas. But if a Write is never committed, its bytes must be copied to the recovery folder, and this
+mount's own copy may be the only source. So these bytes go to the disk cache only if their commit is late.
 """
 
 import math

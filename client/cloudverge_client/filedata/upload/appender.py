@@ -308,7 +308,7 @@ class Lane:
         self._last_append_at = now
         self._pace.spend(0 if parcel is None else parcel.length)
         offset = chain.begin(parcel, sync)
-        # Ask for the next chunk only when this one is half full, because small files seldom fill a chunk.
+        # The small lane asks for its next chunk only when this one is half full, because it seldom fills a chunk.
         if offset < chain.grant.limit // 2 <= chain.end:
             self._yard.want()
         if connection.is_greeting:

@@ -99,7 +99,7 @@ class Keeper:
     # --- after a crash ---------------------------------------------------------------------------------------
 
     def is_whole(self, record: Spilled) -> bool:
-        """Whether this record's bytes are intact in the spill file, or were freed because newer ones replace them."""
+        """Whether this record's bytes are intact in the spill file, or were freed because later records cover them."""
         if self._spill.was_discarded(record):
             return True
         try:

@@ -6,7 +6,7 @@ over, a file is *due*, and is ready in one of two lanes. Each lane appends to it
 never waits behind a large file:
 
 - ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. The *preferred* files
-  follow, by ``Priority``. Among them, *awaited* files, which another device has asked for, and *saves*, whose pending
+  follow, by ``Priority``. Among them, *awaited* files, which another device or a sync needs, and *saves*, whose pending
   rename another device waits for, each get half of a parcel, so that neither kind starves the other. Of each kind, the
   file that was asked for last goes first. Then come the other files of *recalled* folders, which can be hundreds.
 - ``bulk``: large files, called *streams*. A file that once had ``bulk_bytes`` unsent stays in this lane until it has no
@@ -100,7 +100,7 @@ class Packer:
     # --- what happens to files --------------------------------------------------------------------------
 
     def wrote(self, file: DirtyFile, now: float) -> float:
-        """Queue a file after a write. Returns when a lane must wake for it, or NEVER if the file was queued already."""
+        """Queue a file after a write. Returns when a lane must wake for it, or NEVER if not earlier than before."""
         if file in self._bulk or file in self._small or self._is_hurried(file):
             return NEVER
         if file.unsent >= self._bulk_bytes:

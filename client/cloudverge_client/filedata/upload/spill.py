@@ -138,7 +138,7 @@ class Spill:
         self._remove_if_dead(record.segment)
 
     async def discard(self, records: Sequence[Spilled]) -> None:
-        """Free the disk space of records whose ranges were overwritten by later records that are synced to the disk.
+        """Free the disk space of records whose ranges are covered by later records that are synced to the disk.
 
         One task at a time may call this.
         """
