@@ -304,7 +304,7 @@ class Holding:
     def spilled_over(self, ino: int, number: int) -> None:
         """Note that spilled bytes of this file were overwritten, and spilled again with the spill number ``number``.
 
-        The overwritten bytes will never be uploaded. So the operations that waited for them must wait for the newer
+        The overwritten bytes may never be uploaded. So the operations that waited for them must wait for the newer
         bytes.
         """
         for waiter in self._waiting.get(ino, ()):

@@ -58,7 +58,7 @@ class Others:
         self.born: set[int] = set()
         self.folders: set[int] = set()  # folders that others have deleted
         self.named: dict[int, Place] = {}  # inode -> the last name that it got
-        # Set if the oplog is not available. It is a seq: an inode whose version is higher may have been changed in any
+        # Set if the oplog could not be used. It is a seq: an inode whose version is higher may have been changed in any
         # way.
         self.since: int | None = None
         self.placed: set[Place] = set()  # names that were made or replaced, and still exist

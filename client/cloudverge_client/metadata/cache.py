@@ -340,7 +340,7 @@ class Rows:
         self._flushing = Changes()
 
     def cached(self) -> tuple[set[int], set[tuple[int, bytes]]]:
-        """The inodes and names in the caches. They include absent ones, of which SQLite has no record."""
+        """The inodes and names in the caches. They include absent ones, of which SQLite may have no record."""
         return {*self._nodes, *self._old_nodes}, {*self._names, *self._old_names}
 
     def forget(self, inodes: set[int], names: Iterable[tuple[int, bytes]]) -> None:

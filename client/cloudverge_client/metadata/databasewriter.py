@@ -24,7 +24,7 @@ FEW: Final = 500
 DIRECT_ROWS: Final = 8  # so few rows are written faster directly than by a switch to a thread
 RETRY: Final = RetryPolicy(2.0)
 CALM_S: Final = 0.2  # the time between two checks while more than FEW changes wait
-REST: Final = 10  # the pause after a group is at least this many times as long as the group took
+REST: Final = 10  # the pause after a group is this many times as long as it took, unless MANY changes wait
 # A *rebuild* loads rows afresh from the metaserver, and applies this mount's uncommitted changes to them again. This
 # key of the database's table ``state`` says which rows still lack those changes. Its value is a JSON list of inodes, or
 # ALL_OWN for all rows that this mount has changed.

@@ -401,7 +401,7 @@ class Placing:
         return True
 
     def _vacate(self, place: Place, moved: int) -> None:
-        """Remove the file at ``place``, unless the coming rename of ``moved`` can safely replace it.
+        """Park or delete the file at ``place``, unless the coming rename of ``moved`` can safely replace it.
 
         That is unsafe for two regular files: the moved file would inherit the item of the replaced one.
         """
@@ -413,7 +413,7 @@ class Placing:
             self._leaving[there][parked] = was
         elif self._survey.is_file(there) and self._survey.is_file(moved):
             # Delete the old file separately, and date that more than SAVE_GAP_NS before the rename. With equal times,
-            # the metaserver would take the two operations for an undo, and the public links of the old file would stay
+            # the metaserver could take the two operations for an undo, and the public links of the old file could stay
             # valid.
             is_open, at_ns = self._facts.is_open(there), self._facts.now_ns - SAVE_GAP_NS - 1
             self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))

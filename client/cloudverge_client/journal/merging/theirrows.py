@@ -63,7 +63,7 @@ class TheirRows:
 class Draft(MemorySet):
     """The committed names and attributes, with a merge's operations applied.
 
-    ``new`` has the inodes that these create.
+    ``new`` has the inodes that the merge has made in place of deleted ones.
     """
 
     def __init__(self, theirs: TheirRows, is_gone: Callable[[int], bool]) -> None:
