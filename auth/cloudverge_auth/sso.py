@@ -5,8 +5,8 @@ provider. The state of a sign-in works once, and only together with a secret in 
 
 For example, Ann's browser calls ``begin``, and gets a cookie and the provider's URL. She signs in there, and comes back
 with a code. ``finish`` exchanges the code for her *subject*, which is her permanent id at the provider, and for her
-groups. Her first sign-in creates her account. If she began while signed in with a password, that account is *linked* to
-the subject instead, and loses its password.
+groups. Her first sign-in creates her account. If she has asked to switch an existing account to single sign-on, that
+account is *linked* to the subject instead, and loses its password.
 """
 
 import secrets

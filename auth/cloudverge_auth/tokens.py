@@ -139,7 +139,7 @@ class ChunkTicket(msgspec.Struct, frozen=True, omit_defaults=True):
     # The id, host and port of each server in the chain along which an append is forwarded.
     places: tuple[tuple[ServerId, str, int], ...] = msgspec.field(name="plc", default=())
     user: UserId = msgspec.field(name="usr", default=UserId(0))  # the user who asked for it; 0: a server
-    grant: int = msgspec.field(name="gnt", default=0)  # the id of the user's machine token; 0: none
+    grant: int = msgspec.field(name="gnt", default=0)  # the user's grant or machine token; 0: none
     exp: int = 0
 
 

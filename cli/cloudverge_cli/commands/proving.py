@@ -146,7 +146,7 @@ async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_std
             await by_password(sign_in.entrance, who.user, password, who.device, from_stdin=from_stdin)
         )
 
-    # For a cluster on this machine, a random password is stored, and the user need not be asked.
+    # For a cluster on this machine, a random password may be stored. The user is not asked then.
     made_up = kept.password if kept else ""
     if not made_up:
         where = " as the next line of input" if from_stdin else ""

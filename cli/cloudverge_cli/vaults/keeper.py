@@ -3,7 +3,8 @@
 Two devices that write to one file of gocryptfs damage it. So the keeper checks the vault's lock every second
 (``lock``), and keeps a writable vault in one of three states:
 
-- Running: a check that began within FRESH_S has confirmed the lock, or the user has allowed writing offline.
+- Running: a check that began within FRESH_S has confirmed the lock, or has found the device offline and the user has
+  allowed writing offline.
 - Paused: there is no such check. gocryptfs is stopped, and programs wait.
 - Closed: the lock is lost, or the pause has lasted longer than PAUSE_MAX_S.
 

@@ -210,7 +210,7 @@ class KernelCache:
     async def _forget_listings(self, folders: set[int]) -> None:
         """Make the kernel forget the listings and attributes of these folders.
 
-        ``forget`` includes the root even if it was never listed. The kernel refreshes the attributes of other folders
+        The root must be forgotten even if it was never listed. The kernel refreshes the attributes of other folders
         when it looks their names up, but the root has no name.
         """
         self._kernel.lasting.listed -= folders

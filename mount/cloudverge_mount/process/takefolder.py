@@ -65,7 +65,7 @@ async def take_folder(path: Path) -> CacheFolder:
 def _is_ending(holder: MountRecord) -> bool:
     """Ask a mount to end if it may, and return whether it is about to end.
 
-    It may if it is a share, or if only another mount namespace still has it mounted.
+    It may if it is a share without open files, or if it is no longer in this mount table.
     """
     try:
         return any(answer.get("done") for answer in ask(Path(holder.socket), "end"))
