@@ -13,7 +13,7 @@ from cloudverge_offsite.revocations import ACCOUNTS, Step, Witness
 from cloudverge_offsite.rights import Rights, Row
 
 _KEEP_USER: Final = "update users set deleted_at = null, purge_from = null, deleted_name = null where id = $1"
-# The user's invitations were only paused by the deletion. They would work again once the user is merely disabled.
+# The user's invitations were only paused by the deletion. Without it, they could work again.
 _END_INVITES: Final = (
     "update invites set revoked_at = now() where made_by = $1 and used_at is null and revoked_at is null"
 )

@@ -5,7 +5,7 @@ removes Bob from the space "Team". On Wednesday, the operator restores the backu
 Bob would have access again.
 
 So the restored database is compared with other copies of the cluster's database: the one that the restore replaces, or
-newer backups. In this package, such a copy is called a *witness* (not the glossary's witness of a rollback). Rights are
+newer backups. Here, such a copy is called a *witness* (not the glossary's witness of a rollback). Rights are
 of two kinds:
 
 - Some revocations cannot be undone: those of a device, a sign-in, a grant and an invitation. They are applied if any

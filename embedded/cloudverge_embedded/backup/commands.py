@@ -271,7 +271,7 @@ def new_history(folder: ClusterFolder = None) -> None:
 def _release(cluster: Folder, name: str, *, yes: bool) -> None:
     """Release a hold, after saying what is lost and asking the user.
 
-    Without a terminal, a backup hold is released even without ``--yes``, because existing scripts rely on that.
+    Without a terminal, a backup hold is released even without ``--yes``.
     """
     holds, _ = asyncio.run(_read_holds(cluster, set()))
     hold = next((each for each in holds if each.name == name), None)

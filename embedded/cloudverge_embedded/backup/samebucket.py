@@ -43,7 +43,7 @@ class _Config(msgspec.Struct):
 def backups_share_a_bucket(folder: Folder) -> bool:
     """Whether the off-site target is in a bucket that also stores chunks, according to the cluster's folder.
 
-    A damaged file gives False here. The code that needs that file reports the damage.
+    A damaged file of the target or a bucket gives False here. The code that needs that file reports the damage.
     """
     settings, config = Settings.load(folder), read_optional(OffsiteFiles(folder).config)
     if settings is None or config is None:

@@ -106,8 +106,8 @@ async def commit_batch(
 ) -> BatchReply:
     """Commit the entries that can be committed; raises Denied if the session may not act at all.
 
-    ``open_elsewhere`` has the inodes that may lose a name in this batch and are open in other mounts. ``turn`` is a
-    lock that is held while the batch needs a database connection for itself.
+    ``open_elsewhere`` has the inodes that may lose a name in this batch and are open in other mounts. ``turn`` is
+    held while the batch needs a database connection for itself.
     """
     check_writer(identity)
     check_batch(batch)

@@ -4,8 +4,8 @@ An *item* is what a user calls "my file". Programs save by making a new inode, a
 of files, links, favourites, versions and the trash refer to the item. If a save lost the item, a share would end. If an
 unrelated file got the item, the share would show that file to the guest.
 
-An item either has a name, or is *gone*: its file was deleted, or renamed over another file. Whenever an item leaves a
-name, a *departure* records that. When a file gets a name, the first rule that fits decides:
+An item either has a name, or is *gone*: its file was deleted, or renamed over another file. When the item of a regular
+file leaves a name, a *departure* records that. When a file gets a name, the first rule that fits decides:
 1. A name in use keeps its item, as with ``cp``. The item that the arriving file has brought is then gone. This does not
    hold for a restored copy of another item, nor for an exchange in which neither file is new and unshared.
 2. A file that comes back gets its item back, if that is gone. It is the same inode, or a restored copy.

@@ -15,7 +15,7 @@ An ACQUIRE ends in one of three ways:
   state for the calls that are waiting, but gets no lasting right.
 - *not yet*: ``wait_s`` has passed. The mount repeats the request, which keeps its place in the queue.
 
-A change never proceeds without the lease. It waits until the holder has released the unit or is fenced.
+A request to change never ends with *once*. It waits until the holder has released the unit or is fenced.
 
 A waiting request uses no database connection, and does not count among its user's running requests. Whenever it is
 woken, ``check_waiting`` refuses it if its right or its session has ended.
