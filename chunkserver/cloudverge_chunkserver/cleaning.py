@@ -101,8 +101,8 @@ def _covers(unused: Crcs, span: Span) -> bool:
 def _whole(unused: Sequence[Range], length: int) -> list[Range]:
     """Check that the ranges consist of whole pages, and return them. Raises ProtocolFault.
 
-    The last range may end within a page, and is then rounded down. It ends at the length that the database has, and
-    after a restore, a replica can be longer than that.
+    The last range may end within a page, at the length that the database has. It is rounded down if the replica is
+    longer than that, as it can be after a restore.
     """
     pages = []
     for start, end in unused:

@@ -4,9 +4,10 @@ The longest record with matching data gives the length of the chunk. There are t
 repairs the chunk, in the second one it must not be done:
 
 * The log is complete and its last record matches. Bytes after it were never acknowledged, because the process ended
-before it wrote their record. They are cut off, and the chunk stays OPEN. * Everything else is an incomplete write after
-a power loss, or a damaged disk. These cannot be distinguished, so nothing on disk is changed, and the chunk accepts no
-more appends. Its writer has it sealed and continues in another chunk. All matching bytes can still be proven.
+  before it wrote their record. They are cut off, and the chunk stays OPEN.
+* Everything else is an incomplete write after a power loss, or a damaged disk. These cannot be distinguished, so
+  nothing on disk is changed, and the chunk accepts no more appends. Its writer has it sealed and continues in another
+  chunk. All matching bytes can still be proven.
 
 After a failed fsync, the kernel may still show bytes that are not on the disk. So only the length that was durable
 before counts (I2).

@@ -56,7 +56,7 @@ class Replicas:
 
     @asynccontextmanager
     async def alone_with(self, chunk: ChunkId) -> AsyncIterator[None]:
-        """Lock ``chunk``, so that no other request of the metaserver about it runs during the block."""
+        """Lock ``chunk``, so that no other seal, copy, repair, cleaning or deletion of it runs during the block."""
         lock = self._locks.setdefault(chunk, asyncio.Lock())
         try:
             async with lock:

@@ -136,7 +136,7 @@ class TrashPolicy:
     async def _is_own(self, request: Purge) -> bool:
         """Whether this device has deleted all that the request would purge.
 
-        All parts of a folder are checked before the first one is purged, so that a folder is never purged in part.
+        All parts of a folder are checked before the first one is purged, so that a failed check leaves it whole.
         """
         after: Cursor | None = START
         while after is not None:

@@ -86,7 +86,7 @@ class KernelFiles(Layer):
     ) -> Callable[P, Coroutine[Any, Any, T]]:
         """Like ``_by_age``, for a call that writes to the inode in argument number ``at``.
 
-        If that inode is a virtual folder ``.snapshots``, it is made real first.
+        If that inode is a virtual folder ``.snapshots``, it is made real first, unless ``is_of_file_manager`` applies.
         """
 
         async def in_snapshots(*arguments: P.args, **options: P.kwargs) -> T:

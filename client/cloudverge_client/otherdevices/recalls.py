@@ -400,7 +400,7 @@ class Recalls:
         return set(self._ledger.pendings).union(*lent).intersection(self._leases.known.held)
 
     def _writers(self, leaving: Leaving, asked: set[int], *, lets_read: bool) -> set[int]:
-        """The files in ``leaving`` that programs have open for writing. The mount keeps their leases.
+        """The files in ``leaving`` that programs have written to and not closed yet. The mount keeps their leases.
 
         A file that another mount has asked to change is left out, because its lease must be returned.
         """

@@ -9,7 +9,10 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 
 class Securing:
-    """Takes in the changes of others, and then asks for the leases. ``locks`` is None if the space is not shared."""
+    """Takes in the changes of others, and then asks for the leases.
+
+    ``locks`` is None if no other mount can change the space.
+    """
 
     def __init__(
         self,

@@ -1,7 +1,6 @@
 """Loads the names in folders in the background, so that these folders can be used without the servers.
 
-It loads the root, and each folder whose names were all known until the mount forgot its rows, for example because
-another device had changed it.
+It loads the root, and each folder whose names were all known until ``journal/rebuild`` forgot its rows.
 """
 
 from collections.abc import Collection
