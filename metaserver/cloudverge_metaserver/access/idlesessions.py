@@ -36,7 +36,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 IDLE_AFTER_RENEWALS: Final = 3
 SESSIONS_MAX: Final = 200_000  # further sessions are renewed in the database
 # Work in other spaces changes only the free space that an answer reports. So an answer may be repeated for a while, and
-# longer if there are many sessions, which limits the queries to REFRESHES_PER_S.
+# longer if there are many sessions, up to BUSY_AGE_MAX_S. The aim is at most REFRESHES_PER_S queries a second.
 REFRESHES_PER_S: Final = 5.0
 BUSY_AGE_MAX_S: Final = 60.0
 QUIET_AGE_MAX_S: Final = 600.0

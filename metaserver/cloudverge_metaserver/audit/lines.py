@@ -176,7 +176,7 @@ class Gathering:
             details["@"] = "more attributes"
 
     def _together(self, line: Line, action: str, ino: InodeId) -> dict[str, str]:
-        """The details of the line to which this operation belongs: the last line of the same session and inode, if that
+        """The details of the line to which this operation belongs: the open line of the same session and inode, if that
         began less than a minute ago, or else a new line.
         """
         known = self._open.get((line.session, ino))

@@ -53,7 +53,7 @@ _SWITCH: Final = """
 
 
 class Losses(NamedTuple):
-    """How many moments, and how many entries of the trash, a change of the policy deletes."""
+    """How many moments, and how many deleted files and folders, a change of the policy deletes."""
 
     states: int = 0
     trash: int = 0

@@ -181,11 +181,11 @@ async def _without_item(connection: Connection, files: list[SharedFile]) -> list
         if meant:
             exact = await _at_path(connection, file, meant)
             found.append(_bound(file, exact[0]) if exact else file.model_copy(update={"is_gone": False}))
-        # The file is gone. If its inode lives on with another item, hide the inode, or lists would show the right at
-        # that other file.
         elif is_old and (item := replaced.get((file.space, file.ino))):
             found += await _by_item(connection, [file.model_copy(update={"item": item})])
         else:
+            # The file is gone. If its inode lives on with another item, hide the inode, or lists would show the right
+            # at that other file.
             found.append(file.model_copy(update={"ino": 0}) if own else file)
     return found
 

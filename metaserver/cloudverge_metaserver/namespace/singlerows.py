@@ -22,7 +22,7 @@ from cloudverge_protocol.messages import Load, LoadReply
 FILES_WITH_EXTENTS: Final = 16
 LOAD_BYTES: Final = 6 * 1024 * 1024
 LATER_REGIONS: Final = cap(2000, tiny=3)  # regions in one page, for all files of a request together
-# For each kind of row, the query stops after the first row that exceeds LOAD_BYTES, so that ``_check_size`` notices the
+# For each kind of row, the result ends with the row that takes it over LOAD_BYTES, so that ``_check_size`` notices the
 # excess. For the purpose of ``lateral ... offset 0``, see ``commit.load``. The last column has the first extents of the
 # files that were asked for by name, because these files will probably be read.
 _ROWS: Final = f"""

@@ -1,7 +1,7 @@
 """Keeps one row of ``meta.file_facts``, the search index, for each present document, photo and video.
 
 A row has the *facts* that were read from a file's contents: its words, or the date of a photo. A change of the contents
-empties the row, and the file waits to be read again. A rename or a new mode does not.
+empties the row, and the file waits to be read again. A new mode does not, nor a rename that keeps the ending.
 
 A photo's name can contain a date, too, and a rename can change it. So that date is stored apart from the facts, in the
 column ``changed_s``. If the name has no date, that column has the mtime.
