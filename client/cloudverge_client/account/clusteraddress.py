@@ -51,7 +51,7 @@ class Endpoints:
 def pem_in(file: Path) -> str:
     """The certificates in a file.
 
-    Characters outside ASCII are dropped, because OpenSSL refuses them even in comments. Raises OSError, ValueError.
+    Characters outside ASCII are dropped, because ``ssl`` refuses them even in comments. Raises OSError, ValueError.
     """
     return typed.text_of(file.read_bytes()).encode("ascii", "ignore").decode()
 

@@ -1,6 +1,6 @@
 """Asks whether a URL is the *one address* of a cluster: a single HTTPS address that leads to all of its servers.
 
-Only the first sign-in needs this.
+Only the first sign-in and programs with a machine token need this.
 """
 
 import ssl

@@ -57,7 +57,7 @@ class LoopThread:
             raise Refused(
                 Code.BAD_HANDLE, "this file was opened before a fork: open it again in this process"
             )
-        # A finalizer runs on the loop's own thread, which would wait for itself.
+        # A finalizer can run on the loop's own thread, which would wait for itself.
         if threading.current_thread() is self._thread:
             raise Refused(Code.DEADLOCK, "a file cannot be used by the garbage collector: close it earlier")
         scope = trio.CancelScope()

@@ -138,7 +138,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
                     await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
                 else:
                     await files.fs.runner.change(remove_file, folder.ino, at, inode)
-                # Drop our reference to the inode, or it would stay as an orphan, and still count for the quota.
+                # If a kernel uses this space, the inode would otherwise stay as an orphan, and count for the quota.
                 await files.fs.names.forget([(inode.ino, 1)])
             except Refused as error:
                 if error.code != Code.NOT_FOUND:

@@ -96,8 +96,8 @@ class OfflineNotes:
         last, spare = self.last, reply.spare
         assert last is not None
         if spare is not None and not last.is_spare_used:
-            # If the disk is full, this only deletes the file, and the mount still starts. The next mount then needs the
-            # servers, and detects copies of the folder by the file ``incarnation`` alone.
+            # If the disk is full, this may only delete the file, and the mount still starts. The next mount then needs
+            # the servers, and detects copies of the folder by the file ``incarnation`` alone.
             self._supersede(replace(last, is_spare_used=True))
         session.resume(reply, last.cluster, last.history, last.free_bytes, why)
         return range(0) if spare is None else range(spare.first_id, spare.first_id + spare.ids)

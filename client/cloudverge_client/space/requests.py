@@ -70,7 +70,7 @@ class ListedStateRequest(StateRequest, frozen=True):
 class RestoreRequest(StateRequest, frozen=True):
     """Asks for a restore of the path, or for a copy at ``to``.
 
-    The source is the first that is given: the version ``item``, the snapshot ``name``, or the time ``at``. Without any,
+    The source is the version ``item``, else the snapshot ``name`` if it exists, else the time ``at``. If none is given,
     it is what was last deleted or replaced at the path.
     """
 

@@ -139,7 +139,10 @@ class Eviction:
             self.reason += f"; the servers were restored from a backup, so pinned files are saved in {pinned}"
 
     async def forget_contents(self, cache: Path) -> None:
-        """Remove the cached and pinned bytes of a folder that cannot be opened. Call it instead of ``run``."""
+        """Remove the cached and pinned bytes of a folder that cannot be opened, unless they may be last copies.
+
+        Call it instead of ``run``.
+        """
         await self._forget_contents(
             cache, may_go=not await self._has_last_copies(cache, await self._was_restored())
         )

@@ -14,7 +14,7 @@ from cloudverge_client.words.units import seconds_of
 from cloudverge_protocol.moments import moment_of
 from cloudverge_protocol.vaultlayout import LOG_DETAIL
 
-# Entries this close belong to one step. A file that is being written gets an entry each minute.
+# Entries this close can belong to one step. A file that is being written gets an entry each minute.
 TOGETHER_S: Final = 120.0
 SAVE_S: Final = 5.0  # the longest time for which a save may leave a name without a file
 NEW: Final = ("added", "saved", "restored")
@@ -37,7 +37,7 @@ class Step:
     """
 
     verb: str
-    entry: LogEntry  # the last log entry of the step
+    entry: LogEntry  # the main log entry of the step
     first_s: float
     last_s: float
     source: str = ""

@@ -118,7 +118,7 @@ def why_not(grant: Grant, members: Sequence[Member], chain: Sequence[int], now_s
 
 
 def why_paused(grant: Grant) -> str:
-    """Why a grant is paused: its maker or its receiver is disabled or deleted. Empty if it is not paused."""
+    """Why a grant is paused: its maker is disabled or deleted, or its receiver is deleted. Else empty."""
     if grant.by_disabled:
         return _("it is paused, because %(user)s, who made it, is disabled or deleted", user=grant.by)
     return (
