@@ -50,8 +50,8 @@ def disks_of(rows: Sequence[ServerRow]) -> list[DiskOut]:
 def _disk(rows: list[ServerRow]) -> DiskOut:
     """Describe one disk.
 
-    Each server reports only its share of the free space, so these are added. Each reports the size of the whole disk,
-    unless it has a limit of its own.
+    Each row has only its server's share of the free space, so these are added. Each server reports the size of the
+    whole disk, unless it has a limit of its own.
     """
     free, stored = sum(row.state.free_bytes for row in rows), sum(max(0, row.stored_bytes) for row in rows)
     return DiskOut(

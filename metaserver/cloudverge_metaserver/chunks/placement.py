@@ -16,7 +16,7 @@ from cloudverge_protocol.messages import Place
 from cloudverge_protocol.plurals import count_in_words
 
 CHUNK_AT_LEAST_BYTES: Final = 1024 * 1024  # smaller chunks are not worth their cost
-MEDIANS_MAX: Final = 8  # A server's free space counts for at most this many times the median of all servers.
+MEDIANS_MAX: Final = 8  # A server's free space counts for at most this many times the candidates' median.
 
 
 @dataclass(frozen=True, slots=True)

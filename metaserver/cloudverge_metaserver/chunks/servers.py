@@ -146,7 +146,7 @@ def is_silent(unheard_s: float, steady_s: float) -> bool:
 
 
 def is_lost(unheard_s: float, steady_s: float, after_s: float = LOST_AFTER_S) -> bool:
-    """Whether the replicas of a server count as lost. They are used again if it returns."""
+    """Whether the replicas of a server count as lost. If it returns, those not yet replaced are used again."""
     return min(unheard_s, steady_s) > after_s
 
 

@@ -84,7 +84,7 @@ class Purger:
         self._database, self._authority, self._deleted = database, authority, deleted
 
     async def run(self) -> bool:
-        """Remove all deleted spaces. Always returns False, because a pass leaves no work for the next one."""
+        """Remove all deleted spaces. Always returns False."""
         for space in sorted(self._deleted()):
             try:
                 await self.purge(space)

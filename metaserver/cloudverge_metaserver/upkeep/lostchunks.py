@@ -2,7 +2,7 @@
 
 The operator has restored a backup, or accepted a rollback with ``cv new-history``. The chunks that were written after
 that state still use disk space. They stay for a week, so that a newer backup can still be restored. Without one of
-these two decisions of the operator, a chunk that the database does not know is never deleted (I15).
+these two decisions of the operator, a chunk that the database does not know is never deleted from a disk (I15).
 """
 
 import time

@@ -45,7 +45,7 @@ _BACK: Final = (
 )
 _RESIZE: Final = "update meta.objects set size_bytes = $3 where chunk = $1 and changed_at = $2"
 # Adds rows for objects that have none. Objects with ids that this database has not given out yet get no row, and so are
-# never deleted: they belong to a later state or a copy of the cluster (I15).
+# not deleted: they belong to a later state or a copy of the cluster (I15).
 _UNKNOWN: Final = f"""
     insert into meta.objects (chunk, bucket, state, size_bytes, due_at)
     select k.chunk, $1, case when c.chunk is null then {ObjectState.DOOMED} else {ObjectState.SENDING} end,

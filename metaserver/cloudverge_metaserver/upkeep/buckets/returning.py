@@ -118,7 +118,7 @@ class Returning:
                 return False
         is_same = await self._digests.is_same(gateway, chunk, is_object=True)
         async with self._database.connection() as connection:
-            # An object with different contents is never deleted. A drain forgets it, and leaves it in the bucket.
+            # An object with different contents is not deleted here. A drain forgets it, and leaves it in the bucket.
             if not is_same:
                 await connection.execute(_LEAVE_BEHIND, chunk, bucket.draining)
                 return bucket.draining

@@ -29,7 +29,7 @@ _COUNT: Final = f"""
 
 
 class Comparing:
-    """The job that compares copies. It calls ``changed`` when the set of differing copies has changed."""
+    """The job that compares copies. It calls ``changed`` when a later look at differing copies changes their count."""
 
     def __init__(self, database: Database, digests: Digests, changed: Callable[[], None]) -> None:
         self._database, self._digests, self._changed = database, digests, changed

@@ -68,7 +68,8 @@ _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
 # Describes the names ``d`` as they were at the seq $3 (``Purge.until``). Later changes are not purged.
-# ``is_now``: the name existed then. ``has_ended``: the name was gone, and the inode has got no later one.
+# ``is_now``: the name existed then. ``has_ended``: the name was gone, the inode is gone now, and the name is in the
+# trash or was the inode's last.
 # ``has_moved``: the name was gone, and a later inode has its item in another folder.
 _CHILDREN: Final = f"""
     select d.ino, d.parent, d.kind = {FOLDER} as is_folder, d.stated, d.until > $3 as is_now,

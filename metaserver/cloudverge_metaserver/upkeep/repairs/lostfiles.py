@@ -24,7 +24,7 @@ from cloudverge_metaserver.upkeep.repairs.filehealth import lost_bytes
 from cloudverge_protocol.ids import SpaceId
 
 EVERY_S: Final = 3.0
-FILES_MAX: Final = 20  # the most files that are stored for one chunk; cv doctor lists all
+FILES_MAX: Final = 20  # the most files that are stored for one chunk; cv doctor lists more
 CHUNKS_AT_ONCE: Final = 2000
 NAMES_MAX: Final = 5
 

@@ -10,7 +10,7 @@ after R others have been verified completely (REPLICA_VERIFY). With nothing else
 RETURNING to the disks. If no running server has a whole replica, ``salvage`` copies the blocks that are left.
 
 For example, a chunk has replicas on the servers A and B, and B dies. Once B counts as lost, C fetches the chunk from A.
-When B returns, the chunk has three good replicas. Two of them are read completely, and only then is the third removed.
+The replicas on A and C are then read completely, and only after that is the one on B marked for deletion.
 """
 
 import asyncio

@@ -98,7 +98,7 @@ class Salvage:
         )
 
     async def run(self, repair: RepairPlan) -> bool | None:
-        """Copy the good blocks. Returns whether a copy was made; None if no block is lost, or nothing can be copied."""
+        """Copy the good blocks. Returns whether a copy was made; None if no block is lost, or no copy has any bytes."""
         chunk, readings = repair.chunk, await self._read_all(repair)
         rows = await self._servers.all()
         async with self._database.connection() as connection:
