@@ -1,18 +1,21 @@
 """Chunkservers on small disks fill up: bytes go elsewhere or the writer is told; after rm there is room again."""
 
+import ctypes
 import errno
 import json
+import mmap
 import os
 import random
 import shutil
 import subprocess
 from collections.abc import Callable
+from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 from cloudverge_protocol.ids import CHUNK_BYTES
-from tests.fixtures.cluster import Cluster, Mount, program, try_program, wait_until
+from tests.fixtures.cluster import Cluster, Mount, is_running, program, try_program, wait_until
 
 DISK_BYTES = 200 << 20
 PIECE = os.urandom(1 << 20)
@@ -316,15 +319,68 @@ def test_the_metaserver_learns_how_much_a_server_must_free_to_get_below_its_own_
     wait_until(lambda: reported() == {CHUNK_BYTES + reserve - limit}, 30, "each server has reported it")
 
 
-@pytest.mark.parametrize("how", ["killed", "unmounted"])
-def test_a_file_that_is_closed_at_the_limit_of_unsent_bytes_outlasts_the_mount(cluster, how):
-    mount = cluster.mount("-o", "unsent=64M,upload=8M")
-    data = os.urandom(90 << 20)  # more than the spill takes, and less than the spill and the memory together
-    (mount / "film").write_bytes(data)
+@pytest.fixture
+def full_cache(cluster, tmp_path):
+    """A cache folder on a disk that has space for only a few MiB of the spill."""
+    subprocess.run(["mount", "-t", "tmpfs", "-o", "size=48m", "small", tmp_path], check=True)
+    yield tmp_path / "cache"
+    cluster.end_mounts()
+    subprocess.run(["umount", "--lazy", tmp_path], check=True)
+
+
+def _end_and_read(cluster: Cluster, mount: Mount, how: str) -> bytes:
+    """The file ``film`` on the servers, after the mount has ended and the next one has sent all."""
     if how == "killed":
         mount.end()
     else:
         subprocess.run(["umount", mount.path], check=True)
-    mount = cluster.remount_cold(cluster.mount_again(mount))
-    is_whole = (mount / "film").read_bytes() == data
+        wait_until(lambda: not is_running(mount.pid), 60, "the mount has ended")
+    return (cluster.remount_cold(cluster.mount_again(mount)) / "film").read_bytes()
+
+
+@pytest.mark.parametrize("how", ["killed", pytest.param("unmounted", marks=pytest.mark.slow)])
+def test_a_file_that_is_closed_at_the_limit_of_unsent_bytes_outlasts_the_mount(cluster, how):
+    mount = cluster.mount("-o", "unsent=64M,upload=8M")
+    data = os.urandom(90 << 20)  # more than the spill takes, and less than the spill and the memory together
+    (mount / "film").write_bytes(data)
+    is_whole = _end_and_read(cluster, mount, how) == data
+    assert is_whole
+
+
+@pytest.mark.slow
+@pytest.mark.parametrize("how", ["killed", "unmounted"])
+def test_a_file_that_is_closed_on_a_full_local_disk_outlasts_the_mount(cluster, full_cache, how):
+    mount = cluster.mount("-o", "upload=8M", cache=full_cache)
+    data = os.urandom(40 << 20)
+    (mount / "film").write_bytes(data)
+    is_whole = _end_and_read(cluster, mount, how) == data
+    assert is_whole
+
+
+@pytest.mark.slow
+def test_another_device_gets_the_whole_file_while_its_close_waits_on_a_full_disk(cluster, full_cache):
+    mount = cluster.mount("-o", "upload=4M", cache=full_cache)
+    other = cluster.mount(user=mount.user)
+    data = os.urandom(40 << 20)
+    with ThreadPoolExecutor() as threads:
+        saving = threads.submit((mount / "film").write_bytes, data)
+        wait_until(lambda: "cannot write to" in str(mount.status()["degraded"]), 30, "the close waits")
+        is_whole = (other / "film").read_bytes() == data
+        saving.result()
+    assert is_whole
+
+
+@pytest.mark.slow
+def test_an_unmount_on_a_full_local_disk_waits_for_what_a_map_has_written_after_the_close(
+    cluster, full_cache
+):
+    mount, data = cluster.mount("-o", "upload=2M", cache=full_cache), os.urandom(40 << 20)
+    libc, size = ctypes.CDLL(None), ctypes.c_size_t(len(data))
+    libc.mmap.restype = ctypes.c_void_p  # Python's own maps keep a descriptor, whose close would wait
+    with (mount / "film").open("w+b") as file:
+        file.truncate(len(data))
+        address = libc.mmap(None, size, mmap.PROT_WRITE, mmap.MAP_SHARED, file.fileno(), ctypes.c_long(0))
+    ctypes.memmove(address, data, len(data))
+    libc.munmap(ctypes.c_void_p(address), size)
+    is_whole = _end_and_read(cluster, mount, "unmounted") == data
     assert is_whole

@@ -24,6 +24,7 @@ import ssl
 import time
 from collections import deque
 from collections.abc import Callable, Iterable, Iterator
+from contextlib import suppress
 from pathlib import Path
 
 import structlog
@@ -366,17 +367,16 @@ class Content:
             return 0
         return self._disk.give_way(count) if is_shared else 0
 
-    def save_locally(self, ino: InodeId, *, is_last_resort: bool = False) -> None:
+    def save_locally(self, ino: InodeId) -> None:
         """Save all bytes of ``ino`` that are not durable in the spill file, and upload them soon.
 
-        If the spill refuses some, their upload becomes urgent, and they are only in memory until then: see
-        ``is_spilled`` and ``secure``. ``is_last_resort`` is for a caller that cannot wait for that upload.
+        A full cache disk is no error here. The upload becomes urgent, and ``secure`` can wait for it.
         """
         file = self._files.get(ino)
         if file is None:
             return
         try:
-            self._keeper.keep(file, is_last_resort=is_last_resort)
+            self._keeper.keep(file)
             self._spill_trouble.write_succeeded()
         except CloudVergeError as error:
             log.warning("closed bytes could not be spilled", ino=ino, error=str(error))
@@ -385,25 +385,24 @@ class Content:
         self._uploader.closed(file)
 
     async def secure(self, ino: InodeId) -> None:
-        """Wait until the bytes of ``ino`` that the spill has refused are uploaded or spilled. Raises if both fail.
+        """Wait until the bytes of ``ino`` that a full cache disk has refused are uploaded or spilled.
 
-        Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount or a kill
-        would lose them, so its close waits until uploads have made space in the spill, or have sent these bytes.
+        Until then, an unmount or a kill would lose them. Raises NoRoom if the upload fails and the disk is still full.
         """
         file, contact = self._files.get(ino), self._rights.contact
         if file is None:
             return
-        failure = None
-        with contact.limited(0):
-            try:
+        if not contact.is_away:
+            with contact.limited(0), suppress(CloudVergeError):
                 return await self._uploader.flush(
                     file, self._seq, may_give_up=True, is_enough=self._keeper.try_to_keep
                 )
-            except CloudVergeError as error:
-                failure = error
-        self.save_locally(ino, is_last_resort=True)
-        if not self.is_spilled(ino):
-            raise contact.out_of("written bytes") if failure is None or contact.is_away else failure
+        try:
+            self._keeper.keep(file)
+        except NoRoom:
+            if contact.is_away:
+                raise contact.out_of("written bytes") from None
+            raise
 
     def keep(self, ino: InodeId) -> None:
         """Save all dirty bytes of ``ino`` in the spill, also of an open file. Raises if that fails."""
@@ -416,7 +415,7 @@ class Content:
     def is_spilled(self, ino: InodeId) -> bool:
         """Whether all dirty bytes of ``ino`` are in the spill file, so that a kill would lose none.
 
-        This can be false after ``save_locally``, if the spill is at its limit or its disk is full.
+        This can be false after ``save_locally``, if the cache disk was full.
         """
         file = self._files.get(ino)
         return file is None or not file.unspilled

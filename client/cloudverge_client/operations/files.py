@@ -201,7 +201,7 @@ class Files:
             self._orphans.reap(ino)
             # ``flush`` has saved the dirty bytes, but more can arrive through a memory map after the last close(2).
             if not self._content.is_spilled(ino):
-                self._content.save_locally(ino, is_last_resort=True)
+                self._content.save_locally(ino)
 
     async def flush(self, fh: int, lock_owner: int = 0) -> None:
         """Handle close(2): make the dirty bytes outlast a crash of the mount, or raise. End the program's locks."""
@@ -213,6 +213,9 @@ class Files:
             if self._content.is_dirty(ino):
                 self._content.save_locally(ino)
                 if handle.writable and not self._content.is_spilled(ino):
+                    # Without an upload mark, other devices would read the file cut short during the wait (I28).
+                    if ino in self._ledger.pendings:
+                        self._shipper.closed(ino, is_log=handle.append)
                     await self._content.secure(ino)
         finally:
             if lock_owner:

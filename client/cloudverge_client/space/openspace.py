@@ -217,6 +217,8 @@ class OpenSpace:
             shipped = await self.ship(DRAIN_S)
             if shipped and self.on_device is not None:
                 await self.on_device.finish()
+            if not self.eviction.reason:
+                await self._secure_closed_files()
             life.cancel_scope.cancel()
         await self._close(shipped and await self._ship_rest())
 
@@ -550,6 +552,15 @@ class OpenSpace:
             except CloudVergeError as error:
                 _log.warning("not all changes could be sent; the next mount sends them", reason=error.message)
         return False
+
+    async def _secure_closed_files(self) -> None:
+        """Wait for bytes that a full disk has refused, and for which no close has waited, as those of a memory map."""
+        try:
+            for ino in set(self.content.dirty_inodes()).difference(self.vfs.handles.open_files()):
+                if not self.content.is_spilled(ino):
+                    await self.content.secure(ino)
+        except CloudVergeError as error:
+            _log.error("bytes of closed files can be neither saved nor uploaded", reason=error.message)
 
     async def _ship_rest(self) -> bool:
         """Empty the journal after the background work has ended: only then may the session be closed."""

@@ -182,7 +182,7 @@ async def _save_last_copies(
 async def _keep_unsent(vfs: Vfs, content: Content) -> bool:
     """Make all unsent changes durable, also those of open files. Returns whether there are any."""
     for ino in content.dirty_inodes():
-        content.save_locally(ino, is_last_resort=True)
+        content.save_locally(ino)
     with suppress(CloudVergeError):
         await vfs.disk.sync()
     return bool(any(vfs.ledger.unsent()) or vfs.spilled())

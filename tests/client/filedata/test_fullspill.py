@@ -11,7 +11,7 @@ import trio.testing
 
 from cloudverge_client.filedata.limits import MIB, Budgets
 from cloudverge_client.filedata.upload.spill import Spill
-from cloudverge_client.filedata.upload.spillroom import Claim, allowed
+from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, allowed
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from tests.client.filedata.conftest import INO, slow_down
@@ -44,55 +44,75 @@ async def test_offline_a_write_fails_before_its_close_would_and_a_small_file_sti
         assert [mount.content.dirty_size(ino)[0] for ino in (INO, INO + 1)] == [24 * MIB, 8 * MIB]
 
 
-async def close_at_the_limit(mount, megabytes):
-    """Write a part of a large file, for which a limit of 8 MiB leaves 6 MiB, and close it as ``Files.flush`` does."""
-    await mount.names.write(INO, 100 * MIB, os.urandom(megabytes * MIB))
-    mount.content.save_locally(INO)
-    assert not mount.content.is_spilled(INO)
-    await mount.content.secure(INO)
+async def close(mount, ino):
+    """As ``Files.flush`` does."""
+    mount.content.save_locally(ino)
+    if not mount.content.is_spilled(ino):
+        await mount.content.secure(ino)
 
 
 @pytest.mark.trio
-async def test_a_close_waits_for_the_upload_of_bytes_that_the_spill_refuses(open_mount):
-    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
-        await close_at_the_limit(mount, 7)
-        assert not mount.content.is_dirty(INO)
-
-
-@pytest.mark.trio
-async def test_a_close_uses_the_reserve_of_the_spill_if_uploads_fail(open_mount):
-    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
-        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
-        await close_at_the_limit(mount, 7)
-        assert mount.content.is_spilled(INO)
-        assert mount.content.is_dirty(INO)
-
-
-@pytest.mark.trio
-async def test_a_close_fails_if_nothing_takes_its_bytes_and_they_are_uploaded_later(open_mount):
-    async with open_mount(Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)) as mount:
+@pytest.mark.parametrize(("start", "limit"), [(0, 16 * MIB), (100 * MIB, 12 * MIB)], ids=["small", "large"])
+async def test_closed_files_overdraw_the_spill_by_at_most_the_memory_while_uploads_fail(
+    open_mount, start, limit
+):
+    async with open_mount(Budgets(dirty_bytes=8 * MIB, spill_bytes=16 * MIB, disk_cache_bytes=0)) as mount:
         mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
         with pytest.raises(CloudVergeError, match="no room anywhere"):
-            await close_at_the_limit(mount, 9)
-        mount.cluster.metaserver.refuse_allocate = None
-        await mount.content.upload(INO)
-        assert mount.names.journaled_size(INO) == 109 * MIB
+            for ino in range(INO, INO + 100):
+                await mount.names.write(ino, start, bytes(MIB))
+                await close(mount, ino)
+                assert mount.content.is_spilled(ino)
+        assert limit < mount.content.pending_bytes <= limit + 8 * MIB
 
 
 @pytest.mark.trio
-@pytest.mark.parametrize(("megabytes", "fits"), [(7, True), (9, False)])
-async def test_a_waiting_close_ends_when_the_servers_go_away(open_mount, megabytes, fits):
+async def test_a_file_that_is_overwritten_again_and_again_gets_no_more_than_the_overdraft(open_mount):
+    async with open_mount(Budgets(spill_bytes=16 * MIB, disk_cache_bytes=0)) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        with pytest.raises(NoRoom, match="limit of unsent bytes"):
+            for _ in range(30):
+                await mount.names.write(INO, 0, bytes(8 * MIB))
+                await close(mount, INO)
+        assert sum(path.stat().st_size for path in mount.content.spill_files()) == 16 * MIB + OVERDRAFT_BYTES
+
+
+@pytest.fixture
+def disk(monkeypatch):
+    """The cache disk, which is full until the test sets ``free``."""
+    usage = SimpleNamespace(free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: usage)
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.FREE_KNOWN_S", -1)
+    return usage
+
+
+@pytest.mark.trio
+async def test_on_a_full_disk_a_close_fails_if_the_upload_does_and_the_bytes_are_sent_later(open_mount, disk):
+    async with open_mount() as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        await mount.names.write(INO, 0, b"a document")
+        with pytest.raises(NoRoom, match="the disk is full"):
+            await close(mount, INO)
+        mount.cluster.metaserver.refuse_allocate = None
+        await mount.content.upload(INO)
+        assert mount.names.durable_bytes(INO) == b"a document"
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("free", [0, GIB])
+async def test_a_close_that_waits_on_a_full_disk_ends_when_the_servers_go_away(open_mount, disk, free):
     async def leave():
         await trio.testing.wait_all_tasks_blocked()
+        disk.free = free
         mount.rights.contact.lapsed(LOST)
 
-    budgets = Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)
-    async with open_mount(budgets) as mount, trio.open_nursery() as nursery:
+    async with open_mount() as mount, trio.open_nursery() as nursery:
         slow_down(mount, 3600)
+        await mount.names.write(INO, 0, b"a document")
         nursery.start_soon(leave)
-        with nullcontext() if fits else pytest.raises(NoRoom, match="until the servers are back"):
-            await close_at_the_limit(mount, megabytes)
-        assert mount.content.is_spilled(INO) == fits
+        with nullcontext() if free else pytest.raises(NoRoom, match="until the servers are back"):
+            await close(mount, INO)
+        assert mount.content.is_spilled(INO) == bool(free)
 
 
 @pytest.mark.trio

@@ -1,8 +1,10 @@
 """Slow lines and the user's rates. The clock jumps whenever all tasks wait, so its seconds are those of the line."""
 
 import os
+import shutil
 from contextlib import suppress
 from functools import partialmethod
+from types import SimpleNamespace
 
 import pytest
 import trio
@@ -99,19 +101,21 @@ async def test_with_a_full_spill_a_copy_waits_for_the_line_without_an_error(cloc
         assert mount.names.durable_bytes(INO) == data
 
 
-async def test_a_close_ends_once_the_spill_has_space_and_does_not_wait_for_the_whole_upload(
+async def test_a_close_on_a_full_disk_ends_once_that_has_space_and_does_not_wait_for_the_whole_upload(
     clock, open_mount, monkeypatch
 ):
-    async def raise_the_limit():
+    async def free_the_disk():
         await trio.sleep(5)
-        mount.content.set_limits(Limits(unsent=64 * MIB))
+        disk.free = 1 << 40
 
+    disk = SimpleNamespace(free=0)
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.FREE_KNOWN_S", -1)
     slow_uploads(monkeypatch, 250e3)
-    budgets = Budgets(spill_bytes=8 * MIB, disk_cache_bytes=0)
-    async with open_mount(budgets) as mount, trio.open_nursery() as nursery:
+    async with open_mount() as mount, trio.open_nursery() as nursery:
         await copy(mount, os.urandom(16 * MIB))
         mount.content.save_locally(INO)
-        nursery.start_soon(raise_the_limit)
+        nursery.start_soon(free_the_disk)
         await mount.content.secure(INO)
         assert mount.content.is_spilled(INO)
         assert 0 < mount.content.progress < 8 * MIB

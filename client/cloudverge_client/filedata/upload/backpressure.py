@@ -5,12 +5,14 @@ bytes of open files are moved to the spill file, too, up to its limit. A writer 
 progress. It does not wait after an upload error that a retry would meet again, or while the servers are away.
 """
 
+from functools import cache
+
 import trio
 
 from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_client.filedata.upload.spillroom import claim_of, reserved_memory
+from cloudverge_client.filedata.upload.spillroom import Claim, claim_of, reserved_memory
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.errors import NoRoom
@@ -50,19 +52,18 @@ class Room:
 
     def check_spill(self, length: int, end: int) -> None:
         """Raise NoRoom unless a close could spill these bytes and all earlier ones. Used while the servers are away."""
-        if self._fits_spill(self._budget.held_bytes + length, end):
+        claim = claim_of(end)
+        if self._fits_spill(self._budget.held_bytes + length, claim):
             return
         # The check above counts bytes twice that are both in memory and spilled. Spill everything, and check again.
-        is_spilled = all(
-            self._keeper.try_to_keep(file) for file in list(self._files.values()) if file.unspilled
-        )
+        is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
         self._budget.charge(-sum(file.release() for file in self._files.values() if file.weight))
-        if not (is_spilled and self._fits_spill(length, end)):
+        if not (is_spilled and self._fits_spill(length, claim)):
             raise self._contact.out_of("written bytes")
 
-    def _fits_spill(self, length: int, end: int) -> bool:
+    def _fits_spill(self, length: int, claim: Claim) -> bool:
         try:
-            self._keeper.check_room(length, claim_of(end))
+            self._keeper.check_room(length, claim)
         except NoRoom:
             return False
         return True
@@ -105,13 +106,18 @@ class Room:
             return 0
         goal = max(length, self._budget.limit_bytes // 4)
         freed = 0
+        # Bytes of an overdraft stay in memory, or each closed file could add to it (see ``spillroom``).
+        may_drop = cache(lambda claim: self._contact.is_away or self._fits_spill(0, claim))
         for file in list(reversed(self._files.values())):
             if spill_open and file.unspilled:
-                spill_open = self._keeper.try_to_keep(file)
-            freed += file.release() if file.weight else 0
+                spill_open = self._spill(file)
+            freed += file.release() if file.weight and may_drop(claim_of(file.end)) else 0
             if freed >= goal:
                 break
         else:
             self._looked_at = now
         self._budget.charge(-freed)
         return freed
+
+    def _spill(self, file: DirtyFile) -> bool:
+        return self._keeper.try_to_keep(file, may_overdraw=False)

@@ -14,8 +14,9 @@ Invariants:
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
   is not reused while a record may refer to it.
 - Bytes that are read back have passed their checksum.
-- All files together stay within ``limit_bytes``, and leave ``SPARE_BYTES`` of the disk free. The journal and the local
-  database need that space: if the journal could not record a finished upload, its bytes here would never be freed.
+- All files together stay within ``limit_bytes`` and the overdraft (``spillroom``), and leave ``SPARE_BYTES`` of the
+  disk free. The journal and the local database need that space: if the journal could not record a finished upload, its
+  bytes here would never be freed.
 """
 
 import contextlib
@@ -82,9 +83,9 @@ class Spill:
         """The segment files, oldest first."""
         return [self._path(segment) for segment in sorted(self._sizes)]
 
-    def check_room(self, length: int, claim: Claim) -> None:
+    def check_room(self, length: int, claim: Claim, overdraft_bytes: int = 0) -> None:
         """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
-        size = self.size_bytes + length
+        size = self.size_bytes + length - overdraft_bytes
         if size > allowed(claim, self.limit_bytes, math.inf):
             raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
         while size > allowed(claim, self.limit_bytes, self.size_bytes + self._free() - SPARE_BYTES):

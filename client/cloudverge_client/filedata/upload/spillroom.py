@@ -2,6 +2,10 @@
 
 A large copy must not take the space that the user needs to save a document. So the last part of the spill's limit, and
 of the memory for dirty bytes, is reserved for small files.
+
+Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount would lose them,
+so its close spills them as an *overdraft* above the limit. They also stay in memory until the spill is within its
+limit again (``backpressure``). So the next writer waits for uploads, and the overdraft does not grow with each file.
 """
 
 import enum
@@ -13,6 +17,8 @@ SMALL_FILE_BYTES: Final = 16 * MIB
 RESERVED_BYTES: Final = 256 * MIB
 RESERVED_MEMORY_BYTES: Final = 4 * MIB
 LEFT_FREE_BYTES: Final = 2048 * MIB  # the spill leaves this much of the disk free for other programs
+# More than the memory for dirty bytes, because a segment of the spill is freed only as a whole.
+OVERDRAFT_BYTES: Final = 128 * MIB
 
 
 class Claim(enum.Enum):
@@ -20,7 +26,7 @@ class Claim(enum.Enum):
 
     LARGE = enum.auto()
     SMALL = enum.auto()
-    # Bytes that must be spilled, because ``write`` has accepted them and they cannot be uploaded now.
+    # Bytes that must be spilled, because ``write`` has accepted them and the servers are away.
     ACCEPTED = enum.auto()
 
 
