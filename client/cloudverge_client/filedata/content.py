@@ -376,7 +376,7 @@ class Content:
         if file is None:
             return
         try:
-            self._keeper.keep(file)
+            self._spill_closed(file)
             self._spill_trouble.write_succeeded()
         except CloudVergeError as error:
             log.warning("closed bytes could not be spilled", ino=ino, error=str(error))
@@ -384,21 +384,32 @@ class Content:
             self._uploader.hurry(file)
         self._uploader.closed(file)
 
+    def _spill_closed(self, file: DirtyFile) -> None:
+        try:
+            self._keeper.keep(file)
+        except NoRoom:
+            self._uploader.hurry(file)  # only its upload frees the memory of an overdraft
+            self._keeper.keep(file, is_overdraft=True)
+
     async def secure(self, ino: InodeId) -> None:
         """Wait until the bytes of ``ino`` that a full cache disk has refused are uploaded or spilled.
 
         Until then, an unmount or a kill would lose them. Raises NoRoom if the upload fails and the disk is still full.
         """
+
+        def is_spilled(file: DirtyFile) -> bool:
+            with suppress(CloudVergeError):
+                self._spill_closed(file)
+            return not file.unspilled
+
         file, contact = self._files.get(ino), self._rights.contact
         if file is None:
             return
         if not contact.is_away:
             with contact.limited(0), suppress(CloudVergeError):
-                return await self._uploader.flush(
-                    file, self._seq, may_give_up=True, is_enough=self._keeper.try_to_keep
-                )
+                return await self._uploader.flush(file, self._seq, may_give_up=True, is_enough=is_spilled)
         try:
-            self._keeper.keep(file)
+            self._spill_closed(file)
         except NoRoom:
             if contact.is_away:
                 raise contact.out_of("written bytes") from None

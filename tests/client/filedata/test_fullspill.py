@@ -1,15 +1,16 @@
 """The limit of the spill, its reserve for small files, and freeing bytes without the servers."""
 
 import os
+import random
 import shutil
-from contextlib import nullcontext
+from contextlib import nullcontext, suppress
 from types import SimpleNamespace
 
 import pytest
 import trio
 import trio.testing
 
-from cloudverge_client.filedata.limits import MIB, Budgets
+from cloudverge_client.filedata.limits import MIB, Budgets, Limits
 from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, allowed
 from cloudverge_client.operations.filesystem import SetattrRequest
@@ -63,7 +64,7 @@ async def test_closed_files_overdraw_the_spill_by_at_most_the_memory_while_uploa
                 await mount.names.write(ino, start, bytes(MIB))
                 await close(mount, ino)
                 assert mount.content.is_spilled(ino)
-        assert limit < mount.content.pending_bytes <= limit + 8 * MIB
+        assert limit + 6 * MIB <= mount.content.pending_bytes <= limit + 8 * MIB
 
 
 @pytest.mark.trio
@@ -71,10 +72,53 @@ async def test_a_file_that_is_overwritten_again_and_again_gets_no_more_than_the_
     async with open_mount(Budgets(spill_bytes=16 * MIB, disk_cache_bytes=0)) as mount:
         mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
         with pytest.raises(NoRoom, match="limit of unsent bytes"):
-            for _ in range(30):
+            for _ in range(40):
                 await mount.names.write(INO, 0, bytes(8 * MIB))
                 await close(mount, INO)
         assert sum(path.stat().st_size for path in mount.content.spill_files()) == 16 * MIB + OVERDRAFT_BYTES
+
+
+async def accepted_writes(mount, seed, *, overdraws):
+    """Which of some random saves and changes of the limit are accepted while no upload succeeds."""
+    chance, accepted = random.Random(seed), []
+    mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+    for ino in range(INO, INO + 12):
+        if chance.random() < 0.2:
+            mount.content.set_limits(Limits(unsent=chance.choice((1, 8)) * MIB))
+        start = chance.choice((0, 100 * MIB))
+        with suppress(CloudVergeError):
+            for count in range(chance.randrange(1, 24)):
+                await mount.names.write(ino, start + count * MIB // 4, bytes(MIB // 4))
+        accepted.append(mount.content.dirty_size(ino)[0])
+        mount.content.save_locally(ino)
+        assert mount.content.is_spilled(ino) or not overdraws
+    return accepted
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("seed", range(6))
+async def test_an_overdraft_changes_nothing_for_later_writers(open_mount, tmp_path, monkeypatch, seed):
+    budgets, found = Budgets(dirty_bytes=4 * MIB, spill_bytes=8 * MIB, disk_cache_bytes=0), []
+    for name, seconds in (("SLOW_S", 0), ("STALL_S", 0.02), ("PATIENCE_S", 0.02)):
+        monkeypatch.setattr(f"cloudverge_client.filedata.upload.backpressure.{name}", seconds)
+    for size in (OVERDRAFT_BYTES, 0):
+        monkeypatch.setattr("cloudverge_client.filedata.upload.spill.OVERDRAFT_BYTES", size)
+        async with open_mount(budgets, tmp_path / str(size)) as mount:
+            found.append(await accepted_writes(mount, seed, overdraws=bool(size)))
+    assert found[0] == found[1]
+
+
+@pytest.mark.trio
+async def test_an_overdraft_leaves_the_memory_when_the_limit_is_raised(open_mount, monkeypatch):
+    monkeypatch.setattr("cloudverge_client.filedata.upload.backpressure.LOOK_AGAIN_S", 0)
+    async with open_mount(Budgets(dirty_bytes=8 * MIB, spill_bytes=MIB, disk_cache_bytes=0)) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        await mount.names.write(INO, 0, bytes(8 * MIB))
+        await close(mount, INO)
+        with pytest.raises(CloudVergeError, match="no room anywhere"):
+            await mount.names.write(INO + 1, 0, bytes(4 * MIB))
+        mount.content.set_limits(Limits(unsent=64 * MIB))
+        await mount.names.write(INO + 1, 0, bytes(4 * MIB))
 
 
 @pytest.fixture

@@ -5,18 +5,19 @@ bytes of open files are moved to the spill file, too, up to its limit. A writer 
 progress. It does not wait after an upload error that a retry would meet again, or while the servers are away.
 """
 
-from functools import cache
-
+import structlog
 import trio
 
 from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
-from cloudverge_client.filedata.upload.spillroom import Claim, claim_of, reserved_memory
+from cloudverge_client.filedata.upload.spillroom import claim_of, reserved_memory
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.servers.contact import Contact
-from cloudverge_protocol.errors import NoRoom
+from cloudverge_protocol.errors import CloudVergeError, NoRoom
 from cloudverge_protocol.ids import InodeId
+
+log = structlog.get_logger(__name__)
 
 PATIENCE_S = 20.0
 STALL_S = 2.0  # after this time without progress, bytes of open files are spilled
@@ -52,18 +53,17 @@ class Room:
 
     def check_spill(self, length: int, end: int) -> None:
         """Raise NoRoom unless a close could spill these bytes and all earlier ones. Used while the servers are away."""
-        claim = claim_of(end)
-        if self._fits_spill(self._budget.held_bytes + length, claim):
+        if self._fits_spill(self._budget.held_bytes + length, end):
             return
         # The check above counts bytes twice that are both in memory and spilled. Spill everything, and check again.
         is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
-        self._budget.charge(-sum(file.release() for file in self._files.values() if file.weight))
-        if not (is_spilled and self._fits_spill(length, claim)):
+        self._budget.charge(-sum(self._keeper.release(file) for file in self._files.values() if file.weight))
+        if not (is_spilled and self._fits_spill(length, end)):
             raise self._contact.out_of("written bytes")
 
-    def _fits_spill(self, length: int, claim: Claim) -> bool:
+    def _fits_spill(self, length: int, end: int) -> bool:
         try:
-            self._keeper.check_room(length, claim)
+            self._keeper.check_room(length, claim_of(end))
         except NoRoom:
             return False
         return True
@@ -106,12 +106,11 @@ class Room:
             return 0
         goal = max(length, self._budget.limit_bytes // 4)
         freed = 0
-        # Bytes of an overdraft stay in memory, or each closed file could add to it (see ``spillroom``).
-        may_drop = cache(lambda claim: self._contact.is_away or self._fits_spill(0, claim))
+        self._keeper.end_overdraft()
         for file in list(reversed(self._files.values())):
             if spill_open and file.unspilled:
                 spill_open = self._spill(file)
-            freed += file.release() if file.weight and may_drop(claim_of(file.end)) else 0
+            freed += self._keeper.release(file) if file.weight else 0
             if freed >= goal:
                 break
         else:
@@ -120,4 +119,9 @@ class Room:
         return freed
 
     def _spill(self, file: DirtyFile) -> bool:
-        return self._keeper.try_to_keep(file, may_overdraw=False)
+        try:
+            self._keeper.keep(file)
+        except CloudVergeError as error:
+            log.info("bytes of an open file could not be spilled", ino=file.ino, error=str(error))
+            return False
+        return True

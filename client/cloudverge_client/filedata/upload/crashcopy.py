@@ -23,10 +23,10 @@ from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.packer import Parcel
 from cloudverge_client.filedata.upload.pieces import Piece
 from cloudverge_client.filedata.upload.spill import Spill
-from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, claim_of
+from cloudverge_client.filedata.upload.spillroom import Claim, claim_of
 from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, NoRoom
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extents
@@ -51,7 +51,7 @@ class Keeper:
         contact: Contact,
     ) -> None:
         self._contact = contact
-        self.check_room = spill.check_room
+        self.check_room, self.end_overdraft = spill.check_room, spill.end_overdraft
         self._files = files
         self._spill = spill
         self._log_spill = log_spill
@@ -61,28 +61,23 @@ class Keeper:
 
     # --- before a crash ---------------------------------------------------------------------------------
 
-    def keep(self, file: DirtyFile, *, may_overdraw: bool = True) -> None:
+    def keep(self, file: DirtyFile, *, is_overdraft: bool = False) -> None:
         """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part."""
         group: list[Piece] = []
         length = 0
         for piece in file.to_spill():
             size = piece.end - piece.start
             if group and (group[-1].end != piece.start or length + size > RECORD_BYTES):
-                self._keep_group(file, group, may_overdraw)
+                self._keep_group(file, group, is_overdraft)
                 group, length = [], 0
             group.append(piece)
             length += size
         if group:
-            self._keep_group(file, group, may_overdraw)
+            self._keep_group(file, group, is_overdraft)
 
-    def try_to_keep(self, file: DirtyFile, *, may_overdraw: bool = True) -> bool:
-        """Like ``keep``, but returns whether all bytes are spilled, instead of raising."""
-        try:
-            self.keep(file, may_overdraw=may_overdraw)
-        except CloudVergeError as error:
-            log.debug("bytes could not be spilled", ino=file.ino, error=str(error))
-            return False
-        return True
+    def release(self, file: DirtyFile) -> int:
+        """Drop the spilled bytes of ``file`` from memory, except those of the overdraft. Returns the freed bytes."""
+        return file.release(self._spill.overdrawn)
 
     def has_room_for(self, extents: Extents) -> bool:
         """Whether the spill would take the bytes of these extents now."""
@@ -92,19 +87,18 @@ class Keeper:
             return False
         return True
 
-    def _keep_group(self, file: DirtyFile, group: list[Piece], may_overdraw: bool) -> None:
+    def _keep_group(self, file: DirtyFile, group: list[Piece], is_overdraft: bool) -> None:
         buffers: list[Buffer] = [piece.view(piece.start, piece.end) for piece in group]
-        claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
-        length = sum(map(len, buffers))
-        try:
-            self._spill.check_room(length, claim)  # the disk cache gives way before any overdraft
-        except NoRoom:
-            if not may_overdraw:
-                raise
-            self._spill.check_room(length, claim, OVERDRAFT_BYTES)
+        if is_overdraft:
+            self._spill.check_overdraft(sum(map(len, buffers)))
+        else:
+            claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
+            self._spill.check_room(sum(map(len, buffers)), claim)
         record = self._spill.append(file.ino, group[0].start, buffers)
         self._log_spill(record)
         self._spill.adopt(record)
+        if is_overdraft:
+            self._spill.overdraw(record)
         file.spilled(group, record)
 
     def forgot(self, file: DirtyFile, start: int, end: int) -> None:

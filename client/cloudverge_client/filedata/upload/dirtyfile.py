@@ -32,7 +32,7 @@ Counters: ``size`` is the number of dirty bytes, ``unsent`` the number of unsent
 """
 
 from bisect import bisect_left, bisect_right
-from collections.abc import Iterable, Iterator
+from collections.abc import Container, Iterable, Iterator
 
 from cloudverge_client.filedata.interface import ALL_RECORDS, Spilled
 from cloudverge_client.filedata.upload.pieces import STUCK, Landing, Piece, Report, Taken
@@ -247,11 +247,20 @@ class DirtyFile:
             piece.record, piece.floor = record, record.number
             self.unspilled -= 1
 
-    def release(self) -> int:
-        """Drop unsent and landed pieces from memory if they are in the spill. Returns the freed bytes."""
+    def release(self, but: Container[int] = ()) -> int:
+        """Drop unsent and landed pieces from memory if they are in the spill. Returns the freed bytes.
+
+        ``but`` has the numbers of records whose pieces stay.
+        """
         before = self.weight
         for piece in self._pieces:
-            if piece.record is not None and not piece.flight and piece.data is not None:
+            record = piece.record
+            if (
+                record is not None
+                and not piece.flight
+                and piece.data is not None
+                and record.number not in but
+            ):
                 self.weight -= piece.weight
                 piece.data, piece.weight = None, 0
         return before - self.weight

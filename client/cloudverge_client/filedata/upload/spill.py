@@ -14,9 +14,9 @@ Invariants:
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
   is not reused while a record may refer to it.
 - Bytes that are read back have passed their checksum.
-- All files together stay within ``limit_bytes`` and the overdraft (``spillroom``), and leave ``SPARE_BYTES`` of the
-  disk free. The journal and the local database need that space: if the journal could not record a finished upload, its
-  bytes here would never be freed.
+- All files together stay within ``limit_bytes``, except for the overdraft (``spillroom``).
+- They leave ``SPARE_BYTES`` of the disk free. The journal and the local database need that space: if the journal could
+  not record a finished upload, its bytes here would never be freed.
 """
 
 import contextlib
@@ -26,6 +26,7 @@ import os
 import shutil
 import struct
 import time
+from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -34,11 +35,11 @@ import trio
 from cloudverge_client.filedata.buffers import after
 from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.ranges import Ranges
-from cloudverge_client.filedata.upload.spillroom import Claim, allowed
+from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, allowed
 from cloudverge_client.localdisk import disk_fault
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.checksum import Buffer, crc32c
-from cloudverge_protocol.errors import ChunkFault, Code, NoRoom
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, NoRoom
 from cloudverge_protocol.ids import InodeId
 
 SEGMENT_BYTES = 64 * 1024 * 1024
@@ -71,6 +72,8 @@ class Spill:
         self._lives: dict[int, set[int]] = {}  # segment -> numbers of its live records
         self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
         self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
+        self.overdrawn: set[int] = set()  # the numbers of the live records of the overdraft
+        self._overdraft = Counter[int]()  # segment -> its bytes that belong to the overdraft, live or not
         self._current = max(self._sizes, default=0)  # no segment is open: the next write opens a new one
         self._fd = -1
         self._read_fds: dict[int, int] = {}
@@ -83,15 +86,36 @@ class Spill:
         """The segment files, oldest first."""
         return [self._path(segment) for segment in sorted(self._sizes)]
 
-    def check_room(self, length: int, claim: Claim, overdraft_bytes: int = 0) -> None:
+    def check_room(self, length: int, claim: Claim) -> None:
         """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
-        size = self.size_bytes + length - overdraft_bytes
+        used = self.size_bytes - sum(self._overdraft.values())
+        size = used + length
         if size > allowed(claim, self.limit_bytes, math.inf):
             raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
-        while size > allowed(claim, self.limit_bytes, self.size_bytes + self._free() - SPARE_BYTES):
+        while size > allowed(claim, self.limit_bytes, used + self._free() - SPARE_BYTES):
             if not self._give_way(length):
                 raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
             self._free_at_s = -math.inf
+
+    def check_overdraft(self, length: int) -> None:
+        """Like ``check_room``, for bytes of the overdraft. ``append`` checks the disk."""
+        if sum(self._overdraft.values()) + length > OVERDRAFT_BYTES:
+            raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
+        while self._free() < length + SPARE_BYTES and self._give_way(length):
+            self._free_at_s = -math.inf
+
+    def overdraw(self, record: Spilled) -> None:
+        """Count an adopted record as a part of the overdraft."""
+        self.overdrawn.add(record.number)
+        self._overdraft[record.segment] += record.length
+
+    def end_overdraft(self) -> None:
+        """Count the overdraft as ordinary bytes if it fits by now, as after a deletion or with a higher limit."""
+        if self._overdraft:
+            with contextlib.suppress(CloudVergeError):
+                self.check_room(sum(self._overdraft.values()), Claim.LARGE)
+                self._overdraft.clear()
+                self.overdrawn.clear()
 
     def next_number(self) -> int:
         """A new record number."""
@@ -135,6 +159,7 @@ class Spill:
     def free(self, record: Spilled) -> None:
         """Drop the bytes of a record, because it will never be replayed."""
         self._discarded.discard(record.number)
+        self.overdrawn.discard(record.number)
         self._lives.get(record.segment, set()).discard(record.number)
         self._remove_if_dead(record.segment)
 
@@ -196,6 +221,8 @@ class Spill:
                     Ranges((each.position, each.position + each.length) for each in records),
                 )
                 self._resize(segment, _used_by(self._path(segment)))
+                if segment in self._overdraft:
+                    self._overdraft[segment] -= sum(e.length for e in records if e.number in self.overdrawn)
         self._free_at_s = -math.inf
 
     def _resize(self, segment: int, size: int) -> None:
@@ -265,6 +292,7 @@ class Spill:
         if fd is not None:
             os.close(fd)
         self._lives.pop(segment, None)
+        self._overdraft.pop(segment, None)
         self.size_bytes -= self._sizes.pop(segment)
         self._path(segment).unlink(missing_ok=True)
 

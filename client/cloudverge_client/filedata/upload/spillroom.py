@@ -4,8 +4,9 @@ A large copy must not take the space that the user needs to save a document. So 
 of the memory for dirty bytes, is reserved for small files.
 
 Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount would lose them,
-so its close spills them as an *overdraft* above the limit. They also stay in memory until the spill is within its
-limit again (``backpressure``). So the next writer waits for uploads, and the overdraft does not grow with each file.
+so its close spills them as an *overdraft*. That is only a copy for the next mount, and changes nothing for other
+writers: it does not count against the limit, and its bytes also stay in memory. So the next large copy still waits for
+uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit.
 """
 
 import enum
@@ -17,8 +18,8 @@ SMALL_FILE_BYTES: Final = 16 * MIB
 RESERVED_BYTES: Final = 256 * MIB
 RESERVED_MEMORY_BYTES: Final = 4 * MIB
 LEFT_FREE_BYTES: Final = 2048 * MIB  # the spill leaves this much of the disk free for other programs
-# More than the memory for dirty bytes, because a segment of the spill is freed only as a whole.
-OVERDRAFT_BYTES: Final = 128 * MIB
+# Much more than the memory for dirty bytes, because uploaded bytes stay until their whole segment is deleted.
+OVERDRAFT_BYTES: Final = 256 * MIB
 
 
 class Claim(enum.Enum):
