@@ -11,7 +11,7 @@ import trio
 import trio.testing
 
 from cloudverge_client.filedata.limits import MIB, Budgets, Limits
-from cloudverge_client.filedata.upload.spill import Spill
+from cloudverge_client.filedata.upload.spill import SPARE_BYTES, Spill
 from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, allowed
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
@@ -119,6 +119,19 @@ async def test_an_overdraft_leaves_the_memory_when_the_limit_is_raised(open_moun
             await mount.names.write(INO + 1, 0, bytes(4 * MIB))
         mount.content.set_limits(Limits(unsent=64 * MIB))
         await mount.names.write(INO + 1, 0, bytes(4 * MIB))
+
+
+def test_on_a_small_disk_an_overdraft_leaves_the_reserve_for_documents_but_no_more_than_the_disk(
+    tmp_path, monkeypatch
+):
+    spill, size = Spill(tmp_path, GIB, 0), 16 * MIB + SPARE_BYTES
+    monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=size - spill.size_bytes))
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.FREE_KNOWN_S", -1)
+    spill.append(INO, 0, [bytes(6 * MIB)])
+    spill.overdraw(spill.append(INO, 6 * MIB, [bytes(7 * MIB)]))
+    spill.check_room(2 * MIB, Claim.SMALL)
+    with pytest.raises(NoRoom, match="the disk is full"):
+        spill.check_room(4 * MIB, Claim.ACCEPTED)
 
 
 @pytest.fixture

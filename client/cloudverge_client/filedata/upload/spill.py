@@ -88,11 +88,14 @@ class Spill:
 
     def check_room(self, length: int, claim: Claim) -> None:
         """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
-        used = self.size_bytes - sum(self._overdraft.values())
-        size = used + length
+        size = self.size_bytes - sum(self._overdraft.values()) + length
         if size > allowed(claim, self.limit_bytes, math.inf):
             raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
-        while size > allowed(claim, self.limit_bytes, used + self._free() - SPARE_BYTES):
+        # ``size`` leaves the overdraft out, but its bytes are on the disk, so the free space needs a check of its own.
+        while True:
+            free = self._free() - SPARE_BYTES
+            if length <= free and size <= allowed(claim, self.limit_bytes, self.size_bytes + free):
+                return
             if not self._give_way(length):
                 raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
             self._free_at_s = -math.inf
