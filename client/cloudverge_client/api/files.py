@@ -44,7 +44,6 @@ Check = Callable[[], None]
 FILE_MODE: Final = 0o644
 FOLDER_MODE: Final = 0o755
 COPY_BYTES: Final = 64 * 1024 * 1024
-# Earlier releases gave a finished upload this temporary name, and then renamed it over the file that it replaced.
 
 
 def names_in(path: str) -> Path:
