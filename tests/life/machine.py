@@ -37,10 +37,6 @@ class Machine(Cluster):
     def free_the_disk(self):
         self._ballast.unlink()
 
-    def down(self):
-        super().down()
-        self._seen_pids.clear()  # in a long life, other processes get these numbers
-
     def return_to(self, image):
         """Leaves the cluster stopped."""
         self.down()
