@@ -348,6 +348,27 @@ def test_a_file_that_is_closed_at_the_limit_of_unsent_bytes_outlasts_the_mount(c
 
 
 @pytest.mark.slow
+def test_after_a_restart_above_the_limit_of_unsent_bytes_a_document_is_saved_offline(cluster):
+    mount = cluster.mount("-o", "unsent=64M,upload=16K")
+    (mount / "document").write_bytes(b"old")
+    mount.sync()
+    data = os.urandom(85 << 20)
+    (mount / "film").write_bytes(data)
+    mount.end()
+    for name in ("metaserver-1", *cluster.chunkservers()):
+        cluster.kill(name)
+    mount = cluster.mount("-o", "unsent=64M", user=mount.user, cache=mount.cache, path=mount.path)
+    wait_until(lambda: mount.status()["is_away"], 15, "the mount knows that it is offline")
+    (mount / "document").write_bytes(b"new")
+    mount.end()
+    cluster.up()
+    mount = cluster.remount_cold(cluster.mount_again(mount))
+    assert (mount / "document").read_bytes() == b"new"
+    is_whole = (mount / "film").read_bytes() == data
+    assert is_whole
+
+
+@pytest.mark.slow
 @pytest.mark.parametrize("how", ["killed", "unmounted"])
 def test_a_file_that_is_closed_on_a_full_local_disk_outlasts_the_mount(cluster, full_cache, how):
     mount = cluster.mount("-o", "upload=8M", cache=full_cache)

@@ -109,6 +109,42 @@ async def test_an_overdraft_changes_nothing_for_later_writers(open_mount, tmp_pa
 
 
 @pytest.mark.trio
+async def test_after_a_restart_an_overdraft_still_leaves_exactly_the_reserve_for_documents(open_mount):
+    budgets = Budgets(dirty_bytes=8 * MIB, spill_bytes=16 * MIB, disk_cache_bytes=0)
+    async with open_mount(budgets) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        for ino in range(INO, INO + 3):
+            await mount.names.write(ino, 100 * MIB, bytes(6 * MIB))
+            await close(mount, ino)
+    journal, saved = mount.names.journal, []
+    for ino in range(INO + 3, INO + 9):
+        async with open_mount(budgets, journal=journal) as mount:
+            mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+            mount.rights.contact.lapsed(LOST)
+            with suppress(NoRoom):
+                await mount.names.write(ino, 0, bytes(MIB))
+                await close(mount, ino)
+            saved.append(mount.content.is_dirty(ino))
+        journal += mount.names.journal
+    assert saved == [True] * 4 + [False] * 2
+
+
+def test_a_restart_allows_no_new_overdraft_and_its_files_go_with_its_bytes(tmp_path, monkeypatch):
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.OVERDRAFT_BYTES", 2 * MIB)
+    spill = Spill(tmp_path, 0, 0)
+    record = spill.append(INO, 0, [bytes(2 * MIB)], is_overdraft=True)
+    spill.close()
+    again = Spill(tmp_path, 0, 0)
+    again.adopt(record)
+    again.sweep()
+    with pytest.raises(NoRoom, match="limit of unsent bytes"):
+        again.check_overdraft(1)
+    again.free(record)
+    again.check_overdraft(2 * MIB)
+    assert not list(tmp_path.iterdir())
+
+
+@pytest.mark.trio
 async def test_an_overdraft_leaves_the_memory_when_the_limit_is_raised(open_mount, monkeypatch):
     monkeypatch.setattr("cloudverge_client.filedata.upload.backpressure.LOOK_AGAIN_S", 0)
     async with open_mount(Budgets(dirty_bytes=8 * MIB, spill_bytes=MIB, disk_cache_bytes=0)) as mount:
@@ -127,11 +163,17 @@ def test_on_a_small_disk_an_overdraft_leaves_the_reserve_for_documents_but_no_mo
     spill, size = Spill(tmp_path, GIB, 0), 16 * MIB + SPARE_BYTES
     monkeypatch.setattr(shutil, "disk_usage", lambda _: SimpleNamespace(free=size - spill.size_bytes))
     monkeypatch.setattr("cloudverge_client.filedata.upload.spill.FREE_KNOWN_S", -1)
-    spill.append(INO, 0, [bytes(6 * MIB)])
-    spill.overdraw(spill.append(INO, 6 * MIB, [bytes(7 * MIB)]))
+    spill.adopt(spill.append(INO, 0, [bytes(6 * MIB)]))
+    spill.append(INO, 6 * MIB, [bytes(7 * MIB)], is_overdraft=True)
     spill.check_room(2 * MIB, Claim.SMALL)
     with pytest.raises(NoRoom, match="the disk is full"):
         spill.check_room(4 * MIB, Claim.ACCEPTED)
+    size -= MIB
+    with pytest.raises(NoRoom, match="the disk is full"):
+        spill.check_room(
+            2 * MIB, Claim.SMALL
+        )  # the journal would take a part of these bytes before the close
+    spill.check_room(2 * MIB, Claim.ACCEPTED)
 
 
 @pytest.fixture

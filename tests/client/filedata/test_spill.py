@@ -134,7 +134,7 @@ async def test_closed_files_free_their_memory_when_it_is_needed(open_mount, stea
 
 
 async def test_on_a_full_cache_disk_a_close_uploads_the_bytes_instead(open_mount, monkeypatch):
-    def full(*_):
+    def full(*_, **_options):
         raise NoRoom(Code.NO_SPACE, "the cache disk is full")
 
     async with open_mount() as mount:

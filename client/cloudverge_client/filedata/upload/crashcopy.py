@@ -94,11 +94,9 @@ class Keeper:
         else:
             claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
             self._spill.check_room(sum(map(len, buffers)), claim)
-        record = self._spill.append(file.ino, group[0].start, buffers)
+        record = self._spill.append(file.ino, group[0].start, buffers, is_overdraft=is_overdraft)
         self._log_spill(record)
         self._spill.adopt(record)
-        if is_overdraft:
-            self._spill.overdraw(record)
         file.spilled(group, record)
 
     def forgot(self, file: DirtyFile, start: int, end: int) -> None:

@@ -250,7 +250,7 @@ class DirtyFile:
     def release(self, but: Container[int] = ()) -> int:
         """Drop unsent and landed pieces from memory if they are in the spill. Returns the freed bytes.
 
-        ``but`` has the numbers of records whose pieces stay.
+        ``but`` has the numbers of the segments whose pieces stay.
         """
         before = self.weight
         for piece in self._pieces:
@@ -259,7 +259,7 @@ class DirtyFile:
                 record is not None
                 and not piece.flight
                 and piece.data is not None
-                and record.number not in but
+                and record.segment not in but
             ):
                 self.weight -= piece.weight
                 piece.data, piece.weight = None, 0

@@ -13,10 +13,12 @@ Invariants:
   not report their bytes as lost.
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
   is not reused while a record may refer to it.
+- Only the newest segment grows. ``localdisk`` relies on that: it syncs each older segment only once.
 - Bytes that are read back have passed their checksum.
-- All files together stay within ``limit_bytes``, except for the overdraft (``spillroom``).
-- They leave ``SPARE_BYTES`` of the disk free. The journal and the local database need that space: if the journal could
-  not record a finished upload, its bytes here would never be freed.
+- All files together stay within ``limit_bytes``, except for the overdraft (``spillroom``). The overdraft has its own
+  segments, each marked by an empty file, so that the next start does not count it against the limit either.
+- The files leave ``SPARE_BYTES`` of the disk free. The journal and the local database need that space: if the journal
+  could not record a finished upload, its bytes here would never be freed.
 """
 
 import contextlib
@@ -26,7 +28,6 @@ import os
 import shutil
 import struct
 import time
-from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
 
@@ -45,6 +46,8 @@ from cloudverge_protocol.ids import InodeId
 SEGMENT_BYTES = 64 * 1024 * 1024
 EMPTY_BYTES = 4 * 1024 * 1024  # a current segment of this size is closed when it has no live records
 SPARE_BYTES = 32 * 1024 * 1024
+# An offline write leaves this much more free, so that its close still fits after the journal has grown.
+MARGIN_BYTES = 1024 * 1024
 # The free disk space is cached this long, because asking costs more than writing a small file.
 FREE_KNOWN_S = 0.02
 IOV_MAX = 1000
@@ -72,8 +75,9 @@ class Spill:
         self._lives: dict[int, set[int]] = {}  # segment -> numbers of its live records
         self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
         self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
-        self.overdrawn: set[int] = set()  # the numbers of the live records of the overdraft
-        self._overdraft = Counter[int]()  # segment -> its bytes that belong to the overdraft, live or not
+        # The segments of the overdraft, and their part of ``size_bytes``.
+        self.overdrawn = {segment for segment in self._sizes if self._marker(segment).exists()}
+        self._overdraft_bytes = sum(self._sizes[segment] for segment in self.overdrawn)
         self._current = max(self._sizes, default=0)  # no segment is open: the next write opens a new one
         self._fd = -1
         self._read_fds: dict[int, int] = {}
@@ -88,51 +92,49 @@ class Spill:
 
     def check_room(self, length: int, claim: Claim) -> None:
         """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
-        size = self.size_bytes - sum(self._overdraft.values()) + length
+        size = self.size_bytes - self._overdraft_bytes + length
         if size > allowed(claim, self.limit_bytes, math.inf):
             raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
         # ``size`` leaves the overdraft out, but its bytes are on the disk, so the free space needs a check of its own.
+        needed = length if claim is Claim.ACCEPTED else length + MARGIN_BYTES
         while True:
             free = self._free() - SPARE_BYTES
-            if length <= free and size <= allowed(claim, self.limit_bytes, self.size_bytes + free):
+            if needed <= free and size <= allowed(claim, self.limit_bytes, self.size_bytes + free):
                 return
-            if not self._give_way(length):
+            if not self._give_way(needed):
                 raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
             self._free_at_s = -math.inf
 
     def check_overdraft(self, length: int) -> None:
         """Like ``check_room``, for bytes of the overdraft. ``append`` checks the disk."""
-        if sum(self._overdraft.values()) + length > OVERDRAFT_BYTES:
+        if self._overdraft_bytes + length > OVERDRAFT_BYTES:
             raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
         while self._free() < length + SPARE_BYTES and self._give_way(length):
             self._free_at_s = -math.inf
 
-    def overdraw(self, record: Spilled) -> None:
-        """Count an adopted record as a part of the overdraft."""
-        self.overdrawn.add(record.number)
-        self._overdraft[record.segment] += record.length
-
     def end_overdraft(self) -> None:
         """Count the overdraft as ordinary bytes if it fits by now, as after a deletion or with a higher limit."""
-        if self._overdraft:
+        if self.overdrawn:
             with contextlib.suppress(CloudVergeError):
-                self.check_room(sum(self._overdraft.values()), Claim.LARGE)
-                self._overdraft.clear()
-                self.overdrawn.clear()
+                self.check_room(self._overdraft_bytes, Claim.LARGE)
+                for segment in list(self.overdrawn):
+                    self._unmark(segment)
 
     def next_number(self) -> int:
         """A new record number."""
         self._number += 1
         return self._number
 
-    def append(self, ino: InodeId, offset: int, buffers: Sequence[Buffer]) -> Spilled:
+    def append(
+        self, ino: InodeId, offset: int, buffers: Sequence[Buffer], *, is_overdraft: bool = False
+    ) -> Spilled:
         """Write bytes of ``ino`` at ``offset``. Raises NoRoom if the cache disk is full, Unavailable if broken."""
         length, crc = 0, 0
         for buffer in buffers:
             length += len(buffer)
             crc = crc32c(buffer, crc)
         self._check_disk(length)
-        self._open_segment(length)
+        self._open_segment(length, is_overdraft)
         position = self._position
         self._write(buffers, length)
         return Spilled(ino, self._current, position, offset, length, crc, self.next_number())
@@ -162,7 +164,6 @@ class Spill:
     def free(self, record: Spilled) -> None:
         """Drop the bytes of a record, because it will never be replayed."""
         self._discarded.discard(record.number)
-        self.overdrawn.discard(record.number)
         self._lives.get(record.segment, set()).discard(record.number)
         self._remove_if_dead(record.segment)
 
@@ -208,6 +209,17 @@ class Spill:
     def _path(self, segment: int) -> Path:
         return self._folder / f"{segment:08d}.spill"
 
+    def _marker(self, segment: int) -> Path:
+        return self._path(segment).with_suffix(".overdraft")
+
+    def _unmark(self, segment: int) -> None:
+        if segment in self.overdrawn:
+            self.overdrawn.remove(segment)
+            self._overdraft_bytes -= self._sizes[segment]
+            # If the marker stays, the next start only counts this segment as overdraft again.
+            with contextlib.suppress(OSError):
+                self._marker(segment).unlink()
+
     def _is_live(self, record: Spilled) -> bool:
         return record.number in self._lives.get(record.segment, ())
 
@@ -224,12 +236,12 @@ class Spill:
                     Ranges((each.position, each.position + each.length) for each in records),
                 )
                 self._resize(segment, _used_by(self._path(segment)))
-                if segment in self._overdraft:
-                    self._overdraft[segment] -= sum(e.length for e in records if e.number in self.overdrawn)
         self._free_at_s = -math.inf
 
     def _resize(self, segment: int, size: int) -> None:
         self.size_bytes += size - self._sizes[segment]
+        if segment in self.overdrawn:
+            self._overdraft_bytes += size - self._sizes[segment]
         self._sizes[segment] = size
 
     def _free(self) -> int:
@@ -246,8 +258,9 @@ class Spill:
             raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
         self._free_bytes -= length
 
-    def _open_segment(self, length: int) -> None:
-        if self._fd >= 0 and self._position + length <= SEGMENT_BYTES:
+    def _open_segment(self, length: int, is_overdraft: bool) -> None:
+        is_same_kind = (self._current in self.overdrawn) == is_overdraft
+        if self._fd >= 0 and is_same_kind and self._position + length <= SEGMENT_BYTES:
             return
         if self._fd >= 0:
             os.close(self._fd)
@@ -255,11 +268,17 @@ class Spill:
             self._remove_if_dead(self._current)
         self._current += 1
         try:
+            if is_overdraft:
+                self._marker(self._current).touch(0o600)
+            else:  # a crash can leave a marker without its segment
+                self._marker(self._current).unlink(missing_ok=True)
             flags = os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_APPEND | os.O_CLOEXEC
             self._fd = os.open(self._path(self._current), flags, 0o600)
         except OSError as error:
             raise disk_fault(error, f"cannot make a file in {self._folder}") from error
         self._position = self._sizes[self._current] = 0
+        if is_overdraft:
+            self.overdrawn.add(self._current)
 
     def _write(self, buffers: Sequence[Buffer], length: int) -> None:
         written = 0
@@ -295,7 +314,7 @@ class Spill:
         if fd is not None:
             os.close(fd)
         self._lives.pop(segment, None)
-        self._overdraft.pop(segment, None)
+        self._unmark(segment)
         self.size_bytes -= self._sizes.pop(segment)
         self._path(segment).unlink(missing_ok=True)
 

@@ -6,7 +6,8 @@ of the memory for dirty bytes, is reserved for small files.
 Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount would lose them,
 so its close spills them as an *overdraft*. That is only a copy for the next mount, and changes nothing for other
 writers: it does not count against the limit, and its bytes also stay in memory. So the next large copy still waits for
-uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit.
+uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit,
+but not at a restart.
 """
 
 import enum
