@@ -310,7 +310,7 @@ class Content:
             await self._room.on_servers()
             if check is not None:
                 check()
-        if self._budget.waiting or not self._room.has(ino, length, offset + length):
+        if self._room.waiting or not self._room.has(ino, length, offset + length):
             await self._room.make(ino, length, offset + length)
             if check is not None:
                 check()
@@ -388,7 +388,7 @@ class Content:
         try:
             self._keeper.keep(file)
         except NoRoom:
-            self._uploader.hurry(file)  # only its upload frees the memory of an overdraft
+            self._uploader.prefer(file, Priority.MEMORY)  # only its upload frees the memory of an overdraft
             self._keeper.keep(file, is_overdraft=True)
 
     async def secure(self, ino: InodeId) -> None:

@@ -1,8 +1,9 @@
 """Slow lines and the user's rates. The clock jumps whenever all tasks wait, so its seconds are those of the line."""
 
+import itertools
 import os
 import shutil
-from contextlib import suppress
+from contextlib import asynccontextmanager, suppress
 from functools import partialmethod
 from types import SimpleNamespace
 
@@ -19,6 +20,7 @@ from tests.client.filedata.fakecluster import FakeChunkserver
 pytestmark = pytest.mark.trio
 KIB = 1024
 PACKET_BYTES = 64 * KIB
+RATE = 500 * KIB
 both = pytest.mark.parametrize("confined", [False, True], ids=["a space", "a granted folder"])
 
 
@@ -99,6 +101,64 @@ async def test_with_a_full_spill_a_copy_waits_for_the_line_without_an_error(cloc
         await copy(mount, data)
         await mount.content.upload(INO)
         assert mount.names.durable_bytes(INO) == data
+
+
+async def save(mount, ino, size, piece_bytes, start=0):
+    for at in range(start, start + size, piece_bytes):
+        await mount.names.write(ino, at, os.urandom(piece_bytes))
+    mount.content.save_locally(ino)
+
+
+@asynccontextmanager
+async def beside_a_copy(open_mount, file_bytes, piece_bytes, start):
+    """A mount whose spill and memory are full, because an endless copy is faster than the uploads."""
+
+    async def copy_for_ever():
+        for ino in itertools.count(INO + 1):
+            await save(mount, ino, file_bytes, piece_bytes, start)
+
+    budgets, limits = Budgets(dirty_bytes=8 * MIB, disk_cache_bytes=0), Limits(unsent=8 * MIB, upload=RATE)
+    async with open_mount(budgets, limits=limits) as mount, trio.open_nursery() as nursery:
+        nursery.start_soon(copy_for_ever)
+        await trio.sleep(24 * MIB / RATE)
+        yield mount
+        nursery.cancel_scope.cancel()
+
+
+@pytest.mark.parametrize(
+    ("copied_bytes", "copy_start", "piece_bytes", "start"),
+    [
+        pytest.param(256 * KIB, 0, MIB, 0, id="large writes beside small files"),
+        pytest.param(256 * KIB, 0, MIB, 100 * MIB, id="a large file beside small files"),
+        pytest.param(256 * KIB, 0, 16 * KIB, 100 * MIB, id="small writes to a large file beside small files"),
+        pytest.param(512 * KIB, 0, 16 * KIB, 0, id="small writes beside larger ones"),
+        pytest.param(128 * KIB, 100 * MIB, MIB, 100 * MIB, id="a large file beside other large files"),
+    ],
+)
+async def test_at_the_limit_a_save_gets_its_share_of_the_uploads_beside_an_endless_copy(
+    clock, open_mount, monkeypatch, copied_bytes, copy_start, piece_bytes, start
+):
+    # Otherwise the save could succeed by luck, in the moment when a whole segment of the spill is freed.
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.Spill.free", lambda *_: None)
+    async with beside_a_copy(open_mount, copied_bytes, copied_bytes, copy_start) as mount:
+        with trio.move_on_after(16 * MIB / RATE) as waited:
+            await save(mount, INO, 2 * MIB, piece_bytes, start)
+        assert not waited.cancelled_caught
+
+
+async def test_at_the_limit_an_fsync_does_not_wait_for_the_closed_files_of_a_copy(clock, open_mount):
+    async with beside_a_copy(open_mount, 256 * KIB, 256 * KIB, 0) as mount:
+        await mount.names.write(INO, 0, b"a document")
+        before = mount.content.progress
+        await mount.content.upload(INO)
+        assert mount.content.progress - before < 2 * MIB
+
+
+async def test_at_the_limit_documents_do_not_wait_behind_the_writes_of_a_large_copy(clock, open_mount):
+    async with beside_a_copy(open_mount, 1024 * MIB, MIB, 100 * MIB) as mount:
+        before = mount.content.progress
+        await save(mount, INO, 2 * MIB, 64 * KIB)
+        assert mount.content.progress == before
 
 
 async def test_a_close_on_a_full_disk_ends_once_that_has_space_and_does_not_wait_for_the_whole_upload(
