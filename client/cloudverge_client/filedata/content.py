@@ -389,7 +389,7 @@ class Content:
             self._keeper.keep(file)
         except NoRoom:
             self._uploader.prefer(file, Priority.MEMORY)  # only its upload frees the memory of an overdraft
-            self._keeper.keep(file, is_overdraft=True)
+            self._keeper.keep(file, may_overdraw=True)
 
     async def secure(self, ino: InodeId) -> None:
         """Wait until the bytes of ``ino`` that a full cache disk has refused are uploaded or spilled.

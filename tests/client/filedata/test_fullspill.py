@@ -129,6 +129,53 @@ async def test_after_a_restart_an_overdraft_still_leaves_exactly_the_reserve_for
     assert saved == [True] * 4 + [False] * 2
 
 
+@pytest.mark.trio
+@pytest.mark.parametrize("how", ["closed", "synced", "left open"])
+async def test_a_large_file_that_was_written_online_leaves_the_reserve_for_documents_offline(open_mount, how):
+    async with open_mount(Budgets(spill_bytes=16 * MIB, disk_cache_bytes=0)) as mount:
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        for at in range(100 * MIB, 130 * MIB, MIB):
+            await mount.names.write(INO, at, bytes(MIB))
+        mount.rights.contact.lapsed(LOST)
+        if how == "closed":
+            await close(mount, INO)
+        elif how == "synced":
+            mount.content.keep(INO)
+        for ino in range(INO + 1, INO + 5):
+            await mount.names.write(ino, 0, bytes(MIB))
+            await close(mount, ino)
+        with pytest.raises(NoRoom, match="until the servers are back"):
+            await mount.names.write(INO + 5, 0, bytes(MIB))
+        assert all(map(mount.content.is_spilled, range(INO, INO + 5)))
+
+
+@pytest.mark.parametrize("restarts", [False, True])
+def test_uploaded_bytes_do_not_count_against_the_limit_although_their_segment_stays(tmp_path, restarts):
+    spill, pieces = Spill(tmp_path, 16 * MIB, 0), [os.urandom(MIB - 1) for _ in range(16)]
+    records = [spill.append(INO, 0, [piece]) for piece in pieces]
+    if restarts:
+        spill.close()
+        spill = Spill(tmp_path, 16 * MIB, 0)
+    spill.adopt(records[0])
+    spill.adopt(records[1])
+    spill.free(records[0])
+    for record in records[2:]:
+        if restarts:  # the replay has not read all records yet
+            with pytest.raises(NoRoom):
+                spill.check_room(MIB, Claim.SMALL)
+        spill.adopt(record)
+    for record in records[2::2]:
+        spill.free(record)
+    if restarts:
+        spill.sweep()
+    spill.check_room(7 * MIB, Claim.SMALL)
+    with pytest.raises(NoRoom, match="limit of unsent bytes"):
+        spill.check_room(9 * MIB, Claim.SMALL)
+    assert spill.files()[0].stat().st_blocks * 512 < 9 * MIB
+    is_whole = [spill.read(record) for record in records[1::2]] == pieces[1::2]
+    assert is_whole
+
+
 def test_a_restart_allows_no_new_overdraft_and_its_files_go_with_its_bytes(tmp_path, monkeypatch):
     monkeypatch.setattr("cloudverge_client.filedata.upload.spill.OVERDRAFT_BYTES", 2 * MIB)
     spill = Spill(tmp_path, 0, 0)
@@ -166,14 +213,10 @@ def test_on_a_small_disk_an_overdraft_leaves_the_reserve_for_documents_but_no_mo
     spill.adopt(spill.append(INO, 0, [bytes(6 * MIB)]))
     spill.append(INO, 6 * MIB, [bytes(7 * MIB)], is_overdraft=True)
     spill.check_room(2 * MIB, Claim.SMALL)
+    size -= MIB  # no margin is left for the journal, so only the close of an accepted write fits
     with pytest.raises(NoRoom, match="the disk is full"):
-        spill.check_room(4 * MIB, Claim.ACCEPTED)
-    size -= MIB
-    with pytest.raises(NoRoom, match="the disk is full"):
-        spill.check_room(
-            2 * MIB, Claim.SMALL
-        )  # the journal would take a part of these bytes before the close
-    spill.check_room(2 * MIB, Claim.ACCEPTED)
+        spill.check_room(2 * MIB, Claim.SMALL)
+    spill.append(INO, 13 * MIB, [bytes(2 * MIB)], is_overdraft=True)
 
 
 @pytest.fixture

@@ -110,16 +110,19 @@ async def save(mount, ino, size, piece_bytes, start=0):
 
 
 @asynccontextmanager
-async def beside_a_copy(open_mount, file_bytes, piece_bytes, start):
+async def beside_a_copy(open_mount, file_bytes, piece_bytes, start, programs=1, memory=8 * MIB):
     """A mount whose spill and memory are full, because an endless copy is faster than the uploads."""
 
+    inos = itertools.count(INO + 100)
+
     async def copy_for_ever():
-        for ino in itertools.count(INO + 1):
+        for ino in inos:
             await save(mount, ino, file_bytes, piece_bytes, start)
 
-    budgets, limits = Budgets(dirty_bytes=8 * MIB, disk_cache_bytes=0), Limits(unsent=8 * MIB, upload=RATE)
+    budgets, limits = Budgets(dirty_bytes=memory, disk_cache_bytes=0), Limits(unsent=8 * MIB, upload=RATE)
     async with open_mount(budgets, limits=limits) as mount, trio.open_nursery() as nursery:
-        nursery.start_soon(copy_for_ever)
+        for _ in range(programs):
+            nursery.start_soon(copy_for_ever)
         await trio.sleep(24 * MIB / RATE)
         yield mount
         nursery.cancel_scope.cancel()
@@ -136,14 +139,42 @@ async def beside_a_copy(open_mount, file_bytes, piece_bytes, start):
     ],
 )
 async def test_at_the_limit_a_save_gets_its_share_of_the_uploads_beside_an_endless_copy(
-    clock, open_mount, monkeypatch, copied_bytes, copy_start, piece_bytes, start
+    clock, open_mount, copied_bytes, copy_start, piece_bytes, start
 ):
-    # Otherwise the save could succeed by luck, in the moment when a whole segment of the spill is freed.
-    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.Spill.free", lambda *_: None)
     async with beside_a_copy(open_mount, copied_bytes, copied_bytes, copy_start) as mount:
         with trio.move_on_after(16 * MIB / RATE) as waited:
             await save(mount, INO, 2 * MIB, piece_bytes, start)
         assert not waited.cancelled_caught
+
+
+async def test_at_the_limit_a_write_of_more_than_the_memory_gets_its_turn_among_several_programs(
+    clock, open_mount
+):
+    async with beside_a_copy(open_mount, 256 * KIB, 256 * KIB, 0, programs=3, memory=2 * MIB) as mount:
+        with trio.move_on_after(32 * MIB / RATE) as waited:
+            await save(mount, INO, 6 * MIB, 3 * MIB)
+        assert not waited.cancelled_caught
+
+
+async def test_at_the_limit_other_open_files_do_not_keep_the_memory_of_a_large_one(clock, open_mount):
+    async with beside_a_copy(open_mount, 256 * KIB, 256 * KIB, 0) as mount:
+        with trio.fail_after(32 * MIB / RATE):
+            for ino in range(INO, INO + 4):
+                await mount.names.write(ino, 100 * MIB, os.urandom(768 * KIB))
+            await save(mount, INO + 4, 2 * MIB, MIB, 100 * MIB)
+        assert not any(map(mount.content.is_dirty, range(INO, INO + 4)))
+
+
+async def test_at_the_limit_small_writes_do_not_queue_behind_many_programs_and_memory_stays_bounded(
+    clock, open_mount
+):
+    async with beside_a_copy(open_mount, 768 * KIB, 384 * KIB, 0, programs=32) as mount:
+        for ino in range(INO, INO + 8):
+            before = mount.content.progress
+            await save(mount, ino, 40 * KIB, 4 * KIB)
+            assert mount.content.progress - before < 2 * MIB
+            assert mount.content._budget.held_bytes <= 10 * MIB
+            await trio.sleep(3)
 
 
 async def test_at_the_limit_an_fsync_does_not_wait_for_the_closed_files_of_a_copy(clock, open_mount):

@@ -1,8 +1,8 @@
 """A limit for bytes in memory that tasks can wait for.
 
 ``has_room`` answers at once, and ``wait`` suspends until bytes are released. A request that is larger than the
-whole limit succeeds when no other bytes are held, so that it does not wait for ever. The callers decide which of them
-goes first and how long they wait, because they know about progress.
+whole limit succeeds when no other bytes are held, so that it does not wait for ever. The caller decides how long it
+waits, because it knows about progress.
 """
 
 import trio
@@ -16,14 +16,15 @@ class Budget:
         self.held_bytes = 0
         self._parked = trio.lowlevel.ParkingLot()
 
-    def has_room(self, count: int) -> bool:
-        """Whether ``count`` bytes fit now."""
-        return self.held_bytes + count <= self.limit_bytes or self.held_bytes == 0
+    def has_room(self, count: int, uncounted_bytes: int = 0) -> bool:
+        """Whether ``count`` bytes fit now, if ``uncounted_bytes`` of the held bytes do not count."""
+        held_bytes = self.held_bytes - uncounted_bytes
+        return held_bytes + count <= self.limit_bytes or held_bytes == 0
 
     def charge(self, count: int) -> None:
-        """Add ``count`` to the held bytes. A negative count releases bytes, and wakes all tasks if memory is free."""
+        """Add ``count`` to the held bytes. A negative count releases bytes, and wakes all tasks."""
         self.held_bytes += count
-        if count < 0 and self._parked and self.held_bytes < self.limit_bytes:
+        if count < 0 and self._parked:
             self._parked.unpark_all()
 
     async def wait(self) -> None:

@@ -23,10 +23,10 @@ from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.packer import Parcel
 from cloudverge_client.filedata.upload.pieces import Piece
 from cloudverge_client.filedata.upload.spill import Spill
-from cloudverge_client.filedata.upload.spillroom import Claim, claim_of
+from cloudverge_client.filedata.upload.spillroom import claim_of
 from cloudverge_client.servers.contact import Contact
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, NoRoom
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extents
@@ -61,8 +61,19 @@ class Keeper:
 
     # --- before a crash ---------------------------------------------------------------------------------
 
-    def keep(self, file: DirtyFile, *, is_overdraft: bool = False) -> None:
-        """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part."""
+    def keep(self, file: DirtyFile, *, may_overdraw: bool = False) -> None:
+        """Spill all dirty bytes of ``file`` that are not spilled yet. Raises NoRoom, possibly after saving a part.
+
+        Bytes that do not fit become overdraft (``spillroom``) with ``may_overdraw``, or while the servers are away.
+        """
+        try:
+            self._keep_pieces(file, is_overdraft=False)
+        except NoRoom:
+            if not (may_overdraw or self._contact.is_away):
+                raise
+            self._keep_pieces(file, is_overdraft=True)
+
+    def _keep_pieces(self, file: DirtyFile, *, is_overdraft: bool) -> None:
         group: list[Piece] = []
         length = 0
         for piece in file.to_spill():
@@ -92,8 +103,7 @@ class Keeper:
         if is_overdraft:
             self._spill.check_overdraft(sum(map(len, buffers)))
         else:
-            claim = Claim.ACCEPTED if self._contact.is_away else claim_of(group[-1].end)
-            self._spill.check_room(sum(map(len, buffers)), claim)
+            self._spill.check_room(sum(map(len, buffers)), claim_of(group[-1].end))
         record = self._spill.append(file.ino, group[0].start, buffers, is_overdraft=is_overdraft)
         self._log_spill(record)
         self._spill.adopt(record)

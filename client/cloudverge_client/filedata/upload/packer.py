@@ -8,8 +8,8 @@ never waits behind a large file:
 - ``small``: files with few bytes to send. *Urgent* files, which an fsync waits for, go first. The *preferred* files
   follow, by ``Priority``. Among them, *awaited* files, which another device or a sync needs, and *saves*, whose pending
   rename another device waits for, each get half of a parcel, so that neither kind starves the other. Of each kind, the
-  file that was asked for last goes first. Then come the other files of *recalled* folders, which can be hundreds, and
-  then the files whose *memory* only an upload can free, because the spill is full.
+  file that was asked for last goes first. Then come the other files of *recalled* folders, which can be hundreds.
+  When the spill is full, the files with a *loan* (``starvation``) follow, and then all others that hold *memory*.
 - ``bulk``: large files, called *streams*. A file that once had ``bulk_bytes`` unsent stays in this lane until it has no
   dirty bytes, so that its bytes are in one chunk and in order. It is sent in full parcels, and the rest waits until it
   is due. The streams take turns, but the last one that another device has asked for gets every second parcel. If stream
@@ -54,6 +54,7 @@ class Priority(enum.IntEnum):
     AWAITED = enum.auto()
     SAVE = enum.auto()
     RECALLED = enum.auto()
+    LOAN = enum.auto()
     MEMORY = enum.auto()
 
 
@@ -168,19 +169,18 @@ class Packer:
             self._unqueue(file)
             self._make_ready(file)
 
-    def press(self, blocking: DirtyFile | None = None) -> None:
-        """Memory is short: all files are due now.
-
-        A writer waits for the memory of the file ``blocking``. At the end of the small lane, that file would be sent
-        only after a whole copy of small files.
-        """
+    def press(self) -> None:
+        """Memory is short: all files are due now."""
         for file in [*self._aging, *self._closing]:
             self._unqueue(file)
             self._make_ready(file)
         for file in self._bulk:
             self._bulk[file] = True
-        if blocking is not None and blocking in self._small:
-            self.prefer(blocking, Priority.MEMORY)
+
+    def holds_memory(self, file: DirtyFile) -> None:
+        """Writers wait for the memory of this file, so do not send it behind all small files of a full spill."""
+        if file in self._small:
+            self.prefer(file, Priority.MEMORY)
 
     def examined(self, stream: DirtyFile, now: float) -> None:
         """Queue a stream again after a turn in which it sent nothing: its bytes were reused, or wait for more

@@ -12,7 +12,7 @@ Invariants:
   replaces the record, or until ``discard``. The file ``discarded`` lists the discarded records, so that a replay does
   not report their bytes as lost.
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
-  is not reused while a record may refer to it.
+  is not reused while a record may refer to it. When space is short, freed records become holes in their segment.
 - Only the newest segment grows. ``localdisk`` relies on that: it syncs each older segment only once.
 - Bytes that are read back have passed their checksum.
 - All files together stay within ``limit_bytes``, except for the overdraft (``spillroom``). The overdraft has its own
@@ -28,7 +28,7 @@ import os
 import shutil
 import struct
 import time
-from collections.abc import Callable, Sequence
+from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
 import trio
@@ -46,7 +46,7 @@ from cloudverge_protocol.ids import InodeId
 SEGMENT_BYTES = 64 * 1024 * 1024
 EMPTY_BYTES = 4 * 1024 * 1024  # a current segment of this size is closed when it has no live records
 SPARE_BYTES = 32 * 1024 * 1024
-# An offline write leaves this much more free, so that its close still fits after the journal has grown.
+# Only the overdraft may use this last space. So the close of an accepted write still fits after the journal has grown.
 MARGIN_BYTES = 1024 * 1024
 # The free disk space is cached this long, because asking costs more than writing a small file.
 FREE_KNOWN_S = 0.02
@@ -72,7 +72,8 @@ class Spill:
         self._listed = _read_numbers(folder / DISCARDED)
         self._discarded: set[int] = set()  # discarded records that are still in the journal
         self._number = max((first_number, *self._listed))
-        self._lives: dict[int, set[int]] = {}  # segment -> numbers of its live records
+        self._lives: dict[int, dict[int, Spilled]] = {}  # segment -> its live records, by number
+        self._shrinkable: set[int] = set()  # segments that may still contain the bytes of freed records
         self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
         self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
         # The segments of the overdraft, and their part of ``size_bytes``.
@@ -92,16 +93,17 @@ class Spill:
 
     def check_room(self, length: int, claim: Claim) -> None:
         """Raise NoRoom unless ``length`` more bytes may be spilled, or Unavailable if the disk is broken."""
-        size = self.size_bytes - self._overdraft_bytes + length
-        if size > allowed(claim, self.limit_bytes, math.inf):
-            raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
-        # ``size`` leaves the overdraft out, but its bytes are on the disk, so the free space needs a check of its own.
-        needed = length if claim is Claim.ACCEPTED else length + MARGIN_BYTES
         while True:
-            free = self._free() - SPARE_BYTES
+            size = self.size_bytes - self._overdraft_bytes + length
+            if size > allowed(claim, self.limit_bytes, math.inf):
+                if self._shrink():
+                    continue
+                raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
+            # ``size`` leaves the overdraft out, but its bytes are on the disk, so the free space needs its own check.
+            free, needed = self._free() - SPARE_BYTES, length + MARGIN_BYTES
             if needed <= free and size <= allowed(claim, self.limit_bytes, self.size_bytes + free):
                 return
-            if not self._give_way(needed):
+            if not (self._shrink() or self._give_way(needed)):
                 raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
             self._free_at_s = -math.inf
 
@@ -145,7 +147,7 @@ class Spill:
         if record.number in self._listed:
             self._discarded.add(record.number)
         elif not record.forgets:
-            self._lives.setdefault(record.segment, set()).add(record.number)
+            self._lives.setdefault(record.segment, {})[record.number] = record
 
     def was_discarded(self, record: Spilled) -> bool:
         """Whether an earlier start has discarded the bytes of this record. Valid only during a replay."""
@@ -164,7 +166,8 @@ class Spill:
     def free(self, record: Spilled) -> None:
         """Drop the bytes of a record, because it will never be replayed."""
         self._discarded.discard(record.number)
-        self._lives.get(record.segment, set()).discard(record.number)
+        if self._lives.get(record.segment, {}).pop(record.number, None) and record.segment > self._old:
+            self._shrinkable.add(record.segment)
         self._remove_if_dead(record.segment)
 
     async def discard(self, records: Sequence[Spilled]) -> None:
@@ -193,6 +196,7 @@ class Spill:
         if not self._discarded:
             with contextlib.suppress(OSError):
                 (self._folder / DISCARDED).unlink()
+        self._shrinkable.update(self._sizes)
         for segment in list(self._sizes):
             self._remove_if_dead(segment)
 
@@ -225,7 +229,7 @@ class Spill:
 
     def _discard_in(self, segment: int, records: Sequence[Spilled]) -> None:
         for record in records:
-            self._lives[segment].remove(record.number)
+            del self._lives[segment][record.number]
             self._discarded.add(record.number)
         self._remove_if_dead(segment)
         if segment in self._sizes:
@@ -237,6 +241,22 @@ class Spill:
                 )
                 self._resize(segment, _used_by(self._path(segment)))
         self._free_at_s = -math.inf
+
+    def _shrink(self) -> bool:
+        """Free the disk space of freed records. Returns whether there may have been any.
+
+        Otherwise one unsent file would keep a whole segment, and saves would fail far below a small limit.
+        """
+        segments, self._shrinkable = self._shrinkable, set()
+        for segment in segments:
+            path, records = self._path(segment), self._lives.get(segment, {}).values()
+            live = Ranges((each.position, each.position + each.length) for each in records)
+            with contextlib.suppress(OSError):
+                _punch(path, live.gaps(0, path.stat().st_size))
+                # Some file systems report new or compressed bytes as fewer blocks.
+                self._resize(segment, max(_used_by(path), sum(each.length for each in records)))
+            self._free_at_s = -math.inf
+        return bool(segments)
 
     def _resize(self, segment: int, size: int) -> None:
         self.size_bytes += size - self._sizes[segment]
@@ -314,6 +334,7 @@ class Spill:
         if fd is not None:
             os.close(fd)
         self._lives.pop(segment, None)
+        self._shrinkable.discard(segment)
         self._unmark(segment)
         self.size_bytes -= self._sizes.pop(segment)
         self._path(segment).unlink(missing_ok=True)
@@ -336,7 +357,7 @@ def _read_numbers(path: Path) -> set[int]:
     return set(struct.unpack_from(f"<{len(data) // 8}Q", data))
 
 
-def _punch(path: Path, ranges: Ranges) -> None:
+def _punch(path: Path, ranges: Iterable[tuple[int, int]]) -> None:
     """Free these ranges of a file, if its file system can."""
     fallocate = getattr(ctypes.CDLL(None), "fallocate64", None) or ctypes.CDLL(None).fallocate
     fd = os.open(path, os.O_WRONLY | os.O_CLOEXEC)

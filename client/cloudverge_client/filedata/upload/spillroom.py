@@ -6,8 +6,8 @@ of the memory for dirty bytes, is reserved for small files.
 Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only in memory. An unmount would lose them,
 so its close spills them as an *overdraft*. That is only a copy for the next mount, and changes nothing for other
 writers: it does not count against the limit, and its bytes also stay in memory. So the next large copy still waits for
-uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit,
-but not at a restart.
+uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit.
+After a restart, its bytes are not in memory, but they still do not count against the limit.
 """
 
 import enum
@@ -19,17 +19,15 @@ SMALL_FILE_BYTES: Final = 16 * MIB
 RESERVED_BYTES: Final = 256 * MIB
 RESERVED_MEMORY_BYTES: Final = 4 * MIB
 LEFT_FREE_BYTES: Final = 2048 * MIB  # the spill leaves this much of the disk free for other programs
-# Much more than the memory for dirty bytes, because uploaded bytes stay until their whole segment is deleted.
+# Much more than the memory for dirty bytes, because overwritten bytes stay until their file is uploaded.
 OVERDRAFT_BYTES: Final = 256 * MIB
 
 
 class Claim(enum.Enum):
-    """The kind of bytes that need space. Each kind may fill the spill further than the one before."""
+    """The kind of bytes that need space. Small files may fill the spill further than large ones."""
 
     LARGE = enum.auto()
     SMALL = enum.auto()
-    # Bytes that must be spilled, because ``write`` has accepted them and the servers are away.
-    ACCEPTED = enum.auto()
 
 
 def claim_of(end: int) -> Claim:
@@ -43,8 +41,6 @@ def allowed(claim: Claim, limit_bytes: int, disk_bytes: float) -> float:
     ``disk_bytes`` is the size at which the spill file would fill the disk. On a small disk or with a small limit, a
     fraction is reserved instead of the fixed amounts. Otherwise no file could be saved.
     """
-    if claim is Claim.ACCEPTED:
-        return min(limit_bytes, disk_bytes)
     limit = min(limit_bytes, disk_bytes - min(LEFT_FREE_BYTES, disk_bytes / 2))
     return limit if claim is Claim.SMALL else limit - min(RESERVED_BYTES, limit / 4)
 

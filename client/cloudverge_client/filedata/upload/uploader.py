@@ -126,9 +126,9 @@ class Uploader:
         if file.landed_count or not file.size:
             self.settle((file,))
 
-    def press(self, blocking: DirtyFile | None = None) -> None:
-        """Memory is short: send all bytes now. See ``Packer.press``."""
-        self.packer.press(blocking)
+    def press(self) -> None:
+        """Memory is short: send all bytes now."""
+        self.packer.press()
         for lane in self._both:
             lane.wake()
 
