@@ -52,6 +52,9 @@ class Names:
     async def file_extents(self, ino, offset, length):
         return clip(self.extents.get(ino, ()), offset, offset + length)
 
+    async def sync_journal(self):
+        pass
+
     def log_spill(self, record):
         pass
 

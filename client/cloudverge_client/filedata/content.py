@@ -49,6 +49,7 @@ from cloudverge_client.filedata.upload.chunksupply import ChunkYard
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.packer import Priority
+from cloudverge_client.filedata.upload.reclaimer import Reclaimer
 from cloudverge_client.filedata.upload.reuse.chunkpins import ChunkPins
 from cloudverge_client.filedata.upload.reuse.reuser import Reuser
 from cloudverge_client.filedata.upload.spill import SPARE_BYTES, Spill
@@ -115,9 +116,10 @@ class Content:
         # disk has free space.
         self._spill_trouble = DiskTrouble(cache_dir, SPARE_BYTES + ROOM_BYTES)
         self._keeper = Keeper(self._files, self._spill, sink.log_spill, self._troubles.note, rights.contact)
+        self._reclaimer = Reclaimer(self._spill, sink.sync_journal)
         # These methods of the parts are offered as methods of ``Content``.
         keeper = self._keeper
-        self.free, self.spill_files = self._spill.free, self._spill.files
+        self.free, self.spill_files = self._reclaimer.free, self._spill.files
         self.discard = self._spill.discard
         self.restore, self.rewritten, self.is_whole = keeper.restore, keeper.rewritten, keeper.is_whole
         self.finish_restore, self.unstored_pieces = keeper.finish_restore, keeper.unstored_pieces
@@ -187,6 +189,7 @@ class Content:
                     del self._files[file.ino]
             Task.TICKETS.start(nursery, self._tickets.run)
             Task.DISK_CACHE.start(nursery, self._disk.run)
+            Task.SPILL.start(nursery, self._reclaimer.run)
             Task.UPLOADS.start(nursery, self._uploader.run)
             Task.DOWNLOADS.start(nursery, self._reader.run)
             task_status.started()

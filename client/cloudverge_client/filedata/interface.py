@@ -170,6 +170,10 @@ class Sink(Protocol):
         """Write this record to the journal now, with one write(2) and without an fsync."""
         ...
 
+    async def sync_journal(self) -> None:
+        """Make the journal's current records durable. A failure is not raised; ``cv status`` shows it."""
+        ...
+
     def enter_write(
         self,
         ino: InodeId,

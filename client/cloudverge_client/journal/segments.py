@@ -13,12 +13,14 @@ Segments are removed only from the front, and only when the owner calls ``trim``
 are needed. A record that cannot be written completely, because the disk is full, leaves no trace and raises NoRoom.
 """
 
+import contextlib
 import os
 from collections.abc import Callable, Iterator
 from pathlib import Path
 from typing import Final, NamedTuple
 
 import structlog
+import trio
 
 from cloudverge_client.journal.records import HEADER, HeaderRecord, encode, frame, unframe
 from cloudverge_client.localdisk import DiskTrouble, disk_fault
@@ -142,14 +144,22 @@ class Journal:
         A failure is not raised, only stored in ``sync_fault``: on a failing disk, the changes must still reach the
         servers.
         """
-        if self._synced == self.end:
-            return
+        if self._synced != self.end:
+            self._sync(list(self._bytes), self.end)
+
+    async def sync_in_thread(self) -> None:
+        """Like ``sync``, but the event loop goes on."""
+        if self._synced != self.end:
+            await trio.to_thread.run_sync(self._sync, list(self._bytes), self.end)
+
+    def _sync(self, segments: list[int], end: int) -> None:
         try:
-            for segment in self._bytes:
+            for segment in segments:
                 if segment >= segment_of(self._synced):
-                    sync_path(self._path(segment))
+                    with contextlib.suppress(FileNotFoundError):  # ``trim`` can run beside this thread
+                        sync_path(self._path(segment))
             sync_path(self._folder)
-            self._synced = self.end
+            self._synced = max(self._synced, end)
         except OSError as error:
             self.sync_fault = disk_fault(error, "the journal cannot be synced")
 

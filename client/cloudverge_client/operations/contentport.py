@@ -33,7 +33,7 @@ class ContentPort:
     def __init__(self, ledger: Ledger, runner: Runner, gate: Gate, fragments: Fragments) -> None:
         self._ledger, self._runner, self._gate, self._fragments = ledger, runner, gate, fragments
         self.log_spill, self.chunk_done = ledger.writes.log_spill, ledger.entries.chunk_done
-        self.ending_chunks = ledger.entries.ending_chunks
+        self.ending_chunks, self.sync_journal = ledger.entries.ending_chunks, ledger.journal.sync_in_thread
 
     async def file_extents(self, ino: InodeId, offset: int, length: int) -> Extents:
         """See ``Sink``."""

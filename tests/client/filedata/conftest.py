@@ -48,12 +48,16 @@ class Names:
         self.settled = []
         self.done = []
         self.fail = None
+        self.on_sync = trio.lowlevel.checkpoint
 
     async def file_extents(self, ino, offset, length):
         return meeting(self.extents.get(ino, ()), offset, offset + length)
 
     def log_spill(self, record):
         self.journal.append(record)
+
+    async def sync_journal(self):
+        await self.on_sync()
 
     def enter_write(self, ino, extents, receipts_, durable_below, spilled_through):
         if self.fail is not None:

@@ -176,6 +176,29 @@ def test_uploaded_bytes_do_not_count_against_the_limit_although_their_segment_st
     assert is_whole
 
 
+@pytest.mark.trio
+async def test_committed_bytes_leave_the_spill_only_after_a_later_sync_of_the_journal(
+    open_mount, monkeypatch
+):
+    monkeypatch.setattr("cloudverge_client.filedata.upload.spill.SEGMENT_BYTES", 4 * MIB)
+    synced = trio.Semaphore(0)
+    async with open_mount() as mount:
+        mount.names.on_sync = synced.acquire
+        mount.cluster.metaserver.refuse_allocate = Code.FORBIDDEN
+        for at in range(0, 12 * MIB, 4 * MIB):
+            await mount.names.write(INO, at, bytes(4 * MIB))
+        await close(mount, INO)
+        counts = []
+        for record in mount.names.journal[:2]:  # the second one is committed while the first sync runs
+            mount.content.free(record)
+            await trio.testing.wait_all_tasks_blocked()
+        for _ in range(3):
+            counts.append(len(mount.content.spill_files()))
+            synced.release()
+            await trio.testing.wait_all_tasks_blocked()
+    assert counts == [3, 2, 1]
+
+
 def test_a_restart_allows_no_new_overdraft_and_its_files_go_with_its_bytes(tmp_path, monkeypatch):
     monkeypatch.setattr("cloudverge_client.filedata.upload.spill.OVERDRAFT_BYTES", 2 * MIB)
     spill = Spill(tmp_path, 0, 0)

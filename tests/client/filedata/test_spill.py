@@ -11,6 +11,7 @@ from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.limits import Budgets
 from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_protocol.errors import ChunkFault, Code, NoRoom
+from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
 
@@ -112,7 +113,7 @@ async def test_spilled_bytes_are_removed_only_when_their_write_is_committed(open
         assert files
         for record in spilled(mount):
             mount.content.free(record)
-        assert not [path for path in files if path.exists()]
+        await until(lambda: not any(path.exists() for path in files))
 
 
 async def test_closed_files_free_their_memory_when_it_is_needed(open_mount, steady_clock):

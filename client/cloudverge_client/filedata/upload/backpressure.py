@@ -133,7 +133,7 @@ class Room:
                 may_spill = self._spill(file)
             freed += self._keeper.release(file) if file.weight else 0
             if spill_open and file.weight:
-                self._uploader.packer.holds_memory(file)
+                self._uploader.packer.prefer_for_memory(file)
             if freed >= goal:
                 break
         else:

@@ -177,7 +177,7 @@ class Packer:
         for file in self._bulk:
             self._bulk[file] = True
 
-    def holds_memory(self, file: DirtyFile) -> None:
+    def prefer_for_memory(self, file: DirtyFile) -> None:
         """Writers wait for the memory of this file, so do not send it behind all small files of a full spill."""
         if file in self._small:
             self.prefer(file, Priority.MEMORY)

@@ -46,7 +46,8 @@ from cloudverge_protocol.ids import InodeId
 SEGMENT_BYTES = 64 * 1024 * 1024
 EMPTY_BYTES = 4 * 1024 * 1024  # a current segment of this size is closed when it has no live records
 SPARE_BYTES = 32 * 1024 * 1024
-# Only the overdraft may use this last space. So the close of an accepted write still fits after the journal has grown.
+# Only the overdraft may use this much of the disk above SPARE_BYTES. So the close of an accepted write still fits after
+# the journal has grown.
 MARGIN_BYTES = 1024 * 1024
 # The free disk space is cached this long, because asking costs more than writing a small file.
 FREE_KNOWN_S = 0.02
@@ -164,7 +165,7 @@ class Spill:
         return data
 
     def free(self, record: Spilled) -> None:
-        """Drop the bytes of a record, because it will never be replayed."""
+        """Drop the bytes of a record, because no replay will need them, even after a power cut (``reclaimer``)."""
         self._discarded.discard(record.number)
         if self._lives.get(record.segment, {}).pop(record.number, None) and record.segment > self._old:
             self._shrinkable.add(record.segment)

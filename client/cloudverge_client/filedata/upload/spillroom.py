@@ -7,7 +7,8 @@ Example: a copy of film.mkv has filled the spill, and its last 40 MiB are only i
 so its close spills them as an *overdraft*. That is only a copy for the next mount, and changes nothing for other
 writers: it does not count against the limit, and its bytes also stay in memory. So the next large copy still waits for
 uploads, and a document still fits into the reserve. The overdraft ends when its bytes are uploaded, or fit the limit.
-After a restart, its bytes are not in memory, but they still do not count against the limit.
+After a restart, its bytes are not in memory, but they still do not count against the limit. While the servers are
+away, all accepted bytes that do not fit become overdraft, also those of open files.
 """
 
 import enum
