@@ -17,6 +17,9 @@ Example: offline, Ann saves report.odt at 10:00 with an fsync. At 10:05 she over
 without an fsync. The power fails, and a record of the second save is torn. After the start, report.odt is as it was at
 10:00, not a mix of both saves.
 
+A record that a Write has replaced is never torn, because the chunkservers have its bytes. The spill may have freed them
+although the journal does not know of the commit, for example because the disk was full.
+
 A *spill record* names bytes in the spill file, and has a rising *spill number*. *Future attributes* are the size, times
 and mode that a dirty file has for programs, but that no entry contains yet.
 """
@@ -146,25 +149,33 @@ class Verdicts:
         """After the first pass: whether there are uncommitted entries, or spilled bytes that may be unsent."""
         return bool(self._spilled) or not all(self.is_committed(*last) for last in self.last_number.items())
 
+    def files_with_uncommitted_bytes(self) -> set[InodeId]:
+        """After the first pass: the files with spilled bytes that no committed entry contains."""
+        return {
+            ino
+            for ino, records in self._spilled.items()
+            if records[-1].spilled.number > self._replaced_through(ino, self.is_committed)
+        }
+
     def torn(self, is_whole: Callable[[Spilled], bool]) -> dict[InodeId, int]:
         """For each file with a torn record: the first spill number of the save with this record."""
         torn: dict[InodeId, int] = {}
         for ino, records in self._spilled.items():
-            began, saved = 0, None
+            began, saved, replaced = 0, None, self._replaced_through(ino)
             for record in records:
                 if (record.size, record.mtime_ns, record.ctime_ns) != saved:
                     began, saved = record.spilled.number, (record.size, record.mtime_ns, record.ctime_ns)
-                if not is_whole(record.spilled) and not self._is_superseded(record.spilled):
+                if record.spilled.number > replaced and not is_whole(record.spilled):
                     torn[ino] = began
                     break
         self._spilled.clear()
         return torn
 
-    def _is_superseded(self, record: Spilled) -> bool:
-        """Whether a committed entry contains these bytes, so that the spill does not need them."""
-        return any(
-            record.number <= through and self.is_committed(incarnation, number)
-            for incarnation, number, through in reversed(self._settles.get(record.ino, ()))
+    def _replaced_through(self, ino: InodeId, counts: Callable[[int, int], bool] = lambda *_: True) -> int:
+        """The highest spill number of this file that an entry replaces. ``counts`` chooses the entries."""
+        entries = self._settles.get(ino, ())
+        return max(
+            (through for incarnation, number, through in entries if counts(incarnation, number)), default=0
         )
 
     def final(self, item: Item) -> Item:
@@ -209,8 +220,7 @@ class Replay:
         self.unsaved: list[Operation] = []  # committed changes of contents that the local database lacks
         self.last: dict[int, Pending] = {}
         self.incarnations: set[int] = set()  # incarnations with uncommitted entries
-        # The result of ``Verdicts.torn``. A file is removed from it if an entry has replaced the torn bytes.
-        self.torn = torn or {}
+        self.torn = torn or {}  # the result of ``Verdicts.torn``
 
     def take(self, found: Found) -> None:
         """Second pass: restore one record."""
@@ -300,8 +310,6 @@ class Replay:
 
     def _entered(self, op: Write, kind: int, through: int) -> None:
         """Restore a Write that did not wait. Separate records release the operations that waited for it."""
-        if self.torn.get(op.ino, through + 1) <= through:
-            del self.torn[op.ino]  # the servers have the bytes of the torn record
         if kind == WRITE:
             self._ledger.writes.spills.entered(op.ino, through)
             self._passing(op)

@@ -202,7 +202,7 @@ async def held_in_folder(folder: CacheFolder) -> AsyncIterator[HeldFiles]:
         closing(DiskCache(folder.blocks, 0, must_keep=lambda: True)) as cache,
     ):
         await cache.scan()
-        unread = verdicts.torn(lambda _: False).keys()
+        unread = verdicts.files_with_uncommitted_bytes()
         # After a sign-out, the list of pins remains without their contents, so ignore it.
         pins = () if store.is_empty else PinList(folder.path).pins
         yield HeldFiles(Rows(replica), store, cache, pins, unread=unread)

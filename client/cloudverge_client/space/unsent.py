@@ -54,9 +54,7 @@ def _finds_unsent(folder: Path) -> bool:
             waiting.update(each.hold for each in decode(records.AsideRecord, found.payload).added)
         elif found.kind == records.RELEASED:
             waiting.discard(decode(records.ReleasedRecord, found.payload).hold)
-    # ``torn`` lists the files with damaged bytes in the spill file. Told that all bytes are damaged, it lists each file
-    # whose spilled bytes are still needed.
-    if waiting - verdicts.aside_holds or verdicts.torn(lambda _: False):
+    if waiting - verdicts.aside_holds or verdicts.files_with_uncommitted_bytes():
         return True
     return any(
         not verdicts.is_committed(item.incarnation, item.number)

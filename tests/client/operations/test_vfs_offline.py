@@ -230,6 +230,43 @@ async def test_a_power_cut_loses_only_writes_since_the_last_fsync(mounts, again)
     await assert_same(vfs, mounts.server, mounts.disk)
 
 
+@pytest.mark.parametrize("uploaded", [1, 2, 3])
+async def test_a_replay_needs_no_spilled_bytes_of_a_write_even_if_its_commit_is_unknown(
+    mounts, uploaded
+) -> None:
+    vfs = await mounts.start()
+    ino, fh = await opened(mounts)
+    leave(mounts)
+    for index, piece in enumerate((b"one ", b"two ", b"six ")):
+        await vfs.write(fh, 4 * index, piece)
+        await vfs.fsync(fh, datasync=False)
+    vfs.content.store(ino, 4 * uploaded)
+    mounts.disk.spill = dict(list(mounts.disk.spill.items())[uploaded:])
+    vfs = await mounts.again()
+    assert await content_of(vfs, ino) == b"one two six "
+    assert not vfs.status()["degraded"]
+    await mounts.settle()
+    assert contents_of(mounts.server, mounts.disk, ino) == b"one two six "
+
+
+async def test_a_torn_save_is_reported_and_not_renamed_although_its_first_part_was_uploaded(mounts) -> None:
+    vfs = await mounts.start()
+    ino, fh = await opened(mounts)
+    await vfs.write(fh, 0, b"the old text")
+    await vfs.fsync(fh, datasync=False)
+    await mounts.settle()
+    leave(mounts)
+    for offset in (0, 8):  # the gap makes two spill records
+        await vfs.write(fh, offset, b"part")
+    await vfs.flush(fh)
+    await vfs.rename(1, b"f", 1, b"g", 0)
+    vfs.content.store(ino, 4)
+    mounts.disk.spill.popitem()
+    vfs = await mounts.again()
+    assert any("lacks some of its bytes" in reason for reason in vfs.status()["degraded"])
+    assert (await vfs.lookup(1, b"f")).ino == ino
+
+
 async def test_contents_wait_for_a_storage_server_that_is_away_for_minutes(
     mounts, clock, monkeypatch
 ) -> None:

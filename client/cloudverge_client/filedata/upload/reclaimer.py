@@ -1,13 +1,16 @@
-"""Frees spilled bytes after their commit, but only when the journal is durable.
+"""Frees spilled bytes after their commit, but syncs the journal first.
 
 A power cut can keep the deletion of spilled bytes, and lose the journal's later records, which say that the servers
 have these bytes. The replay would then take the save for incomplete, and undo all of it.
 
 Example: offline, Ann saves 40 MiB of mail.db with an fsync. Online again, the first 2 MiB are committed. If they left
 the spill file at once, a power cut could cost her the other 38 MiB.
+
+If the sync fails, the bytes are freed anyway: ``cv status`` then reports the disk, and uploads must go on.
 """
 
 from collections.abc import Awaitable, Callable
+from contextlib import suppress
 from typing import Final
 
 import trio
@@ -16,7 +19,8 @@ from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.upload.spill import Spill
 from cloudverge_client.waiting import Signal
 
-# Records are collected for one sync of the journal, but not many bytes: if they stay, the kernel writes them to disk.
+# One sync of the journal serves all records of this period. It starts sooner at GATHER_BYTES, so that the kernel does
+# not write bytes to the disk that are about to be deleted.
 GATHER_S: Final = 1.0
 GATHER_BYTES: Final = 4 * 1024 * 1024
 
@@ -54,4 +58,5 @@ class Reclaimer:
         with trio.CancelScope(shield=True):
             await self._sync_journal()
         for record in records:
-            self._spill.free(record)
+            with suppress(OSError):  # the next start deletes a segment that stays
+                self._spill.free(record)
