@@ -12,7 +12,8 @@ cannot keep one of these facts without the other.
 """
 
 import itertools
-from collections.abc import Awaitable, Callable, Iterable, Iterator
+from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
+from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -26,11 +27,13 @@ from cloudverge_client.journal.records import (
     COMING,
     SETTLED,
     SPILL,
+    UNDONE,
     WRITE,
     ComingRecord,
     Receipts,
     SettledRecord,
     SpillRecord,
+    UndoneRecord,
     encode,
 )
 from cloudverge_client.journal.retention import SpillBook
@@ -65,9 +68,23 @@ class Writes:
         self.spills = SpillBook(entries.needs)
         self.pendings: dict[int, Pending] = {}
         self._freeing = trio.Lock()
+        self._undone: UndoneRecord | None = None  # set while a full disk keeps this record out of the journal
+
+    def undo_torn(self, torn: Mapping[InodeId, int]) -> None:
+        """Journal that this start has undone these saves. Call it when the operations that need them are set aside."""
+        if torn:
+            self._undone = UndoneRecord(tuple(torn.items()))
+            with suppress(CloudVergeError):  # ``log_spill`` tries again
+                self._log_undone(self._undone)
+
+    def _log_undone(self, record: UndoneRecord) -> None:
+        self._journal.append(UNDONE, encode(record))
+        self._undone = None
 
     def log_spill(self, record: Spilled) -> None:
         """Record in the journal that bytes are in the spill file, with the file's future attributes. See ``Sink``."""
+        if self._undone is not None:
+            self._log_undone(self._undone)
         pending = self.pendings.get(record.ino)
         if pending is None:
             payload = SpillRecord(record)

@@ -34,6 +34,7 @@ ASIDE: Final = 8
 SETTLED: Final = 9
 COMING: Final = 10
 PROPOSED: Final = 11
+UNDONE: Final = 12
 
 PREFIX: Final = struct.Struct("<IIB")
 
@@ -172,6 +173,15 @@ class AsideRecord(Record, frozen=True):
     new_held: tuple[tuple[int, Operation], ...] = ()
     added: tuple[HeldRecord, ...] = ()
     dropped: tuple[InodeId, ...] = ()
+
+
+class UndoneRecord(Record, frozen=True):
+    """Says that a start has undone torn saves (see ``replay``). Each is an inode and the save's first spill number.
+
+    The file's spill records from that number up to this record do not count. Later ones belong to new saves.
+    """
+
+    saves: tuple[tuple[InodeId, int], ...]
 
 
 _encoder = msgspec.msgpack.Encoder()

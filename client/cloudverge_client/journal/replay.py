@@ -15,7 +15,8 @@ covers all earlier records, so none can have succeeded after the torn record.
 
 Example: offline, Ann saves report.odt at 10:00 with an fsync. At 10:05 she overwrites a part of it, and closes it
 without an fsync. The power fails, and a record of the second save is torn. After the start, report.odt is as it was at
-10:00, not a mix of both saves.
+10:00, not a mix of both saves, unless a part of the second one was uploaded. The start notes this in an
+``UndoneRecord``. Otherwise, the next start would find the torn record again, and undo her later saves, too.
 
 A record that a Write has replaced is never torn, because the chunkservers have its bytes. The spill may have freed them
 although the journal does not know of the commit, for example because the disk was full.
@@ -46,6 +47,7 @@ from cloudverge_client.journal.records import (
     RELEASED,
     SETTLED,
     SPILL,
+    UNDONE,
     WRITE,
     AckedRecord,
     AsideRecord,
@@ -56,6 +58,7 @@ from cloudverge_client.journal.records import (
     ReleasedRecord,
     SettledRecord,
     SpillRecord,
+    UndoneRecord,
     encode,
 )
 from cloudverge_client.journal.segments import Found, Journal, segment_of
@@ -94,6 +97,8 @@ class Verdicts:
         # Inode -> the entries that contain its spilled bytes, as (incarnation, number, highest spill number).
         self._settles: dict[int, list[tuple[int, int, int]]] = {}
         self._spilled: dict[InodeId, list[SpillRecord]] = {}
+        # Inode -> its undone saves, as (first spill number, position of the ``UndoneRecord``).
+        self._undone: dict[InodeId, list[tuple[int, int]]] = {}
 
     def learn(self, found: Found) -> None:
         """First pass: read one record."""
@@ -126,6 +131,8 @@ class Verdicts:
             elif record.spilled.offset == 0 and record.spilled.end >= FILE_BYTES_MAX:
                 # All bytes of the file were dropped, so the spill file need not have them.
                 self._spilled.pop(record.spilled.ino, None)
+        elif found.kind == UNDONE:
+            self._learn_undone(decode(UndoneRecord, found.payload), found.position)
         elif found.kind == PROPOSED:
             proposed = decode(ProposedRecord, found.payload)
             self.proposed[proposed.incarnation, proposed.number] = proposed.ino, segment_of(found.position)
@@ -138,6 +145,12 @@ class Verdicts:
             if item.settles is not None:
                 ino, through = item.settles
                 self._settles.setdefault(ino, []).append((item.incarnation, item.number, through))
+
+    def _learn_undone(self, record: UndoneRecord, position: int) -> None:
+        for ino, began in record.saves:
+            self._undone.setdefault(ino, []).append((began, position))
+            if earlier := [each for each in self._spilled.pop(ino, ()) if each.spilled.number < began]:
+                self._spilled[ino] = earlier
 
     def is_committed(self, incarnation: int, number: int) -> bool:
         """Whether the metaserver has this entry."""
@@ -170,6 +183,12 @@ class Verdicts:
                     break
         self._spilled.clear()
         return torn
+
+    def is_undone(self, record: Spilled, position: int) -> bool:
+        """Whether an earlier start has undone the spill record at this position of the journal."""
+        return any(
+            record.number >= began and position < end for began, end in self._undone.get(record.ino, ())
+        )
 
     def _replaced_through(self, ino: InodeId, counts: Callable[[int, int], bool] = lambda *_: True) -> int:
         """The highest spill number of this file that an entry replaces. ``counts`` chooses the entries."""
@@ -244,7 +263,7 @@ class Replay:
                 self._content.drop(ino)
                 self._ledger.pendings.pop(ino, None)
         elif found.kind == SPILL:
-            self._take_spill(decode(SpillRecord, found.payload), segment_of(found.position))
+            self._take_spill(decode(SpillRecord, found.payload), found.position)
         elif found.kind == COMING:
             coming = decode(ComingRecord, found.payload)
             self._take_coming(coming.ino, coming)
@@ -367,12 +386,14 @@ class Replay:
             if ino in self.last:
                 self.last[ino].overtaken(op)
 
-    def _take_spill(self, record: SpillRecord, segment: int) -> None:
+    def _take_spill(self, record: SpillRecord, position: int) -> None:
         spilled = record.spilled
         if spilled.number >= self.torn.get(spilled.ino, spilled.number + 1):
             return
+        if self._verdicts.is_undone(spilled, position):
+            return
         self._content.restore(spilled)
-        self._ledger.writes.spilled(spilled, segment, record.size, record.written_ns)
+        self._ledger.writes.spilled(spilled, segment_of(position), record.size, record.written_ns)
         if record.size >= 0:
             self._take_coming(spilled.ino, record)
         elif spilled.forgets:
@@ -389,7 +410,8 @@ def torn_save(ino: int) -> ChunkFault:
     """The error for a file whose last save was undone, because a power cut has lost some of its spilled bytes."""
     return ChunkFault(
         Code.DAMAGED,
-        f"inode {ino} is as before its last save, because the local disk lacks some of its bytes",
+        f"inode {ino} is as before its last save, except for uploaded parts, "
+        "because the local disk lacks some of its bytes",
     )
 
 

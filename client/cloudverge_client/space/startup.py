@@ -125,6 +125,7 @@ class _Start:
         recovery.forget_clean(ledger)
         must_reconcile = self._must_reconcile(ledger, others)
         await self._rebuild(vfs, others, replay, must_reconcile)
+        ledger.writes.undo_torn(replay.torn)
         if must_reconcile:
             await vfs.changes.begin(others)
         self._note_high_water(vfs)
@@ -164,6 +165,7 @@ class _Start:
         self._hidden = await offlinestart.continue_rows(
             vfs.ledger, vfs.content, vfs.writer, vfs.aside, replay, position
         )
+        ledger.writes.undo_torn(replay.torn)
         if vfs.ledger.rows.node(ROOT_INODE) is None:
             raise self._needs_servers("has no usable list of your files")
         self._drop_orphans(vfs)

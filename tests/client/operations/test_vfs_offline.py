@@ -7,9 +7,11 @@ import sqlite3
 import pytest
 import trio
 
+from cloudverge_client.journal.records import UNDONE
+from cloudverge_client.journal.segments import Journal
 from cloudverge_client.metadata.database import EXTENTS
 from cloudverge_client.operations.filesystem import SetattrRequest
-from cloudverge_protocol.errors import Code, NoRoom, Unavailable
+from cloudverge_protocol.errors import ChunkFault, Code, NoRoom, Unavailable
 from cloudverge_protocol.messages import BatchReply
 from tests.fixtures.fakespace import assert_same, contents_of
 from tests.fixtures.openfiles import ROOT, content_of, opened, refused
@@ -265,6 +267,48 @@ async def test_a_torn_save_is_reported_and_not_renamed_although_its_first_part_w
     vfs = await mounts.again()
     assert any("lacks some of its bytes" in reason for reason in vfs.status()["degraded"])
     assert (await vfs.lookup(1, b"f")).ino == ino
+
+
+@pytest.mark.parametrize("is_full", [False, True], ids=["free space", "a full disk at the start"])
+@pytest.mark.parametrize("uploaded", [0, 2, 4])
+async def test_an_undone_save_stays_undone_and_later_saves_outlast_the_next_start(
+    mounts, monkeypatch, uploaded, is_full
+) -> None:
+    def append_unless_undone(journal, kind, payload):
+        if kind == UNDONE:
+            raise NoRoom(Code.NO_SPACE, "the disk is full")
+        return append(journal, kind, payload)
+
+    append, vfs = Journal.append, await mounts.start()
+    ino, fh = await opened(mounts)
+    await vfs.write(fh, 0, b"." * 12)
+    await vfs.fsync(fh, datasync=False)
+    await mounts.settle()
+    leave(mounts)
+    await vfs.write(fh, 10, b"11")  # this unsent save keeps the torn one in the journal
+    await vfs.fsync(fh, datasync=False)
+    for offset in (0, 4):
+        await vfs.write(fh, offset, b"22")
+    await vfs.flush(fh)
+    mounts.disk.spill.popitem()
+    with monkeypatch.context() as patch:
+        if is_full:
+            patch.setattr(Journal, "append", append_unless_undone)
+        vfs = await mounts.again()
+    fh = (await vfs.open(ino, os.O_RDWR, ROOT)).fh
+    with contextlib.suppress(ChunkFault):  # the first fsync reports the undone save
+        await vfs.fsync(fh, datasync=False)
+    leave(mounts)
+    for offset in (3, 7):
+        await vfs.write(fh, offset, b"33")
+        await vfs.fsync(fh, datasync=False)
+    if uploaded:
+        vfs.content.store(ino, uploaded)
+    vfs = await mounts.again()
+    assert await content_of(vfs, ino) == b"...33..33.11"
+    assert not vfs.status()["degraded"]
+    await mounts.settle()
+    assert contents_of(mounts.server, mounts.disk, ino) == b"...33..33.11"
 
 
 async def test_contents_wait_for_a_storage_server_that_is_away_for_minutes(

@@ -36,7 +36,7 @@ class Reclaimer:
         self._changed = Signal()
 
     def free(self, record: Spilled) -> None:
-        """Free the bytes of this record soon. The journal must already say that no replay needs them."""
+        """Free the bytes of this record soon. The journal must already have the record that replaces this one."""
         self._records.append(record)
         self._waiting_bytes += record.length
         if len(self._records) == 1 or self._waiting_bytes >= GATHER_BYTES:

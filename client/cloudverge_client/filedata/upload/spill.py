@@ -165,7 +165,7 @@ class Spill:
         return data
 
     def free(self, record: Spilled) -> None:
-        """Drop the bytes of a record, because no replay will need them, even after a power cut (``reclaimer``)."""
+        """Drop the bytes of a record, because no replay will need them (see ``reclaimer``)."""
         self._discarded.discard(record.number)
         if self._lives.get(record.segment, {}).pop(record.number, None) and record.segment > self._old:
             self._shrinkable.add(record.segment)
