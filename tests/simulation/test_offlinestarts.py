@@ -17,6 +17,8 @@ from hypothesis import strategies as st
 from cloudverge_client.journal import segments
 from cloudverge_client.space.startup import OwnerPolicy, open_vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.inodes import Extent
+from cloudverge_protocol.operations import Write
 from cloudverge_protocol.touched import nothing_touched
 from tests.fixtures.fakebytes import FakeBytes
 from tests.fixtures.fakespace import FakeMeta, FakeRights, FakeServer, assert_same
@@ -245,6 +247,40 @@ async def test_a_document_whose_lost_save_is_in_the_database_gives_an_error_unti
         await world.send_all()
         await assert_same(world.vfs, world.server, world.disk)
         assert await world.read(b"document") == b"old"
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("restarts", [1, 2])
+async def test_a_committed_proposal_whose_spilled_bytes_were_torn_is_not_mixed_with_a_later_save(
+    tmp_path, restarts
+):
+    def spill(proposal):
+        vfs.content.save_locally(ino)
+        entries.note_spilled(proposal)
+
+    async with with_a_document(tmp_path) as world:
+        await world.send_all()
+        vfs, entries = world.vfs, world.vfs.ledger.entries
+        ino = (await vfs.lookup(1, b"document")).ino
+        await vfs.write((await vfs.open(ino, os.O_RDWR, ROOT)).fh, 0, b"P")
+        await vfs.writer.write()
+        world.disk.chunks[999] += b"P"
+        entry = entries.propose(Write(ino, (Extent(0, 1, 999, 0),), 3, 5, 5), entries.row(ino), spill).entry
+        world.server.commit(entry, world.rights.session)
+        world.server.high_water[entry.incarnation] = entry.number
+        entries.withdraw()
+        world.disk.spill.clear()
+        await world.restart()
+        world.vfs.aside.take_failure(ino)
+        fh = (await world.vfs.open(ino, os.O_RDWR, ROOT)).fh
+        await world.vfs.write(fh, 2, b"A")
+        await world.vfs.flush(fh)
+        if restarts == 2:
+            await world.restart()
+        await world.send_all()
+        listed = await world.vfs.readdir(await world.vfs.opendir(1), 0, 99)
+        names = [each[0] for each in listed if each[0].startswith(b"document")]
+        assert sorted([await world.read(name) for name in names]) == [b"Pld", b"olA"]
 
 
 @pytest.mark.trio

@@ -13,7 +13,6 @@ cannot keep one of these facts without the other.
 
 import itertools
 from collections.abc import Awaitable, Callable, Iterable, Iterator, Mapping
-from contextlib import suppress
 from typing import Final
 
 import structlog
@@ -68,23 +67,22 @@ class Writes:
         self.spills = SpillBook(entries.needs)
         self.pendings: dict[int, Pending] = {}
         self._freeing = trio.Lock()
-        self._undone: UndoneRecord | None = None  # set while a full disk keeps this record out of the journal
+        self._undone: UndoneRecord | None = None  # set until the journal has this record
 
     def undo_torn(self, torn: Mapping[InodeId, int]) -> None:
-        """Journal that this start has undone these saves. Call it when the operations that need them are set aside."""
-        if torn:
-            self._undone = UndoneRecord(tuple(torn.items()))
-            with suppress(CloudVergeError):  # ``log_spill`` tries again
-                self._log_undone(self._undone)
+        """Note that this start has undone these saves. Call it when the operations that need them are set aside."""
+        self._undone = UndoneRecord(tuple(torn.items())) if torn else None
 
-    def _log_undone(self, record: UndoneRecord) -> None:
-        self._journal.append(UNDONE, encode(record))
-        self._undone = None
+    def log_undone(self) -> None:
+        """Journal the result of ``undo_torn``, which must precede any new spill record. Raises if the journal fails."""
+        if self._undone is not None:
+            self._journal.append(UNDONE, encode(self._undone))
+            self._undone = None
 
     def log_spill(self, record: Spilled) -> None:
         """Record in the journal that bytes are in the spill file, with the file's future attributes. See ``Sink``."""
         if self._undone is not None:
-            self._log_undone(self._undone)
+            self.log_undone()
         pending = self.pendings.get(record.ino)
         if pending is None:
             payload = SpillRecord(record)
@@ -235,6 +233,7 @@ class Writes:
 
     def retry(self) -> None:
         """Make all entries that are due, after a start or a failure of the journal. Raises if the journal fails."""
+        self.log_undone()
         for ino in [*self.pendings, *self._holding.waiting_for()]:
             if not self.content.is_dirty(InodeId(ino)):
                 self._settle(InodeId(ino))

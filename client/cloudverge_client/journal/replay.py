@@ -10,13 +10,13 @@ overtaken held operations (see ``entries``). The rebuild applies these operation
 must be set again.
 
 After a power cut, the journal can name spilled bytes that never reached the disk. Such a record is *torn*. The file
-then returns to its state before the save that contains this record. That loses no synced data: a sync of the local disk
-covers all earlier records, so none can have succeeded after the torn record.
+then returns to its state before the save that contains this record, except for uploaded parts. That loses no synced
+data: a sync of the local disk covers all earlier records, so none can have succeeded after the torn record.
 
 Example: offline, Ann saves report.odt at 10:00 with an fsync. At 10:05 she overwrites a part of it, and closes it
 without an fsync. The power fails, and a record of the second save is torn. After the start, report.odt is as it was at
-10:00, not a mix of both saves, unless a part of the second one was uploaded. The start notes this in an
-``UndoneRecord``. Otherwise, the next start would find the torn record again, and undo her later saves, too.
+10:00, not a mix of both saves. An ``UndoneRecord`` says that the second save is undone. Otherwise, the next start would
+find the torn record again, and undo her later saves, too.
 
 A record that a Write has replaced is never torn, because the chunkservers have its bytes. The spill may have freed them
 although the journal does not know of the commit, for example because the disk was full.
@@ -149,6 +149,8 @@ class Verdicts:
     def _learn_undone(self, record: UndoneRecord, position: int) -> None:
         for ino, began in record.saves:
             self._undone.setdefault(ino, []).append((began, position))
+            # The undone bytes may be those of a withdrawn proposal, which the servers can have committed.
+            self.spilled_proposals -= {key for key, (each, _) in self.proposed.items() if each == ino}
             if earlier := [each for each in self._spilled.pop(ino, ()) if each.spilled.number < began]:
                 self._spilled[ino] = earlier
 

@@ -136,6 +136,8 @@ class _Start:
             # Write the rows and their seq now. After a kill, the next start would otherwise read the same changes of
             # others again, and take them for conflicts with what programs have done since.
             await vfs.writer.write()
+            # Not earlier: if this start fails, the next one must still report the undone saves.
+            ledger.writes.log_undone()
         recovery.drop_fallback(self._path)
         vfs.recovered()
         return vfs
