@@ -15,8 +15,9 @@ from hypothesis import event, given, settings
 from hypothesis import strategies as st
 
 from cloudverge_client.journal import segments
+from cloudverge_client.journal.records import UNDONE
 from cloudverge_client.space.startup import OwnerPolicy, open_vfs
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, Unavailable
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.operations import Write
 from cloudverge_protocol.touched import nothing_touched
@@ -281,6 +282,40 @@ async def test_a_committed_proposal_whose_spilled_bytes_were_torn_is_not_mixed_w
         listed = await world.vfs.readdir(await world.vfs.opendir(1), 0, 99)
         names = [each[0] for each in listed if each[0].startswith(b"document")]
         assert sorted([await world.read(name) for name in names]) == [b"Pld", b"olA"]
+
+
+@pytest.mark.trio
+@pytest.mark.parametrize("offline", [True, False])
+async def test_a_start_on_a_full_disk_keeps_the_journal_segments_that_show_a_torn_save(
+    tmp_path, monkeypatch, offline
+):
+    def append_unless_undone(journal, kind, payload):
+        if kind == UNDONE:
+            raise NoRoom(Code.NO_SPACE, "the disk is full")
+        return append(journal, kind, payload)
+
+    append = segments.Journal.append
+    async with with_a_document(tmp_path) as world:
+        await world.save(b"other", b"other")
+        await world.send_all()
+        monkeypatch.setattr(segments, "SEGMENT_BYTES", 1)
+        vfs = world.vfs
+        inos = [(await vfs.lookup(1, name)).ino for name in (b"document", b"other")]
+        document, other = [(await vfs.open(ino, os.O_RDWR, ROOT)).fh for ino in inos]
+        for fh, offset in ((document, 0), (document, 2), (other, 0)):
+            await vfs.write(fh, offset, b"T")
+        world.disk.spill.clear()
+        await vfs.flush(document)
+        monkeypatch.setattr(
+            segments, "SEGMENT_BYTES", 1 << 20
+        )  # only the last record of the save shares its segment
+        await vfs.flush(other)
+        del world.disk.spill[next(iter(world.disk.spill))]
+        with monkeypatch.context() as patch:
+            patch.setattr(segments.Journal, "append", append_unless_undone)
+            await world.restart(offline=offline)
+        await world.restart(offline=offline)
+        assert await world.read(b"document") == b"old"
 
 
 @pytest.mark.trio

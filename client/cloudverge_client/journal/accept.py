@@ -293,6 +293,8 @@ class Ledger:
 
     def trim(self, replica_position: int) -> None:
         """Remove unneeded journal segments."""
+        if self.writes.has_torn:
+            return
         first = self.entries.needs.first(self.journal.segment)
         self.journal.trim(min(first, replica_position >> 32))
 

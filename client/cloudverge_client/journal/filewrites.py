@@ -68,6 +68,9 @@ class Writes:
         self.pendings: dict[int, Pending] = {}
         self._freeing = trio.Lock()
         self._undone: UndoneRecord | None = None  # set until the journal has this record
+        # True from a replay that has found a torn save until ``log_undone``. Meanwhile the journal must not be trimmed:
+        # without the segment of the torn record, the next start would restore the rest of that save.
+        self.has_torn = False
 
     def undo_torn(self, torn: Mapping[InodeId, int]) -> None:
         """Note that this start has undone these saves. Call it when the operations that need them are set aside."""
@@ -77,7 +80,8 @@ class Writes:
         """Journal the result of ``undo_torn``, which must precede any new spill record. Raises if the journal fails."""
         if self._undone is not None:
             self._journal.append(UNDONE, encode(self._undone))
-            self._undone = None
+            self._journal.sync()
+            self._undone, self.has_torn = None, False
 
     def log_spill(self, record: Spilled) -> None:
         """Record in the journal that bytes are in the spill file, with the file's future attributes. See ``Sink``."""
@@ -232,7 +236,7 @@ class Writes:
         self._quota.dirty_bytes += growth
 
     def retry(self) -> None:
-        """Make all entries that are due, after a start or a failure of the journal. Raises if the journal fails."""
+        """Journal all that is due, after a start or a failure of the journal. Raises if the journal fails."""
         self.log_undone()
         for ino in [*self.pendings, *self._holding.waiting_for()]:
             if not self.content.is_dirty(InodeId(ino)):

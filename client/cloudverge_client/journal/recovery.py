@@ -341,6 +341,7 @@ class CatchUp:
 def replay_into(ledger: Ledger, content: FileData, verdicts: Verdicts, position: int) -> Replay:
     """Restore the ledger and the dirty bytes from the journal. ``verdicts`` is the result of a first reading."""
     replay = Replay(ledger, content, verdicts, position, verdicts.torn(content.is_whole))
+    ledger.writes.has_torn = bool(replay.torn)
     ledger.outbox.recall(verdicts.aside, verdicts.replaced())
     for ino, segment in verdicts.proposed.values():
         ledger.entries.keep_withdrawn(ino, segment)

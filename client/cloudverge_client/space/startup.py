@@ -132,11 +132,11 @@ class _Start:
         old = replay.incarnations | {int(incarnation) for incarnation in self._rights.high_water}
         vfs.shipper.retire(old - {int(self._rights.incarnation)}, ())
         await self._load_root(vfs)
-        with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` tries again
+        with contextlib.suppress(CloudVergeError):  # a full disk; ``ReplicaWriter`` and ``Vfs`` try again
             # Write the rows and their seq now. After a kill, the next start would otherwise read the same changes of
             # others again, and take them for conflicts with what programs have done since.
             await vfs.writer.write()
-            # Not earlier: if this start fails, the next one must still report the undone saves.
+            # This comes last, so that the next start still reports the undone saves if this one fails.
             ledger.writes.log_undone()
         recovery.drop_fallback(self._path)
         vfs.recovered()

@@ -489,7 +489,8 @@ class Vfs:
 
         def has_work() -> object:
             ledger = self.ledger
-            return self.shipper.old or ledger.unbuilt is not None or ledger.pendings or len(ledger.holding)
+            has_writes = ledger.pendings or len(ledger.holding) or ledger.writes.has_torn
+            return self.shipper.old or ledger.unbuilt is not None or has_writes
 
         async for _ in Rounds(RETRY_EVERY_S, has_work=has_work):
             if self.shipper.old:
