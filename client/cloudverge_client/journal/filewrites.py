@@ -68,8 +68,8 @@ class Writes:
         self.pendings: dict[int, Pending] = {}
         self._freeing = trio.Lock()
         self._undone: UndoneRecord | None = None  # set until the journal has this record
-        # True from a replay that has found a torn save until ``log_undone``. Meanwhile the journal must not be trimmed:
-        # without the segment of the torn record, the next start would restore the rest of that save.
+        # True from a replay that has found a torn save until the journal has that record. Meanwhile it must not be
+        # trimmed: without the torn record, the next start would restore the rest of that save.
         self.has_torn = False
 
     def undo_torn(self, torn: Mapping[InodeId, int]) -> None:
@@ -77,7 +77,7 @@ class Writes:
         self._undone = UndoneRecord(tuple(torn.items())) if torn else None
 
     def log_undone(self) -> None:
-        """Journal the result of ``undo_torn``, which must precede any new spill record. Raises if the journal fails."""
+        """Journal the result of ``undo_torn``, which must precede any new spill record. Raises if the append fails."""
         if self._undone is not None:
             self._journal.append(UNDONE, encode(self._undone))
             self._journal.sync()
