@@ -55,6 +55,17 @@ async def _during_an_fsync(world, laptop):
             yield file
 
 
+def _fill_the_disk(laptop):
+    """The spill refuses all bytes. A limit of 0 is not enough for that, because the overdraft may exceed the limit."""
+    laptop.space.vfs.content._spill._free = lambda: 0
+
+
+async def _lose_the_network(laptop):
+    laptop.link.is_cut = True
+    laptop.link.drop_connections()
+    await trio.sleep(40)
+
+
 async def _both_read(laptop, desktop, contents):
     await trio.sleep(15)
     await laptop.sync()
@@ -82,7 +93,7 @@ async def an_fsync_takes_one_round_trip(world):
 @case
 async def a_mount_without_room_for_a_withdrawal_commits_after_the_receipts(world):
     laptop, desktop = await _distant(world)
-    laptop.space.vfs.content._spill.limit_bytes = 0
+    _fill_the_disk(laptop)
     async with laptop.open(PATH, os.O_RDWR) as file:
         await file.write(b"NEW TEXT", 1)
         with _takes(2 * ROUND_TRIP_S, 2.6 * ROUND_TRIP_S):
@@ -218,9 +229,8 @@ async def a_shorter_save_during_an_fsync_stays_short_after_a_kill(world):
 async def devices_agree_after_a_kill_has_taken_the_bytes_of_a_withdrawn_proposal(world):
     laptop, desktop = await _distant(world)
     async with _during_an_fsync(world, laptop):
-        laptop.space.vfs.content._spill.limit_bytes, laptop.link.is_cut = 0, True
-        laptop.link.drop_connections()
-        await trio.sleep(40)
+        _fill_the_disk(laptop)
+        await _lose_the_network(laptop)
         await laptop.kill()
     await world.mount(laptop)
     laptop.link.is_cut = False
@@ -242,7 +252,7 @@ def _lost_receipts():
 async def _killed_after_a_committed_withdrawal(world, *, starts_offline):
     laptop, desktop = await _distant(world)
     async with _during_an_fsync(world, laptop):
-        laptop.space.vfs.content._spill.limit_bytes = 0
+        _fill_the_disk(laptop)
         with _lost_receipts():
             await trio.sleep(15)
             await laptop.kill()
@@ -343,34 +353,28 @@ async def an_online_start_does_not_mix_an_offline_change_with_a_proposal(world):
     assert sorted(tree.values()) == [b"cld", b"oNEW TEXT", b"old", b"old"], tree
 
 
-async def _lose_the_network(laptop):
-    laptop.link.is_cut = True
-    laptop.link.drop_connections()
-    await trio.sleep(40)
-
-
 @case
 async def an_offline_change_is_not_mixed_with_a_withdrawn_proposal_that_found_no_room(world):
-    async def fill_the_disk(laptop):
-        laptop.space.vfs.content._spill.limit_bytes = 0
+    async def find_no_room(laptop):
+        _fill_the_disk(laptop)
         await _lose_the_network(laptop)
 
     tree = await _offline_after_a_kill_in_a_proposal(
-        world, _offline_edit, restarts_online=False, before_the_kill=fill_the_disk
+        world, _offline_edit, restarts_online=False, before_the_kill=find_no_room
     )
     assert b"cld" in tree.values(), tree
 
 
 @case
 async def an_offline_change_is_not_mixed_with_a_proposal_whose_withdrawal_is_committed(world):
-    async def fill_the_disk(laptop):
-        laptop.space.vfs.content._spill.limit_bytes = 0
+    async def find_no_room(laptop):
+        _fill_the_disk(laptop)
         with _lost_receipts():
             await trio.sleep(15)
             await laptop.kill()
 
     tree = await _offline_after_a_kill_in_a_proposal(
-        world, _offline_edit, restarts_online=False, before_the_kill=fill_the_disk
+        world, _offline_edit, restarts_online=False, before_the_kill=find_no_room
     )
     assert b"cld" in tree.values(), tree
 
@@ -379,6 +383,18 @@ async def an_offline_change_is_not_mixed_with_a_proposal_whose_withdrawal_is_com
 async def an_offline_change_continues_a_withdrawn_proposal_that_is_in_the_spill(world):
     tree = await _offline_after_a_kill_in_a_proposal(
         world, _offline_edit, restarts_online=False, before_the_kill=_lose_the_network
+    )
+    assert tree == {"notes": b"cNEW TEXT", "secret": b"old", "thesis": b"old"}, tree
+
+
+@case
+async def an_offline_change_continues_a_withdrawn_proposal_that_is_in_the_overdraft(world):
+    async def reach_the_limit(laptop):
+        laptop.space.vfs.content._spill.limit_bytes = 0
+        await _lose_the_network(laptop)
+
+    tree = await _offline_after_a_kill_in_a_proposal(
+        world, _offline_edit, restarts_online=False, before_the_kill=reach_the_limit
     )
     assert tree == {"notes": b"cNEW TEXT", "secret": b"old", "thesis": b"old"}, tree
 
