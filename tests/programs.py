@@ -84,7 +84,7 @@ def commands(files):
     needs_provider = files is None or any(file.startswith(USE_OIDC) for file in files)
     if needs_provider and not Path(provider, "node_modules/oidc-provider").exists():
         npm = ["npm", "install", "--silent", "--no-fund", "--no-audit", "--ignore-scripts"]
-        yield [*npm, "--prefix", provider, "oidc-provider@9.16.1"]
+        yield [*npm, "--prefix", provider, "oidc-provider@9.17.0"]
 
 
 def main(arguments):
