@@ -167,7 +167,10 @@ def measure(site: OneAddress, options: argparse.Namespace, checks: Checks) -> No
             began_s, answered = time.monotonic() + ALONE_S, multiprocessing.Value("i")
             alone = mean_times(*work, lambda: time.monotonic() < began_s)
             arguments = site, dict(greedy.cookies), request, 0 if kind in ONCE else began_s + 6, answered
-            senders = [multiprocessing.Process(target=send_until, args=arguments) for _ in range(loops)]
+            senders = [
+                multiprocessing.get_context("fork").Process(target=send_until, args=arguments)
+                for _ in range(loops)
+            ]
             for each in senders:
                 each.start()
             beside = mean_times(*work, lambda: any(each.is_alive() for each in senders))

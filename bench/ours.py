@@ -16,9 +16,8 @@ from peer import HERE, Conditions, Peer, is_mounted, out, wait
 BIN = Path(sys.executable).parent
 RELEASES = ("df46313", "3aa67781", "056b1cea")
 REMOTE_CACHE = "cache=2G"  # the default of a mount whose servers are on another machine
-SYSTEM_PYTHON = (
-    f"/usr/bin/python3.{sys.version_info.minor}"  # must fit the compiled packages of this environment
-)
+# A Python for other users, who cannot reach one in root's home. It must fit the compiled packages of this environment.
+SYSTEM_PYTHON = shutil.which(f"/usr/bin/python3.{sys.version_info.minor}") or os.path.realpath(sys.executable)
 
 
 class CloudVerge(Peer):
@@ -185,8 +184,6 @@ class Unprivileged(CloudVerge):
 
     def install(self):
         super().install()
-        if not os.access(SYSTEM_PYTHON, os.X_OK):
-            sys.exit(f"{self.name} needs {SYSTEM_PYTHON}")
         subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", self.venv], check=True)
         (site,) = self.venv.glob(f"lib/{Path(SYSTEM_PYTHON).name}/site-packages")
         (site / "borrowed.pth").write_text(
@@ -199,7 +196,7 @@ class Unprivileged(CloudVerge):
 
     def note(self):
         return (
-            f"{super().note()}, the system's build, which can differ in speed from that of the other columns; servers, "
+            f"{super().note()}, from {SYSTEM_PYTHON}, which can be another build than that of the other columns; servers, "
             f"mount and workloads run as {self.user}, without preserve_owner, and tar and rsync set no owners"
         )
 

@@ -18,6 +18,12 @@ jobs:
         with:
           fetch-depth: 0 # the version counts the commits, and tests/releases runs earlier ones
           persist-credentials: false
+      - uses: actions/setup-python@v6
+        with:
+          python-version-file: .python-version
+      - uses: actions/setup-node@v6 # for the provider in the tests of single sign-on
+        with:
+          node-version-file: .node-version
       - uses: mamba-org/setup-micromamba@v2 # some slow tests take their programs from conda-forge
       - name: Run the checks and the tests
         # The tests mount filesystems and create network namespaces, so they need root.

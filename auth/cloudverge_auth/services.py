@@ -29,6 +29,7 @@ from cloudverge_auth.settings import AuthSettings
 from cloudverge_auth.signingkeys import SigningKeys
 from cloudverge_auth.signins import sweep_tokens
 from cloudverge_auth.sso import Sso
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.clusterclock import ClockKeeper
@@ -236,7 +237,7 @@ def _read_ca(settings: AuthSettings) -> tuple[str, Authority | None]:
     certificate = _read(settings.tls_ca)
     if settings.ca_key_file is None:
         return certificate.decode(), None
-    if settings.ca_key_file.exists() and settings.ca_key_file.stat().st_mode & 0o077:
+    if strictpath.exists(settings.ca_key_file) and settings.ca_key_file.stat().st_mode & 0o077:
         raise ProtocolFault(
             Code.INVALID, f"other users can read the CA's key {settings.ca_key_file}: run chmod 600 on it"
         )
@@ -252,7 +253,7 @@ def _read(path: Path) -> bytes:
 
 def _read_invite(path: Path | None) -> str:
     """The administrator invitation, or "". A missing file is no error, because the operator may delete it after use."""
-    if path is None or path.exists():
+    if path is None or strictpath.exists(path):
         return _secret(path, "administrator invitation")
     log.info("the file with the administrator invitation does not exist", path=str(path))
     return ""

@@ -192,7 +192,8 @@ def _sign(key: SigningKey, cluster: str, claims: Claims, now_s: float, until: in
     end = min(issued + life_s, until) if until else issued + life_s
     payload = msgspec.to_builtins(claims)
     payload |= {"iss": cluster, "aud": audience, "iat": issued, "exp": end}
-    return _jws.encode(msgspec.json.encode(payload), key.private, ALGORITHM, headers={"kid": key.kid})
+    signer = jwt.Key.load(key.private, ALGORITHM)
+    return _jws.encode(msgspec.json.encode(payload), signer, ALGORITHM, headers={"kid": key.kid})
 
 
 def _verify(kind: type[Claims], ring: KeyRing, token: str, cluster: str, now_s: float) -> Claims:
@@ -209,7 +210,8 @@ def _verify(kind: type[Claims], ring: KeyRing, token: str, cluster: str, now_s: 
 def _signed_payload(ring: KeyRing, token: str) -> bytes:
     if len(token) > MAX_TOKEN_BYTES or not token.isascii():
         raise ValueError
-    payload = _jws.decode(token, ring.keys[kid_of_token(token)], algorithms=[ALGORITHM])
+    key = jwt.Key.load(ring.keys[kid_of_token(token)], ALGORITHM)
+    payload = _jws.decode(token, key, algorithms=[ALGORITHM])
     assert isinstance(payload, bytes)
     return payload
 

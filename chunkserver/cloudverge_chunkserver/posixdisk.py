@@ -17,6 +17,7 @@ from typing import Final
 
 from cloudverge_chunkserver.descriptors import Descriptor, Descriptors
 from cloudverge_chunkserver.disk import Part, Room, Stored
+from cloudverge_host import strictpath
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import SCRATCH_SUFFIX, sync_path, write_atomically
 from cloudverge_host.mounts import filesystem_of
@@ -89,7 +90,7 @@ class PosixDisk:
         return {ChunkId(int(name[1], 16)) for name in names if name}
 
     def remove_leftovers(self) -> None:
-        for path in self._chunks.glob(f"*/*{SCRATCH_SUFFIX}"):
+        for path in strictpath.glob(self._chunks, f"*/*{SCRATCH_SUFFIX}"):
             path.unlink()
 
     def write(self, chunk: ChunkId, part: Part, offset: int, data: Buffer) -> None:
@@ -111,10 +112,12 @@ class PosixDisk:
     def read_at_once(self, chunk: ChunkId, part: Part, offset: int, size: int) -> memoryview | None:
         if self.in_memory:
             return self.read(chunk, part, offset, size)
-        if not hasattr(os, "RWF_NOWAIT"):  # Python was built for an old C library, as that of conda-forge is
-            return None
         file = self._acquire(chunk, part)
         try:
+            if not hasattr(
+                os, "RWF_NOWAIT"
+            ):  # Python was built for an old C library, as that of conda-forge is
+                return None
             buffer = buffer_of(size)
             got = os.preadv(file.fd, [buffer], offset, os.RWF_NOWAIT)
             return buffer if got == size else None

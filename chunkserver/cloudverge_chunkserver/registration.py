@@ -21,6 +21,7 @@ import structlog
 
 from cloudverge_chunkserver.clock import ClusterClock
 from cloudverge_chunkserver.datafolder import Home, Membership
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
@@ -215,7 +216,7 @@ class Registration:
         self._home.rejoin.unlink(missing_ok=True)
 
     async def _register(self) -> float:
-        if self._home.rejoin.exists():
+        if strictpath.exists(self._home.rejoin):
             await self._undo_removal()
         report = self._report()
         address = self.address

@@ -20,6 +20,7 @@ from cloudverge_cli.main import build_app
 from cloudverge_cli.manpages import troff
 from cloudverge_cli.nautilusfiles import THEME, nautilus_files
 from cloudverge_cli.programs import command_app
+from cloudverge_host import strictpath
 from cloudverge_host.systemd import is_packaged
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 
@@ -118,7 +119,7 @@ def _link_helper(folder: Path, name: str) -> Path:
 
 def _program(name: str) -> str:
     beside = Path(sys.executable).parent / name
-    found = str(beside) if beside.exists() else shutil.which(name)
+    found = str(beside) if strictpath.exists(beside) else shutil.which(name)
     if found is None:
         raise Unavailable(
             Code.UNAVAILABLE, f"{name} is missing in {Path(sys.executable).parent}: install CloudVerge again"

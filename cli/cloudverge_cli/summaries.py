@@ -9,6 +9,8 @@ import re
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
+
 # A function up to the end of its docstring, or an assignment up to an empty line. Only the last line of a signature
 # is not indented, so the match cannot run on into the next function.
 _BEGINNING: Final = re.compile(r'\ndef .*(?:(?:\n .*)*\n\).*)?:\n +"""(?s:.*?)"""|\n\w+ = (?s:.*?)\n\n')
@@ -27,7 +29,7 @@ def _source_of(module: str) -> str | None:
     for folder in (spec.submodule_search_locations or []) if spec else []:
         path = Path(folder, *below)
         for candidate in (path.with_suffix(".py"), path / "__init__.py"):
-            if candidate.is_file():
+            if strictpath.is_file(candidate):
                 return candidate.read_text(encoding="utf-8")
     return None
 

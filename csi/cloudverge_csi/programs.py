@@ -9,7 +9,7 @@ from typing import Final
 
 import structlog
 
-from cloudverge_host import systemd
+from cloudverge_host import strictpath, systemd
 from cloudverge_protocol.errors import Code, Unavailable
 
 LIMIT_S: Final = 45.0  # the kubelet gives a call two minutes, and a call may run two programs
@@ -23,7 +23,7 @@ def cvmount(name: str, arguments: Sequence[str]) -> None:
     ``name`` must be fit for a unit. The arguments go through xargs, because some versions of systemd-run expand ``$``.
     """
     command = ["xargs", "-0", str(systemd.own_programs() / "cvmount")]
-    if systemd.RUNS.exists():
+    if strictpath.exists(systemd.RUNS):
         unit = (
             f"cloudverge-volume-{name}-{secrets.token_hex(4)}"  # the unit of an ended mount may still exist
         )

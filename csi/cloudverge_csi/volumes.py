@@ -24,6 +24,7 @@ from cloudverge_client.space.unsent import has_unsent
 from cloudverge_csi import programs
 from cloudverge_csi.health import DEAD, Health, health_of, with_advice
 from cloudverge_csi.othertokens import check_token
+from cloudverge_host import strictpath
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
@@ -128,7 +129,9 @@ class Volume:
     def _store(self, access: Access) -> Path:
         folder = self._folder / _hash(access.token)
         make_folder(folder)
-        for each in self._folder.glob("*"):  # the changes of earlier tokens must find a server that has moved
+        for each in strictpath.glob(
+            self._folder, "*"
+        ):  # the changes of earlier tokens must find a server that has moved
             if _is_same_cluster(each, access):
                 write_atomically(each / "server", access.server.encode())
                 write_atomically(each / "ca.pem", access.ca.encode())
@@ -159,7 +162,7 @@ class Volume:
             raise Unavailable(Code.UNAVAILABLE, f"the mount at {staging} is just starting or ending")
         # Those without a token that still works must not keep the others from being sent.
         failures = []
-        for folder in sorted(self._folder.glob("*")):
+        for folder in sorted(strictpath.glob(self._folder, "*")):
             try:
                 self._finish(staging, folder)
             except CloudVergeError as error:
@@ -178,7 +181,7 @@ class Volume:
             self._unmount(staging, state)
             if has_unsent(state):
                 raise _unsent(state, "the mount could not send them")
-        if any(state.glob("recovery/*")):
+        if any(strictpath.glob(state, "recovery/*")):
             reason = "they cannot be sent. Copy what you need, then delete this folder"
             raise _unsent(state / "recovery", reason)
         (folder / "token").unlink(missing_ok=True)
@@ -224,7 +227,7 @@ class Volume:
         elif mount is None or not is_mounted(Path(mount.mountpoint), _device_at(path)):
             device = _device_at(path)
             is_another = any(is_mounted(Path(each.mountpoint), device) for each in all_mounts())
-            if not device or is_another or not self._folder.exists():
+            if not device or is_another or not strictpath.exists(self._folder):
                 raise Refused(Code.NOT_FOUND, f"the volume is not mounted at {path}")
             return DEAD
         try:

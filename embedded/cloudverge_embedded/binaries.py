@@ -13,6 +13,7 @@ from dataclasses import dataclass
 from pathlib import Path
 
 from cloudverge_embedded.postgresuser import Account, can_reach
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import ROOT_FOLDER
 from cloudverge_protocol.errors import Code, Unavailable
 
@@ -117,7 +118,9 @@ def parse_version(text: str) -> tuple[int, int] | None:
 
 def _candidates() -> Iterator[Binaries]:
     """All installations, by preference; those of one place with the newest first."""
-    yield from _newest_first(folder for pattern in _SYSTEM_PATTERNS for folder in Path("/").glob(pattern[1:]))
+    yield from _newest_first(
+        folder for pattern in _SYSTEM_PATTERNS for folder in strictpath.glob(Path("/"), pattern[1:])
+    )
     on_path = (
         Path(os.path.realpath(f"{entry}/postgres")) for entry in os.get_exec_path() if os.path.isabs(entry)
     )
@@ -129,9 +132,9 @@ def _wheel_folders() -> Iterator[Path]:
     """The first release took PostgreSQL from a wheel. For root, it copied the programs out of a private home."""
     spec = importlib.util.find_spec(_WHEEL)
     for package in (spec.submodule_search_locations or []) if spec else []:
-        yield from Path(package).glob("pginstall*/bin")
+        yield from strictpath.glob(Path(package), "pginstall*/bin")
     if os.geteuid() == 0:
-        yield from ROOT_FOLDER.glob("binaries/postgresql-*/*/*/bin")
+        yield from strictpath.glob(ROOT_FOLDER, "binaries/postgresql-*/*/*/bin")
 
 
 def _newest_first(folders: Iterable[Path]) -> list[Binaries]:

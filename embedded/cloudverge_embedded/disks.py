@@ -20,6 +20,7 @@ from cloudverge_embedded.launcher import bring_up
 from cloudverge_embedded.operatorclient import ClusterFolder
 from cloudverge_embedded.ports import settle_ports
 from cloudverge_embedded.settings import Settings, Wish, chunkserver_names
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder, expanded
 from cloudverge_host.datadisks import forget_disk, lacks_disk, missing_in_words, place_of
 from cloudverge_host.drives import drives_of, virtual_warning
@@ -99,10 +100,12 @@ def attach_disk(folder: Folder, disk: Path) -> str:
         if home is None:
             home = _make_home(disk / name, settings)
         if not _is_same(link, home):
-            if (home / MEMBERSHIP).exists():
+            if strictpath.exists(home / MEMBERSHIP):
                 write_atomically(home / REJOIN, b"")
             # A mountpoint exists without its disk, too. A path through one of its folders does not.
-            _link(link, home / "chunks" / ".." if home == disk and (home / "chunks").is_dir() else home)
+            _link(
+                link, home / "chunks" / ".." if home == disk and strictpath.is_dir(home / "chunks") else home
+            )
     except OSError as error:
         raise file_error(error, f"cannot store files in {disk}") from error
     if (new := _with(settings, name)) != settings:
@@ -119,7 +122,7 @@ def detach_disk(folder: Folder, name: str) -> None:
         bring_up(folder.root, Wish())
     finally:
         forget_disk(home := folder.home_of(name))
-        if home.is_symlink():
+        if strictpath.is_symlink(home):
             home.unlink()
 
 
@@ -127,7 +130,7 @@ def disks_of(folder: Folder) -> dict[str, Path]:
     """The data folders on added disks and on missing ones, by the names of their chunkservers."""
     settings = Settings.load(folder)
     homes = [folder.home_of(name) for name in chunkserver_names(settings)] if settings else []
-    return {home.name: place_of(home) for home in homes if home.is_symlink() or lacks_disk(home)}
+    return {home.name: place_of(home) for home in homes if strictpath.is_symlink(home) or lacks_disk(home)}
 
 
 def missing_disks(folder: Folder) -> list[str]:
@@ -184,7 +187,7 @@ def _check_apart(folder: Folder, settings: Settings, disk: Path) -> None:
         home = folder.home_of(name)
         if lacks_disk(home):
             continue
-        if (home if home.exists() else folder.root).stat().st_dev == disk.stat().st_dev:
+        if (home if strictpath.exists(home) else folder.root).stat().st_dev == disk.stat().st_dev:
             raise Refused(
                 Code.INVALID,
                 f"{disk} is on the same disk as {name}, so it adds neither space nor safety: mount the new disk first",
@@ -199,7 +202,7 @@ def _on_same_drive(folder: Folder, settings: Settings, disk: Path, own_name: str
         if (
             name != own_name
             and not lacks_disk(home)
-            and drives & drives_of(home if home.exists() else folder.root)
+            and drives & drives_of(home if strictpath.exists(home) else folder.root)
         ):
             return name
     return ""
@@ -207,7 +210,7 @@ def _on_same_drive(folder: Folder, settings: Settings, disk: Path, own_name: str
 
 def _home_on(disk: Path, settings: Settings) -> Path | None:
     """The data folder of this cluster on a disk, if it has one. Raises Refused for one of another cluster."""
-    owners = {path: _owner(path) for path in (disk, *sorted(disk.glob(f"{_PREFIX}*")))}
+    owners = {path: _owner(path) for path in (disk, *sorted(strictpath.glob(disk, f"{_PREFIX}*")))}
     own = [path for path, owner in owners.items() if owner == settings.cluster]
     if len(own) > 1:
         names = ", ".join(map(str, own))
@@ -237,7 +240,9 @@ def _owner(home: Path) -> str:
 def _name_for(folder: Folder, settings: Settings, disk: Path, home: Path | None) -> str:
     """The chunkserver that gets the disk: the one that had it, or else a new one."""
     names = chunkserver_names(settings)
-    links = [link for link in sorted(folder.root.glob(f"{_PREFIX}*")) if link.is_symlink()]
+    links = [
+        link for link in sorted(strictpath.glob(folder.root, f"{_PREFIX}*")) if strictpath.is_symlink(link)
+    ]
     away = [link for link in links if link.name in names and not os.path.exists(link)]
     if home is not None:
         moved = [link for link in away if place_of(link).name == home.name]
@@ -253,7 +258,7 @@ def _name_for(folder: Folder, settings: Settings, disk: Path, home: Path | None)
         )
     numbers = itertools.chain(settings.removed, [settings.chunkservers + 1])
     for name in (f"{_PREFIX}{number}" for number in numbers):
-        if folder.home_of(name).is_symlink() or _is_unused(folder.home_of(name)):
+        if strictpath.is_symlink(folder.home_of(name)) or _is_unused(folder.home_of(name)):
             return name
     raise Refused(
         Code.EXISTS,
@@ -262,9 +267,9 @@ def _name_for(folder: Folder, settings: Settings, disk: Path, home: Path | None)
 
 
 def _is_unused(home: Path) -> bool:
-    if home.is_symlink() or home.is_mount():
+    if strictpath.is_symlink(home) or strictpath.is_mount(home):
         return False
-    return not home.exists() or (home.is_dir() and not any(home.iterdir()))
+    return not strictpath.exists(home) or (strictpath.is_dir(home) and not any(home.iterdir()))
 
 
 def _make_home(home: Path, settings: Settings) -> Path:
@@ -281,7 +286,7 @@ def _link(link: Path, target: Path) -> None:
     beside = link.with_name(f".{link.name}")
     beside.unlink(missing_ok=True)
     beside.symlink_to(target)
-    if link.exists() and not link.is_symlink():
+    if strictpath.exists(link) and not strictpath.is_symlink(link):
         link.rmdir()
     beside.replace(link)
     sync_path(link.parent)

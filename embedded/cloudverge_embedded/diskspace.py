@@ -14,6 +14,7 @@ from pathlib import Path
 from typing import Final
 
 from cloudverge_embedded.plan import AUTH, ChildSpec
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.files import read_optional, sync_path, write_atomically
@@ -65,7 +66,7 @@ def _options_of(folder: Folder, spec: ChildSpec) -> tuple[str, ...]:
 
 def check_room_for_backup(folder: Folder, place: Path, expected_bytes: int) -> None:
     """Raise NoRoom if a backup of this size in ``place`` would take the space that deletions need."""
-    if not folder.postgres_data.exists() or not _shares_disk(folder, place):
+    if not strictpath.exists(folder.postgres_data) or not _shares_disk(folder, place):
         return
     lacking_bytes = _limits(folder).growth + expected_bytes - free_bytes(folder.postgres)
     if lacking_bytes > 0:
@@ -113,9 +114,12 @@ def release_reserve(folder: Folder) -> None:
 
 def check_room_to_start(folder: Folder) -> None:
     """Raise NoRoom, with the way out, if the disk is too full for PostgreSQL."""
-    if not folder.postgres_data.exists() or (left_bytes := free_bytes(folder.postgres)) >= START_BYTES:
+    if (
+        not strictpath.exists(folder.postgres_data)
+        or (left_bytes := free_bytes(folder.postgres)) >= START_BYTES
+    ):
         return
-    if folder.reserve_file.exists():
+    if strictpath.exists(folder.reserve_file):
         advice = f"Run cv up --use-reserve --dir {shlex.quote(str(folder.root))}, then delete files"
     else:
         advice = (
@@ -139,7 +143,7 @@ def _limits(folder: Folder) -> Limits:
 
 
 def _disk_of(folder: Folder) -> Path:
-    return folder.postgres if folder.postgres.exists() else folder.root
+    return folder.postgres if strictpath.exists(folder.postgres) else folder.root
 
 
 def _shares_disk(folder: Folder, path: Path) -> bool:

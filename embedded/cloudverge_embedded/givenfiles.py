@@ -9,6 +9,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import read_optional, write_atomically
 from cloudverge_wire.serviceusers import User
 
@@ -54,7 +55,7 @@ class Given:
     def refresh(self) -> None:
         """Copy what has changed, such as a renewed certificate. Raises OSError if a copy is missing afterwards."""
         for copy, original in self._originals().items():
-            is_usable = copy.exists() and copy.stat().st_uid == self.user.uid
+            is_usable = strictpath.exists(copy) and copy.stat().st_uid == self.user.uid
             try:
                 content = original.read_bytes()
                 if not is_usable or content != read_optional(copy):

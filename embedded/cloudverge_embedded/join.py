@@ -25,6 +25,7 @@ from cloudverge_embedded.logs import tail
 from cloudverge_embedded.nodesetup import Wanted, settle
 from cloudverge_embedded.nodeuser import Start, start_for
 from cloudverge_embedded.systemd import own_service, start_service
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.locks import holder_of
@@ -93,12 +94,12 @@ def join(
     """
     usual = default_folder().with_name("cloudverge-metaserver") if metaserver else default_folder()
     place = NodeFolder(expanded(folder).absolute() if folder else usual)
-    if Folder(place.root).settings_file.exists():
+    if strictpath.exists(Folder(place.root).settings_file):
         raise Refused(
             Code.INVALID, f"{place.root} contains a cluster: choose another --dir for the storage node"
         )
     access = _bucket_for(place, bucket_file, is_metaserver=bool(metaserver)) if bucket_file else None
-    is_new = not place.node_file.exists()
+    is_new = not strictpath.exists(place.node_file)
     node = settle(place, Wanted(url.rstrip("/"), code, fingerprint, listen, rack, metaserver))
     if access is not None:
         write_atomically(place.bucket_file, msgspec.json.encode(access))
@@ -120,7 +121,7 @@ def _become_server(place: NodeFolder, node: Node) -> None:
 
 def _bucket_for(place: NodeFolder, path: Path, *, is_metaserver: bool) -> BucketFile:
     """Checked before the one-time code is spent."""
-    if is_metaserver or place.dsn.exists():
+    if is_metaserver or strictpath.exists(place.dsn):
         raise Refused(
             Code.INVALID, "a node is either a metaserver or a gateway: give each its own command and --dir"
         )
@@ -161,7 +162,7 @@ def _run_in_background(place: NodeFolder, node: Node, *, is_new: bool) -> None:
 
 def _wait_for_service(place: NodeFolder, node: Node, service: Service) -> None:
     give_up_at = time.monotonic() + READY_WITHIN_S
-    while not place.ready.exists():
+    while not strictpath.exists(place.ready):
         if time.monotonic() > give_up_at:
             raise Unavailable(
                 Code.TIMEOUT, f"the {node.noun} is not ready yet, and systemd keeps trying: see {service.log}"
@@ -199,7 +200,7 @@ def server_command(place: NodeFolder, node: Node) -> list[str]:
     }
     if node.rack:
         options["--rack"] = node.rack
-    if place.bucket_file.exists():
+    if strictpath.exists(place.bucket_file):
         options["--bucket-file"] = place.bucket_file
     flags = [str(part) for option in options.items() for part in option]
     return [sys.executable, "-P", "-m", "cloudverge_chunkserver", *flags]
@@ -217,7 +218,7 @@ def _start(place: NodeFolder, node: Node) -> int:
     finally:
         os.close(log)
     give_up_at = time.monotonic() + READY_WITHIN_S
-    while not place.ready.exists():
+    while not strictpath.exists(place.ready):
         if process.poll() is not None:
             last = tail(place.log, 1)
             raise Unavailable(Code.UNAVAILABLE, f"the {node.noun} stopped: {last} (log: {place.log})")

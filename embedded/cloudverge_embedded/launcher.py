@@ -39,6 +39,7 @@ from cloudverge_embedded.settings import Settings, Wish, settle
 from cloudverge_embedded.storagenode import load_node
 from cloudverge_embedded.supervisor import Answer, Request, stop_survivors
 from cloudverge_embedded.systemd import own_service, start_service, stop_service
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import read_optional, write_json
 from cloudverge_host.locks import holder_of, wait_for_lock
@@ -77,7 +78,7 @@ def _bring_up(folder: Folder, wish: Wish) -> Report:
     if holder_of(folder.supervisor_lock) is None and (service := own_service("cluster", folder.root)):
         with wait_for_lock(folder.up_lock, _LOCK_LIMIT_S):
             supervisor = _prepare(folder, wish)
-        is_new = not folder.cluster_file.exists()
+        is_new = not strictpath.exists(folder.cluster_file)
         if supervisor is None and not start_service(service, folder.root, is_new=is_new) and not is_new:
             try:
                 return _request(folder, wish)
@@ -124,7 +125,7 @@ def _prepare(folder: Folder, wish: Wish, reserved: Reserved | None = None) -> in
 def bring_down(root: Path) -> bool:
     """Stop the cluster in ``root``; returns False if it was not running."""
     folder = Folder(root)
-    if not folder.settings_file.exists():
+    if not strictpath.exists(folder.settings_file):
         return False
     was_running = holder_of(folder.supervisor_lock) is not None
     stop_service("cluster", root)

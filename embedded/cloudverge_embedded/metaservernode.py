@@ -23,6 +23,7 @@ from cloudverge_embedded.children import Fleet
 from cloudverge_embedded.logs import log_event
 from cloudverge_embedded.plan import ChildSpec, ReadyFile
 from cloudverge_embedded.settings import Restart
+from cloudverge_host import strictpath
 from cloudverge_host.nodefolder import Node, NodeFolder
 from cloudverge_host.serverfolder import lock_folder
 from cloudverge_protocol.errors import CloudVergeError, file_error
@@ -186,7 +187,7 @@ def _ends_by_itself(server: Child) -> bool:
     """
     assert isinstance(server.spec.ready, ReadyFile)
     time.sleep(_TICK_S)
-    if not server.is_ready or server.spec.ready.path.exists():
+    if not server.is_ready or strictpath.exists(server.spec.ready.path):
         return False
     signal.sigtimedwait([signal.SIGCHLD], STOP_WITHIN_S)
     return True

@@ -15,6 +15,7 @@ from cryptography.hazmat.primitives import serialization
 from cryptography.hazmat.primitives.asymmetric import ec
 
 from cloudverge_embedded import metaservernode
+from cloudverge_host import strictpath
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.nodefolder import Node, NodeFolder
 from cloudverge_host.serverfolder import check_unused
@@ -120,7 +121,7 @@ def ensure_key(place: NodeFolder) -> Key:
     """This machine's private key. Created if it is missing."""
     make_folder(place.root)
     place.root.chmod(0o700)
-    if not place.key.exists():
+    if not strictpath.exists(place.key):
         plain = serialization.NoEncryption()  # the file's mode protects it
         key = ec.generate_private_key(ec.SECP256R1())
         pem = key.private_bytes(serialization.Encoding.PEM, serialization.PrivateFormat.PKCS8, plain)

@@ -14,6 +14,7 @@ import msgspec
 from cloudverge_embedded.backup.folders import backups_in, place_of
 from cloudverge_embedded.binaries import major_of
 from cloudverge_embedded.settings import Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_protocol.databasekey import is_same_database
 from cloudverge_protocol.errors import Code, Refused
@@ -28,7 +29,7 @@ class _Membership(msgspec.Struct):
 
 def check_data_folder(folder: Folder) -> None:
     """Raise Refused if a cluster that has run before lacks its settings, or the data of its own PostgreSQL."""
-    if not folder.cluster_file.exists() and not any(folder.root.glob(_MEMBERSHIPS)):
+    if not strictpath.exists(folder.cluster_file) and not any(strictpath.glob(folder.root, _MEMBERSHIPS)):
         return
     settings = Settings.load(folder)
     if settings is None:
@@ -38,7 +39,9 @@ def check_data_folder(folder: Folder) -> None:
             "backup has a copy), or run cv restore-backup. A new cluster needs an empty folder",
         )
     if not (
-        settings.external_database or major_of(folder.postgres_data) or folder.postgres_restored.exists()
+        settings.external_database
+        or major_of(folder.postgres_data)
+        or strictpath.exists(folder.postgres_restored)
     ):
         raise _refusal(
             folder, settings, f"the database of this cluster is missing from {folder.postgres_data}"
@@ -54,7 +57,7 @@ async def check_database(folder: Folder, settings: Settings, connection: asyncpg
                 folder, settings, f"the database belongs to cluster {cluster}, not {settings.cluster}"
             )
     known = set[str]()
-    for path in folder.root.glob(_MEMBERSHIPS):
+    for path in strictpath.glob(folder.root, _MEMBERSHIPS):
         # The chunkserver reports a damaged file itself.
         with contextlib.suppress(OSError, msgspec.DecodeError):
             known.update(msgspec.json.decode(path.read_bytes(), type=_Membership).meta_keys)

@@ -26,6 +26,7 @@ from cloudverge_embedded.postgresuser import Account, can_reach
 from cloudverge_embedded.processes import Identity, stop, working_in
 from cloudverge_embedded.secretfiles import ROLES, load_passwords
 from cloudverge_embedded.settings import LOOPBACK
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import read_optional, sync_path
 from cloudverge_protocol.errors import Code, Unavailable
@@ -100,9 +101,9 @@ def create_data_folder(folder: Folder, binaries: Binaries, account: Account | No
     folder.postgres.chmod(0o700)
     if account is not None:
         os.chown(folder.postgres, account.uid, account.gid)
-    if folder.postgres_data.exists():
+    if strictpath.exists(folder.postgres_data):
         return
-    if folder.postgres_restored.exists():
+    if strictpath.exists(folder.postgres_restored):
         folder.postgres_restored.rename(folder.postgres_data)
         sync_path(folder.postgres)
         return

@@ -16,6 +16,7 @@ from cloudverge_embedded.givenfiles import Given
 from cloudverge_embedded.plan import AUTH, METASERVER, ChildSpec, ReadyFile
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import FRONT, LINKS, WEB, Settings, server_names
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.datadisks import lacks_disk
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -80,7 +81,7 @@ class Privileges:
         return self._chosen[key]
 
     def _examine(self, settings: Settings, spec: ChildSpec) -> User | str:
-        disk = [real_home(spec.data_dir).parent] if spec.data_dir.is_symlink() else []
+        disk = [real_home(spec.data_dir).parent] if strictpath.is_symlink(spec.data_dir) else []
         user = self._at(settings, spec.name, disk)
         if isinstance(user, str):
             return user

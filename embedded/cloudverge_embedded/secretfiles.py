@@ -9,6 +9,7 @@ import secrets
 
 import msgspec
 
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import read_optional, write_atomically, write_json
 from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, WEB, OwnServer
@@ -32,11 +33,11 @@ def new_cluster_id() -> str:
 
 def make_secrets(folder: Folder) -> None:
     """Create missing secrets; existing ones stay."""
-    if not folder.join_token.exists():
+    if not strictpath.exists(folder.join_token):
         write_atomically(folder.join_token, secrets.token_hex(32).encode())
-    if not folder.admin_invitation.exists():
+    if not strictpath.exists(folder.admin_invitation):
         write_atomically(folder.admin_invitation, secrets.token_hex(32).encode())
-    if not folder.passwords.exists():
+    if not strictpath.exists(folder.passwords):
         write_json(folder.passwords, {role: secrets.token_hex(24) for role in ROLES})
 
 

@@ -11,6 +11,7 @@ from typing import Final
 
 from cloudverge_embedded.processes import Identity, stop
 from cloudverge_embedded.systemd import stop_service
+from cloudverge_host import strictpath
 from cloudverge_host.locks import holder_of
 from cloudverge_host.nodefolder import Node, NodeFolder
 
@@ -37,7 +38,7 @@ def stop_node(root: Path) -> bool:
 
 def _has_open(process: Identity, lock: Path) -> bool:
     """The node writes the pid itself, and must not make root end just any process."""
-    for descriptor in Path(f"/proc/{process.pid}/fd").glob("*"):
+    for descriptor in strictpath.glob(Path(f"/proc/{process.pid}/fd"), "*"):
         with contextlib.suppress(OSError):  # closed meanwhile
             if os.path.samestat(descriptor.stat(), lock.lstat()):
                 return True

@@ -35,6 +35,7 @@ from cloudverge_embedded.processes import Identity, stop
 from cloudverge_embedded.restarts import Phase
 from cloudverge_embedded.secretfiles import read_dsn, write_server_tokens
 from cloudverge_embedded.settings import Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import read_optional, write_json
 from cloudverge_host.locks import wait_for_lock
@@ -200,7 +201,7 @@ class Supervisor:
     def _turn_logs_over(self) -> None:
         if time.monotonic() >= self._logs_due_s:
             self._logs_due_s = time.monotonic() + _LOGS_EVERY_S
-            for path in self._folder.logs.glob("*.log"):
+            for path in strictpath.glob(self._folder.logs, "*.log"):
                 turn_over(path)
             keep_reserve(self._folder)
 

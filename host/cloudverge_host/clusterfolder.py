@@ -11,6 +11,7 @@ from pathlib import Path
 
 import platformdirs
 
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import file_error
 
 DATA_DIR_VARIABLE = "CLOUDVERGE_DATA_DIR"
@@ -206,13 +207,15 @@ class Folder:
         """
         known = {path.name for path in (self.secrets, self.logs, self.run, self.up_lock)}
         known.add("lost+found")
-        disks = (self.backups, *self.root.glob("chunkserver-*"))
-        known |= {path.name for path in disks if path.is_mount()}
+        disks = (self.backups, *strictpath.glob(self.root, "chunkserver-*"))
+        known |= {path.name for path in disks if strictpath.is_mount(path)}
         try:
             found = {path.name for path in self.root.iterdir()}
         except OSError:
             return []  # it does not exist yet, or ``make`` reports the error
-        is_begun = self.up_lock.exists()  # checked last: another cv up may be creating a cluster here
+        is_begun = strictpath.exists(
+            self.up_lock
+        )  # checked last: another cv up may be creating a cluster here
         return [] if is_begun or self.settings_file.name in found else sorted(found - known)
 
     def make(self) -> None:

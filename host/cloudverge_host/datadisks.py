@@ -10,6 +10,7 @@ import os
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.mounts import mounted_at
 
@@ -32,7 +33,7 @@ def note_disk(home: Path) -> None:
     if not home.name.startswith("chunkserver-") or lacks_disk(home):
         return
     with contextlib.suppress(OSError):
-        if not home.is_symlink() and _is_mountpoint(home):
+        if not strictpath.is_symlink(home) and _is_mountpoint(home):
             make_folder(_record_of(home).parent)
             for path in (_record_of(home), home / ON_DISK):
                 if not os.path.lexists(path):
@@ -49,7 +50,7 @@ def forget_disk(home: Path) -> None:
 
 def place_of(home: Path) -> Path:
     """Where the contents of a data folder belong."""
-    return Path(os.path.normpath(home.parent / home.readlink())) if home.is_symlink() else home
+    return Path(os.path.normpath(home.parent / home.readlink())) if strictpath.is_symlink(home) else home
 
 
 def missing_in_words(home: Path) -> str:

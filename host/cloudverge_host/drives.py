@@ -10,6 +10,7 @@ import re
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.mounts import mounted_at
 
 SYSFS: Final = Path("/sys")
@@ -59,9 +60,9 @@ def _below(device: Path) -> frozenset[str]:
     """The drives of a block device in sysfs; none if it is not there."""
     with contextlib.suppress(OSError):
         device = device.resolve(strict=True)
-        if (device / "partition").exists():
+        if strictpath.exists(device / "partition"):
             device = device.parent
-        parts = [_below(each) for each in device.glob("slaves/*")]
+        parts = [_below(each) for each in strictpath.glob(device, "slaves/*")]
         return frozenset[str]().union(*parts) or frozenset({device.name})
     return frozenset()
 
@@ -70,7 +71,7 @@ def _of_btrfs(source: str) -> frozenset[str]:
     """The mount table names only one device of the file system. sysfs lists all of them."""
     name = os.path.basename(os.path.realpath(source))
     with contextlib.suppress(OSError):
-        for devices in SYSFS.glob("fs/btrfs/*/devices"):
-            if (devices / name).exists():
+        for devices in strictpath.glob(SYSFS, "fs/btrfs/*/devices"):
+            if strictpath.exists(devices / name):
                 return frozenset[str]().union(*map(_below, devices.iterdir()))
     return frozenset()

@@ -10,6 +10,8 @@ from typing import Final
 
 import msgspec
 
+from cloudverge_host import strictpath
+
 SCRATCH_SUFFIX: Final = ".tmp"
 _NAME_CHARACTERS: Final = 50  # the name of a scratch file must fit into 255 bytes
 
@@ -58,7 +60,7 @@ def write_json(path: Path, value: object) -> None:
 
 def make_folder(path: Path) -> None:
     """Create a private folder durably, unless it exists."""
-    missing = [each for each in (path, *path.parents) if not each.exists()]
+    missing = [each for each in (path, *path.parents) if not strictpath.exists(each)]
     path.mkdir(mode=0o700, parents=True, exist_ok=True)
     for each in missing:
         with contextlib.suppress(PermissionError):  # a folder can be writable, but not readable
@@ -84,7 +86,7 @@ def sync_tree(top: Path) -> None:
     """Make a folder durable, with all in it."""
     for folder, _, names in os.walk(top, topdown=False):
         for path in (*(Path(folder, name) for name in names), Path(folder)):
-            if not path.is_symlink():
+            if not strictpath.is_symlink(path):
                 sync_path(path)
     sync_path(top.parent)
 

@@ -13,6 +13,7 @@ from typing import Final
 import msgspec
 import platformdirs
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_host.serverfolder import LOCK
 from cloudverge_protocol.errors import Code, ProtocolFault
@@ -64,7 +65,7 @@ class NodeFolder:
     @property
     def log(self) -> Path:
         """The log of a server that runs in the background."""
-        return self.root / ("metaserver.log" if self.dsn.exists() else "chunkserver.log")
+        return self.root / ("metaserver.log" if strictpath.exists(self.dsn) else "chunkserver.log")
 
     def load(self) -> Node | None:
         """The stored enrolment; None before the first one."""

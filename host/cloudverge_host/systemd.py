@@ -15,6 +15,7 @@ from dataclasses import dataclass
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mountpoint_behind
@@ -40,7 +41,11 @@ def is_packaged() -> bool:
 
 def check_adopted(folder: Folder) -> None:
     """Raise Refused if the packages would start the cluster of another installation. That start cannot be undone."""
-    if is_packaged() and folder.cluster_file.exists() and not folder.packaged_mark.exists():
+    if (
+        is_packaged()
+        and strictpath.exists(folder.cluster_file)
+        and not strictpath.exists(folder.packaged_mark)
+    ):
         raise Refused(
             Code.INVALID,
             f"another installation of CloudVerge has made the cluster in {folder.root}. To back it up and take it "
@@ -50,7 +55,7 @@ def check_adopted(folder: Folder) -> None:
 
 def note_adopted(folder: Folder) -> None:
     """From now on, this installation may start the cluster."""
-    if is_packaged() and not folder.packaged_mark.exists():
+    if is_packaged() and not strictpath.exists(folder.packaged_mark):
         write_atomically(folder.packaged_mark, b"")
 
 
@@ -63,7 +68,7 @@ def own_folder() -> Path:
 
 def systemctl(*words: str) -> str | None:
     """Ask the systemd of the current user, and wait for it. Returns the output; None after a failure."""
-    if not RUNS.exists():
+    if not strictpath.exists(RUNS):
         return None
     command = ["systemctl", *_scope(), *words]
     environment = {"XDG_RUNTIME_DIR": f"/run/user/{os.geteuid()}", **os.environ}  # su and sudo do not set it
@@ -140,10 +145,12 @@ class Service:
 
 def service_of(kind: str, path: Path) -> Service | None:
     """The unit of a "cluster", "node" or "mount", if systemd runs and this process is not a part of that unit."""
-    if not RUNS.exists():
+    if not strictpath.exists(RUNS):
         return None
     folders = [own_folder(), *([PACKAGED_UNITS] if os.geteuid() == 0 and is_packaged() else [])]
-    for file in (file for folder in folders for file in folder.glob(f"cloudverge-{kind}-*.service")):
+    for file in (
+        file for folder in folders for file in strictpath.glob(folder, f"cloudverge-{kind}-*.service")
+    ):
         with contextlib.suppress(OSError, IndexError):  # its folder was deleted, or it is masked
             named = Path(Service(file).words("ExecStart")[-1])
             # A dead mount has no stat.
@@ -163,8 +170,8 @@ def lacks_its_data(folder: Path) -> bool:
 
 def retrying_mounts(cluster: Service) -> Iterator[Service]:
     """The units of mounts that systemd is trying to start. Each attempt would start this cluster."""
-    for file in own_folder().glob("cloudverge-mount-*.service"):
-        is_its = file.is_file() and f"Wants={cluster.name}" in file.read_text()
+    for file in strictpath.glob(own_folder(), "cloudverge-mount-*.service"):
+        is_its = strictpath.is_file(file) and f"Wants={cluster.name}" in file.read_text()
         state = systemctl("show", "--property=ActiveState,Job", file.name) if is_its else None
         if re.search(r"ActiveState=activating|Job=\d", state or ""):
             yield Service(file)

@@ -9,6 +9,7 @@ from cloudverge_chunkserver.blockchecks import unused_in
 from cloudverge_chunkserver.gateway.bucket import Bucket
 from cloudverge_chunkserver.gateway.objectformat import StoredChunk
 from cloudverge_chunkserver.gateway.s3 import open_store
+from cloudverge_host import strictpath
 from cloudverge_host.serverfolder import read_bucket_file
 from cloudverge_offsite.comparing import Image, proves
 from cloudverge_offsite.contents import Parts, Source
@@ -42,7 +43,7 @@ class _OtherContents(Exception):
 
 def bucket_files(*folders: Path) -> list[Path]:
     """The files with the addresses and keys of buckets, in these folders of backups or clusters."""
-    return [path for folder in folders for path in sorted(folder.glob("secrets/bucket-*.json"))]
+    return [path for folder in folders for path in sorted(strictpath.glob(folder, "secrets/bucket-*.json"))]
 
 
 class BucketContents:

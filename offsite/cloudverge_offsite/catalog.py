@@ -16,6 +16,7 @@ from typing import Any, Final
 
 import msgspec
 
+from cloudverge_host import strictpath
 from cloudverge_host.caps import cap
 from cloudverge_offsite.formats import Piece, Stored
 from cloudverge_protocol.ranges import Range
@@ -60,7 +61,7 @@ class Catalog:
             if path is None or isinstance(error, sqlite3.OperationalError):
                 raise
             self.close()
-            for damaged in path.parent.glob(f"{path.name}*"):
+            for damaged in strictpath.glob(path.parent, f"{path.name}*"):
                 damaged.unlink()
             self._open(path)
 

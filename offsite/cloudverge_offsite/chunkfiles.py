@@ -25,6 +25,7 @@ from cloudverge_chunkserver.datafolder import Membership
 from cloudverge_chunkserver.disk import Part
 from cloudverge_chunkserver.posixdisk import FOLDERS, PosixDisk
 from cloudverge_chunkserver.recovery import recover
+from cloudverge_host import strictpath
 from cloudverge_host.files import read_optional, sync_path, write_atomically
 from cloudverge_host.serverfolder import MEMBERSHIP
 from cloudverge_offsite.comparing import digest_like
@@ -60,7 +61,7 @@ class Replica:
 
     def __init__(self, folder: Path, chunk: int) -> None:
         self._stem = folder / "chunks" / f"{chunk % FOLDERS:02x}" / f"{chunk:016x}"
-        self.exists = self._path(Part.DATA).exists()
+        self.exists = strictpath.exists(self._path(Part.DATA))
         self.held: SealedChunk | OpenChunk | None = None
         self._redone: list[redo.Written] = []
         try:
@@ -123,7 +124,9 @@ class Replica:
         # ``_data_folders`` recognizes a data folder by ``chunks/00``.
         for needed in (place.with_name("00"), place):
             needed.mkdir(mode=0o700, parents=True, exist_ok=True)
-        sidecars = [path for part in (Part.TABLE, Part.LOG, Part.REDO) if (path := self._path(part)).exists()]
+        sidecars = [
+            path for part in (Part.TABLE, Part.LOG, Part.REDO) if strictpath.exists(path := self._path(part))
+        ]
         for path in sidecars:
             is_redo = path == self._path(Part.REDO)
             write_atomically(place / path.name, _readable_part(path) if is_redo else path.read_bytes())
@@ -190,7 +193,7 @@ def _data_folders(path: Path, cluster: str) -> list[Path]:
 
     So ``path`` can also be the folder of a cluster, of a storage node or of a disk.
     """
-    places = (path, *(each for depth in ("*", "*/*") for each in sorted(path.glob(depth))))
+    places = (path, *(each for depth in ("*", "*/*") for each in sorted(strictpath.glob(path, depth))))
     found = [
         place
         for place in places

@@ -20,6 +20,7 @@ from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.commands import existing_cluster
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.operatorclient import ClusterFolder
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, chosen_folder, expanded
 from cloudverge_host.drives import virtual_warning
 from cloudverge_host.files import write_atomically
@@ -151,7 +152,7 @@ def _new_key(cluster: Folder, key_file: Path | None, location: str) -> RecoveryK
             raise Refused(
                 Code.INVALID, f"the recovery key does not belong in {location}: choose another file"
             )
-        if key_file.exists() and key_file.stat().st_size:
+        if strictpath.exists(key_file) and key_file.stat().st_size:
             key = read_key(key_file)
         else:
             try:

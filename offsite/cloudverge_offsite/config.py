@@ -7,6 +7,7 @@ import msgspec
 from cloudverge_embedded.accesskeys import read_credentials, secret_text
 from cloudverge_embedded.backup.folders import OffsiteFiles
 from cloudverge_embedded.settings import Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.datadisks import lacks_disk
 from cloudverge_host.drives import drives_of
@@ -69,7 +70,11 @@ def shares_a_disk(folder: Folder, address: Address) -> bool:
     """Whether a target is on a disk that also has contents of the cluster. The target's folder must exist."""
     if address.location.startswith(S3):
         return False
-    homes = [path for path in folder.root.glob("chunkserver-*") if path.exists() and not lacks_disk(path)]
+    homes = [
+        path
+        for path in strictpath.glob(folder.root, "chunkserver-*")
+        if strictpath.exists(path) and not lacks_disk(path)
+    ]
     return any(drives_of(Path(address.location)) & drives_of(home) for home in homes)
 
 

@@ -14,6 +14,7 @@ from functools import partial
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cloudverge_host import strictpath
 from cloudverge_offsite.contents import Source, in_threads
 from cloudverge_offsite.namespace import Namespace, Node, Space, spaces_in
 from cloudverge_offsite.progress import Progress
@@ -50,7 +51,7 @@ class Exported(NamedTuple):
 
 def check_empty(to: Path) -> None:
     """Raise Refused unless an export may write to this folder."""
-    if to.exists() and (not to.is_dir() or set(os.listdir(to)) - {"lost+found"}):
+    if strictpath.exists(to) and (not strictpath.is_dir(to) or set(os.listdir(to)) - {"lost+found"}):
         raise Refused(
             Code.NOT_EMPTY, f"{to} is not an empty folder: an export replaces nothing, so name a new one"
         )

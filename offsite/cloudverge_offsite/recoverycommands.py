@@ -18,6 +18,7 @@ from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import commands
 from cloudverge_embedded.backup.folders import DUMP, load_info
 from cloudverge_embedded.backup.restore import restore_metadata
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, chosen_folder, default_root, expanded
 from cloudverge_offsite import exporting, formats
 from cloudverge_offsite.bucketcontents import BucketContents, Sources, bucket_files
@@ -199,7 +200,7 @@ def _say_former_disks(cluster: Folder, former: Sequence[str], given: Sequence[Pa
 
     A restore never takes them unasked, because during a trial restore the real cluster still uses them.
     """
-    known = {expanded(path).resolve() for path in (*given, *cluster.root.glob("chunkserver-*"))}
+    known = {expanded(path).resolve() for path in (*given, *strictpath.glob(cluster.root, "chunkserver-*"))}
     for home in map(Path, former):
         if not known & {home, home.parent}:
             say(
@@ -273,7 +274,7 @@ def _report(
     told += f"{'is' if done.files == 1 else 'are'} in {to}"
     if done.faults:
         # The staging folder remains only if some files lack bytes.
-        may_lack_disks = from_disks and (to / exporting.STAGING).exists()
+        may_lack_disks = from_disks and strictpath.exists(to / exporting.STAGING)
         advice = ". Other storage disks may have the rest: name all with --chunks" if may_lack_disks else ""
         faults = count_in_words(len(done.faults), "fault")
         raise Refused(Code.INVALID, f"the export is incomplete, with {faults}: {told}{advice}")
@@ -286,10 +287,10 @@ def _is_offsite(saved: str) -> bool:
     An empty or missing folder counts as a target, because that error message names the likely cause: an unplugged disk.
     """
     path = expanded(saved)
-    if inside := next(path.glob(f"*/{formats.WRITER}"), None):
+    if inside := next(strictpath.glob(path, f"*/{formats.WRITER}"), None):
         raise Refused(Code.INVALID, f"{saved} is no backup: name the one in it, {inside.parent}")
-    is_nothing = not path.exists() or (path.is_dir() and not any(path.iterdir()))
-    return is_nothing or any((path / name).exists() for name in (formats.WRITER, formats.DATA))
+    is_nothing = not strictpath.exists(path) or (strictpath.is_dir(path) and not any(path.iterdir()))
+    return is_nothing or any(strictpath.exists(path / name) for name in (formats.WRITER, formats.DATA))
 
 
 def _refuse_options(saved: str, **options: object) -> None:

@@ -18,6 +18,7 @@ from cloudverge_embedded.backup.make import connected
 from cloudverge_embedded.backup.restore import restore_database, settled
 from cloudverge_embedded.disks import attach_disk
 from cloudverge_embedded.settings import Wish
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder, expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_offsite.bucketcontents import BucketContents, bucket_files
@@ -55,7 +56,7 @@ class Restore:
         ``backup`` is the metadata backup that was unpacked from the target.
         """
         note_unfinished = partial(write_atomically, folder.unfinished_restore, os.fsencode(self._again))
-        if not folder.settings_file.exists() or folder.unfinished_restore.exists():
+        if not strictpath.exists(folder.settings_file) or strictpath.exists(folder.unfinished_restore):
             note_unfinished()
         restore_files(folder, backup)
         for disk in self._disks:

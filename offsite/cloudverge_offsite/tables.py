@@ -12,6 +12,7 @@ from typing import Final
 
 from cloudverge_embedded.backup.dumps import reader_of
 from cloudverge_embedded.binaries import Binaries, installed, parse_version
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, ProtocolFault
 
 NULL: Final = b"\\N"
@@ -84,7 +85,10 @@ def scratch_database(schema: str) -> sqlite3.Connection:
 def _clients() -> Iterator[Binaries]:
     """The candidates for reading a dump: complete installations of PostgreSQL, then any ``pg_restore``."""
     yield from installed(None, None)
-    for folder in (*sorted(Path("/").glob(_CLIENT_FOLDERS), reverse=True), *map(Path, os.get_exec_path())):
+    for folder in (
+        *sorted(strictpath.glob(Path("/"), _CLIENT_FOLDERS), reverse=True),
+        *map(Path, os.get_exec_path()),
+    ):
         try:
             command = [str(folder / "pg_restore"), "--version"]
             said = subprocess.run(command, capture_output=True, text=True, timeout=_VERSION_WITHIN_S)

@@ -16,6 +16,7 @@ import msgspec
 from obstore import exceptions
 from obstore.store import S3Store
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path
 from cloudverge_offsite.formats import STORED_BYTES_MAX, path_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused, Unavailable
@@ -103,7 +104,7 @@ class Directory:
 
     def list(self, folder: str) -> Iterator[tuple[str, int]]:
         with self._errors():
-            folders = [self._root / folder] if (self._root / folder).is_dir() else []
+            folders = [self._root / folder] if strictpath.is_dir(self._root / folder) else []
             for each in folders:  # subfolders are appended during the loop
                 for entry in list(os.scandir(each)):
                     if entry.is_dir(follow_symlinks=False):
@@ -129,7 +130,7 @@ class Directory:
         final, scratch = self._root / path, self._root / path_of(secrets.token_hex(32))
         with self._errors():
             for folder in (scratch.parent.parent, scratch.parent, final.parent):
-                if folder != self._root and not folder.is_dir():
+                if folder != self._root and not strictpath.is_dir(folder):
                     folder.mkdir(mode=0o700, exist_ok=True)
                     self._changed.add(folder.parent)
             try:
@@ -156,7 +157,7 @@ class Directory:
 
     def is_empty(self) -> bool:
         with self._errors():
-            return not self._root.exists() or set(os.listdir(self._root)) <= _OF_NEW_DISKS
+            return not strictpath.exists(self._root) or set(os.listdir(self._root)) <= _OF_NEW_DISKS
 
 
 class Bucket:

@@ -29,6 +29,7 @@ from cloudverge_embedded.plan import POSTGRES
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import DATABASE, ROLES, load_passwords, read_dsn
 from cloudverge_embedded.settings import LOOPBACK, Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_offsite.counters import counters_in
 from cloudverge_offsite.encryptedtarget import EncryptedTarget
@@ -81,13 +82,13 @@ class Search:
 
     def _ask_databases(self, settings: Settings, restored: Rights, restored_dsn: str) -> None:
         folder = self._folder
-        if not settings.external_database and folder.postgres_data.exists():
+        if not settings.external_database and strictpath.exists(folder.postgres_data):
             self._ask(REPLACED, partial(self._stopped, settings, folder.data_name), restored)
-        has_dsn = settings.external_database and folder.dsn_file("owner").exists()
+        has_dsn = settings.external_database and strictpath.exists(folder.dsn_file("owner"))
         if has_dsn and (dsn := read_dsn(folder, "owner")) != restored_dsn:
             self._ask(REPLACED, partial(self._running, dsn), restored)
         self.is_complete = any(each.knows_all for each in self.found)
-        if not self.is_complete and (data := max(folder.postgres.glob("before-*"), default=None)):
+        if not self.is_complete and (data := max(strictpath.glob(folder.postgres, "before-*"), default=None)):
             # An earlier restore has moved this database aside. Use it only if its audit logs have a line that is newer
             # than the backup. Otherwise it shows no revocation after the backup. It could only add older revocations
             # that the earlier restore has discarded, perhaps on purpose.

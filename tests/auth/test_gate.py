@@ -94,6 +94,7 @@ async def test_public_routes_need_no_token(auth):
     assert keys == {"cluster": auth.cluster, "keys": auth.services.keys.ring.to_public(), "web_url": ""}
     assert (await auth.http.get("/docs")).status_code == 200
     assert (await auth.http.get("/openapi.json")).status_code == 200
+    assert [(await auth.http.head(path)).status_code for path in ("/docs", "/openapi.json")] == [200, 200]
 
 
 async def test_errors_of_public_routes_do_not_repeat_a_malformed_body(auth):

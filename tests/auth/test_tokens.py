@@ -63,7 +63,9 @@ def payload(**changes):
 
 def forge(claims, key=KEY.private, algorithm="EdDSA", **header):
     headers = {"kid": KEY.kid} | header
-    return jwt.PyJWS().encode(json.dumps(claims).encode(), key, algorithm, headers=headers)
+    return jwt.PyJWS().encode(
+        json.dumps(claims).encode(), jwt.Key.load(key, algorithm), algorithm, headers=headers
+    )
 
 
 def refused(token, verify=verify_identity, now=NOW, cluster=CLUSTER, ring=RING):

@@ -6,7 +6,6 @@ import pwd
 import shutil
 import signal
 import subprocess
-import sys
 import sysconfig
 from pathlib import Path
 
@@ -24,9 +23,9 @@ from tests.fixtures.cluster import (
     try_program,
     wait_until,
 )
+from tests.fixtures.oneaddress import python_for_all
 from tests.fixtures.sharing import PASSWORD, Sharer
 
-SYSTEM_PYTHON = f"/usr/bin/python3.{sys.version_info.minor}"  # that of the tests may be in the home of root
 ODD = 'a, "b" \\ - c é'
 
 
@@ -297,6 +296,7 @@ def test_auto_unmount_removes_the_shares_of_a_killed_mount(family):
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="only root can become another user")
 def test_a_user_other_than_root_gets_shares_with_odd_names(family):
+    python = python_for_all()
     nobody, home = pwd.getpwnam("nobody"), family.cluster.new_path("home")
     home.mkdir()
     os.chown(home, nobody.pw_uid, nobody.pw_gid)
@@ -311,24 +311,23 @@ def test_a_user_other_than_root_gets_shares_with_odd_names(family):
         return done.stdout
 
     try:
-        run(SYSTEM_PYTHON, "-c", "import cloudverge_mount, msgspec")
+        run(python, "-c", "import cloudverge_mount, msgspec")
     except (AssertionError, OSError):
-        pytest.skip("other users cannot run this clone with the Python of the system")
+        pytest.skip("other users cannot run this clone")
     _, odd = family.give(ODD)
     cloud, sibling = home / "cloud", home / "cloud.shared"
     cvmount = (PROGRAMS / "cvmount", "--server", family.cluster.report["auth_url"], "--user", family.bob.name)
     try:
         for ending in ("kill", "cvumount"):
-            run(SYSTEM_PYTHON, *cvmount, cloud)
+            run(python, *cvmount, cloud)
             wait_until(lambda: len(os.listdir(sibling)) == 3, 30, "the shares are mounted")
             (pid,) = {
-                each["pid"]
-                for each in json.loads(run(SYSTEM_PYTHON, PROGRAMS / "cv", "status", "--json"))["mounts"]
+                each["pid"] for each in json.loads(run(python, PROGRAMS / "cv", "status", "--json"))["mounts"]
             }
             run("cp", cloud / "Shared" / odd.name / "cat", cloud / "Shared" / family.photos.name / ending)
             if ending == "kill":
                 kill_process(pid)
-        run(SYSTEM_PYTHON, PROGRAMS / "cvumount", cloud)
+        run(python, PROGRAMS / "cvumount", cloud)
         assert not sibling.exists()
         assert family.stored("kill") == family.stored("cvumount") == "meow"
     finally:

@@ -10,6 +10,7 @@ import pytest
 from cloudverge_mount.process.controlclient import ask as answers_to
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
+from tests.fixtures import libc
 from tests.fixtures.cluster import program, wait_until
 from tests.history.conftest import ask, space_of
 
@@ -134,7 +135,7 @@ def test_a_purge_takes_the_earlier_changes_of_its_mount_and_ignores_changes_else
     def change_elsewhere():
         (other / "thesis").unlink()
         with open(other / "large", "rb") as source, open(other / "copy", "wb") as copy:
-            os.copy_file_range(source.fileno(), copy.fileno(), 1 << 20)
+            libc.copy_file_range(source.fileno(), copy.fileno(), 1 << 20)
         program("cv", "sync", other.path)
 
     assert purge_around(uploading, "purge", "docs", change_elsewhere)["purged"] == 1

@@ -11,6 +11,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.fixtures import libc
 from tests.fixtures.cluster import Cluster, Mount, wait_until
 from tests.history.conftest import ask, record_always
 
@@ -61,7 +62,7 @@ class Changer:
     def copy(self) -> None:
         source = self.any()
         with source.open("rb") as taken, self.place().open("wb") as given:
-            os.copy_file_range(taken.fileno(), given.fileno(), source.stat().st_size)
+            libc.copy_file_range(taken.fileno(), given.fileno(), source.stat().st_size)
 
     def remove(self) -> None:
         path = self.any()

@@ -15,6 +15,7 @@ from pathlib import Path
 
 import pytest
 
+from tests.fixtures.libc import copy_file_range
 from tests.fixtures.waiting import wait_until
 from tests.posix.processes import wait_until_blocked
 
@@ -101,7 +102,7 @@ def test_copy_file_range_shares_bytes_and_later_writes_are_separate(shared):
     source, copy = opened(shared / "source"), opened(shared / "copy")
     done = 0
     while done < 2 * MIB:
-        done += os.copy_file_range(source, copy, 2 * MIB - done, MIB // 2 + done, 77 + done)
+        done += copy_file_range(source, copy, 2 * MIB - done, MIB // 2 + done, 77 + done)
     os.pwrite(source, b"changed", MIB)
     assert os.pread(copy, 3 * MIB, 77) == data[MIB // 2 : MIB // 2 + 2 * MIB]
     os.close(source)

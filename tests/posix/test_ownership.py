@@ -3,6 +3,7 @@
 import os
 import stat
 import subprocess
+from pathlib import Path
 
 import pytest
 
@@ -78,12 +79,13 @@ CALLERS = {  # user, group, other groups; the file belongs to SOMEBODY and GROUP
     "a member by another group": (8, 9, [7, GROUP]),
     "a stranger": (8, 9, []),
 }
+ROOT = Path(__file__).parents[2]
 CHANGES = {
     "write": "os.write(os.open(name, os.O_WRONLY), b'x')",
     "truncate": "os.truncate(name, 3)",
     "O_TRUNC": "os.open(name, os.O_WRONLY | os.O_TRUNC)",
     "fallocate": "os.posix_fallocate(os.open(name, os.O_RDWR), 0, 100)",
-    "copy": "os.copy_file_range(os.open('source', os.O_RDONLY), os.open(name, os.O_WRONLY), 100)",
+    "copy": "libc.copy_file_range(os.open('source', os.O_RDONLY), os.open(name, os.O_WRONLY), 100)",
     "chown": "os.chown(name, -1, os.getgid())",
 }
 SETID_MODES = (0o2766, 0o2776, 0o4766, 0o6766, 0o6777)
@@ -93,7 +95,8 @@ def modes_after_changes(folder, caller):
     """The modes of files after this caller has changed each file in one way."""
     uid, gid, groups = CALLERS[caller]
     (folder / "source").write_bytes(b"other content")
-    lines = ["import contextlib, os", f"os.setgroups({groups}); os.setgid({gid}); os.setuid({uid})"]
+    lines = [f"import contextlib, os, sys; sys.path.append({str(ROOT)!r})", "from tests.fixtures import libc"]
+    lines += [f"os.setgroups({groups}); os.setgid({gid}); os.setuid({uid})"]
     for change, code in CHANGES.items():
         for mode in SETID_MODES:
             path = folder / f"{change} {mode:o}"

@@ -17,7 +17,7 @@ from pathlib import Path
 
 import pytest
 
-from tests.fixtures import aio
+from tests.fixtures import aio, libc
 from tests.posix.memory.memoryfiles import APPEND_ELSEWHERE
 from tests.posix.memory.memorymount import MemoryMount
 
@@ -25,7 +25,6 @@ pytestmark = pytest.mark.posix
 
 PAGE = mmap.PAGESIZE
 TIMEOUT_S = 30.0
-RWF_NOAPPEND = 0x20  # since Linux 6.9
 WRITERS = {
     "write": os.O_WRONLY,
     "append": os.O_WRONLY | os.O_APPEND,
@@ -117,8 +116,8 @@ def test_a_write_with_o_sync_waits_until_it_is_durable(memory_mount, in_memory, 
 @each_writer
 def test_a_write_with_rwf_sync_waits_until_it_is_durable(memory_mount, in_memory, opened, flags):
     fd = opened(in_memory, flags)
-    for sync in (os.RWF_SYNC, os.RWF_DSYNC):
-        assert_syncs(memory_mount, os.pwritev, fd, [b"precious"], 0, sync)
+    for sync in (libc.RWF_SYNC, libc.RWF_DSYNC):
+        assert_syncs(memory_mount, libc.pwrite_with_flags, fd, b"precious", 0, sync)
 
 
 def test_each_write_in_a_mount_with_sync_waits_until_it_is_durable(tmp_path, fuse):
@@ -205,7 +204,7 @@ def test_fcntl_switches_appending_off_and_on(path, opened, access):
     fcntl.fcntl(fd, fcntl.F_SETFL, 0)
     os.pwrite(fd, b"J", 0)
     os.pwrite(fd, b"far", 7)
-    assert os.copy_file_range(opened(path, os.O_RDONLY), fd, 2, 2, 5) == 2
+    assert libc.copy_file_range(opened(path, os.O_RDONLY), fd, 2, 2, 5) == 2
     fcntl.fcntl(fd, fcntl.F_SETFL, os.O_APPEND)
     os.pwrite(fd, b"!", 0)
     assert stored(path) == b"Jellollfar!"
@@ -214,9 +213,9 @@ def test_fcntl_switches_appending_off_and_on(path, opened, access):
 def test_a_single_write_can_choose_whether_it_appends(path, opened):
     plain, appending = opened(path, os.O_WRONLY), opened(path, os.O_WRONLY | os.O_APPEND)
     os.write(plain, b"hello")
-    os.pwritev(plain, [b"!"], 0, os.RWF_APPEND)
+    libc.pwrite_with_flags(plain, b"!", 0, libc.RWF_APPEND)
     try:
-        os.pwritev(appending, [b"J"], 0, RWF_NOAPPEND)
+        libc.pwrite_with_flags(appending, b"J", 0, libc.RWF_NOAPPEND)
     except OSError as error:
         if error.errno != errno.EOPNOTSUPP:
             raise

@@ -15,6 +15,7 @@ from cloudverge_protocol.ids import FIRST_FREE_ID, REGION_BYTES, ROOT_INODE
 from cloudverge_protocol.inodes import Extent, Inode
 from cloudverge_protocol.memoryset import MemorySet
 from cloudverge_protocol.rules import apply
+from tests.fixtures import libc
 
 WINDOWS = ((0, 8192), (REGION_BYTES - 4096, 16384))
 CHUNK = 7
@@ -222,7 +223,7 @@ class Real:
 
     def copy(self, path: str, start: int, new: str, to: int, length: int) -> None:
         with self._opened(path) as src, self._opened(new) as dst:
-            os.copy_file_range(src, dst, length, start, to)
+            libc.copy_file_range(src, dst, length, start, to)
 
     def open_file(self, path: str) -> None:
         self.open.append(os.open(self._at(path), os.O_RDWR))

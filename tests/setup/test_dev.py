@@ -26,7 +26,7 @@ class Clone:
         self.root.mkdir()
         self.programs.mkdir()
         self._calls.touch()
-        for name in ("dev", "devenv.py", "pyproject.toml", "requirements.lock"):
+        for name in ("dev", "devenv.py", ".python-version", "pyproject.toml", "requirements.lock"):
             shutil.copy(ROOT / name, self.root)
         for name, script in STAND_INS.items():
             (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
@@ -61,6 +61,17 @@ def test_a_chosen_python_that_is_missing_is_not_replaced_by_another(clone):
     code, installed = clone.dev("run", "true", python="python3.99")
     assert code == 1
     assert "extra" not in installed
+
+
+def test_a_new_environment_gets_the_default_python_unless_the_user_chooses_another(clone):
+    default = clone.programs / f"python{(ROOT / '.python-version').read_text().strip()}"
+    default.write_text(
+        '#!/bin/sh\nif [ "$1" = -c ]; then echo "$0"; else echo "default Python" >>"$CALLS"; fi\n'
+    )
+    default.chmod(0o755)
+    assert "default Python" not in clone.dev("run", "true")[1]
+    shutil.rmtree(clone.root / ".venv")
+    assert clone.dev("run", "true", python="") == (0, "default Python\n")
 
 
 def test_nothing_is_done_again_after_the_tests(clone):

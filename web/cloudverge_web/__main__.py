@@ -25,6 +25,7 @@ from cloudverge_client.account.clusteraddress import Endpoints, remote
 from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_client.api.hosting import STARTING, memory, sole_error
 from cloudverge_client.waiting import Rounds
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_web.app import App, make_app
 from cloudverge_web.connections import Listener
@@ -147,7 +148,9 @@ async def serve(settings: WebSettings) -> None:
     ):
         cluster = (await STARTING.call(auth.keys)).cluster
         devices = Devices(settings.data_dir / "devices", auth, base, cluster, proof)
-        cutoffs = Cutoffs(settings.data_dir / "tags", was_used=(settings.data_dir / "devices").exists())
+        cutoffs = Cutoffs(
+            settings.data_dir / "tags", was_used=strictpath.exists(settings.data_dir / "devices")
+        )
         spaces = Spaces(settings.data_dir / "spaces", cluster, locate, devices.of_user, cutoffs)
         await nursery.start(spaces.run)
         nursery.start_soon(memory.trim_now_and_then)

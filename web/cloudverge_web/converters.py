@@ -3,7 +3,6 @@
 What they make is as untrusted as their input: only ``thumbnailer`` reads it.
 """
 
-import fcntl
 import json
 import os
 from typing import Final, NamedTuple
@@ -12,6 +11,7 @@ import structlog
 import trio
 from cachetools.func import ttl_cache
 
+from cloudverge_host import memoryfiles
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES
 from cloudverge_web.readable import Readable
@@ -102,7 +102,7 @@ class Converters:
         """Empty if the file is damaged or passes a limit. None if there is no sandbox."""
         if trio.current_time() < self._off_until_s:
             return None
-        source = os.memfd_create("input", os.MFD_CLOEXEC | os.MFD_ALLOW_SEALING)
+        source = memoryfiles.create("input")
         try:
             await _copy_ends(files, inode, source)
             if not os.pread(source, 8, 0).startswith(recipe.starts):
@@ -132,4 +132,4 @@ async def _copy_ends(files: Readable, inode: Inode, copy: int) -> None:
             await trio.to_thread.run_sync(
                 os.pwrite, copy, await files.fs.read(fh, offset, READ_BYTES), offset
             )
-    fcntl.fcntl(copy, fcntl.F_ADD_SEALS, fcntl.F_SEAL_WRITE | fcntl.F_SEAL_GROW | fcntl.F_SEAL_SHRINK)
+    memoryfiles.seal(copy)

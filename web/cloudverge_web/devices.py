@@ -28,6 +28,7 @@ from cloudverge_client.account.credentials import CredentialFile, Credentials, S
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.deletedshares import DeletedShares
@@ -217,7 +218,7 @@ class Devices:
 
 def _ages(folder: Path) -> list[tuple[Path, float]]:
     found = []
-    for path in folder.glob("*"):
+    for path in strictpath.glob(folder, "*"):
         with suppress(FileNotFoundError):
             found.append((path, (time.time() - path.stat().st_mtime) / (24 * 3600)))
     return found

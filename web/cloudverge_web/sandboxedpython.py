@@ -10,6 +10,7 @@ import sys
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_web.sandbox import VISIBLE
 from cloudverge_web.workerpipe import CONFINED
 
@@ -40,6 +41,6 @@ def shown_paths() -> dict[str, str]:
     for name in MODULES:
         if (found := importlib.util.find_spec(name)) and found.origin:
             path = Path(found.origin).parent if found.submodule_search_locations else Path(found.origin)
-            for each in (path, *(path.parent.glob(BESIDE[name]) if name in BESIDE else ())):
+            for each in (path, *(strictpath.glob(path.parent, BESIDE[name]) if name in BESIDE else ())):
                 shown[f"{FOLDER}/{each.name}"] = str(each.resolve())
     return shown

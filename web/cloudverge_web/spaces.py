@@ -32,6 +32,7 @@ from cloudverge_client.api.hosting import (
     sole_error,
 )
 from cloudverge_client.waiting import Rounds
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_web.cutoffs import Cutoffs
 from cloudverge_web.devices import Device, Place, signed_out
@@ -216,11 +217,11 @@ class Spaces:
     async def _retire_shared(self, user: str, place: Place) -> None:
         """Older versions had one session for all devices of a user. Send the rest of its journal, and delete it."""
         folder = self._folder / f"{user}-{place}"
-        if not folder.exists():
+        if not strictpath.exists(folder):
             return
         async with self._retiring.of((user, place)):
             with suppress(CloudVergeError):  # the next device tries again
-                if folder.exists():
+                if strictpath.exists(folder):
                     async with self.use(user, place) as files:
                         slot = self.slots[user, place]
                         await files.sync()
@@ -341,9 +342,9 @@ def _holder(user: str, device: Device | None) -> str:
 
 
 def _sweep(folder: Path) -> None:
-    for path in folder.glob("*/blocks/*"):  # earlier releases had a disk cache
+    for path in strictpath.glob(folder, "*/blocks/*"):  # earlier releases had a disk cache
         path.unlink(missing_ok=True)
-    for path in folder.glob("*@*"):
+    for path in strictpath.glob(folder, "*@*"):
         if path.stat().st_mtime < time.time() - UNUSED_S:
             _remove(path)
 

@@ -14,6 +14,7 @@ from typing import Final, NamedTuple
 
 import trio
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 
 KEPT_BYTES: Final = 1024 * 1024 * 1024
@@ -62,14 +63,14 @@ class ThumbnailStore:
 
     async def spaces(self) -> list[int]:
         """The spaces that have pictures."""
-        found = await trio.Path(self._folder).glob(f"{_PREFIX}*")
+        found = await trio.to_thread.run_sync(lambda: list(strictpath.glob(self._folder, f"{_PREFIX}*")))
         return sorted(int(path.name.removeprefix(_PREFIX)) for path in found)
 
     async def forget(self, space: int) -> None:
         """Delete all pictures of a space. Raises OSError."""
         async with self._changing:
             self._purges[space] += 1
-            if await trio.Path(folder := self._folder / f"{_PREFIX}{space}").exists():
+            if await trio.to_thread.run_sync(strictpath.exists, folder := self._folder / f"{_PREFIX}{space}"):
                 await trio.to_thread.run_sync(shutil.rmtree, folder)
 
     async def expire(self) -> None:
@@ -96,15 +97,19 @@ def _write(path: Path, data: bytes) -> None:
 
 def _sweep(folder: Path, made_before_s: float) -> None:
     """Delete the pictures from before that time, and more of the oldest ones if all take too much room."""
-    for path in folder.glob("[0-9a-f][0-9a-f]"):  # of earlier releases, which did not note the space
+    for path in strictpath.glob(
+        folder, "[0-9a-f][0-9a-f]"
+    ):  # of earlier releases, which did not note the space
         shutil.rmtree(path, ignore_errors=True)
-    found = sorted((path.stat().st_mtime, path.stat().st_size, path) for path in folder.glob("*/*"))
+    found = sorted(
+        (path.stat().st_mtime, path.stat().st_size, path) for path in strictpath.glob(folder, "*/*")
+    )
     excess = sum(size for _, size, _ in found) - KEPT_BYTES
     for made_s, size, path in found:
         if excess <= 0 and made_s >= made_before_s:
             break
         path.unlink(missing_ok=True)
         excess -= size
-    for path in folder.glob(f"{_PREFIX}*"):
+    for path in strictpath.glob(folder, f"{_PREFIX}*"):
         if not any(path.iterdir()):
             path.rmdir()  # ``purgewatch`` would go on asking about this space

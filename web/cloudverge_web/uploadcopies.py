@@ -17,6 +17,7 @@ import msgspec
 import structlog
 import trio
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.clocks import SteadyDate
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
@@ -153,7 +154,7 @@ class UploadCopies:
 
     def _files(self) -> list[tuple[Path, os.stat_result]]:
         found = []
-        for path in self._folder.glob("*"):
+        for path in strictpath.glob(self._folder, "*"):
             with suppress(FileNotFoundError):
                 found.append((path, path.stat()))
         return found

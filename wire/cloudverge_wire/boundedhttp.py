@@ -47,7 +47,7 @@ class BoundedHttpProtocol(HttpToolsProtocol):
         self.leave()
         super().connection_lost(exc)
 
-    def data_received(self, data: bytes) -> None:
+    def data_received(self, data: bytes | memoryview) -> None:
         self._beside_body_bytes += len(data)
         super().data_received(data)
         if self._beside_body_bytes > HEAD_BYTES and not self.transport.is_closing():

@@ -23,6 +23,7 @@ from fnmatch import fnmatchcase
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.nodefolder import NodeFolder
 from cloudverge_host.serverfolder import check_unused
 from cloudverge_protocol.errors import Code, Refused
@@ -48,7 +49,7 @@ def real_home(home: Path) -> Path:
     choose where the kernel would resolve the path.
     """
     for _ in range(_LINKS_MAX):
-        if not home.is_symlink() or home.lstat().st_uid:
+        if not strictpath.is_symlink(home) or home.lstat().st_uid:
             break
         home = Path(os.path.normpath(home.parent.resolve() / home.readlink()))
     return home
@@ -58,7 +59,7 @@ def offer(home: Path, user: User) -> None:
     """Change the owner of the folder alone, to test whether ``hand_over`` can work. Raises Refused with the remedy."""
     home = real_home(home)
     for link in (home / name for name in _LARGE):
-        if link.is_symlink() and not link.lstat().st_uid:
+        if strictpath.is_symlink(link) and not link.lstat().st_uid:
             raise Refused(
                 Code.INVALID, f"{link} is a link, and owners do not change through links: use a bind mount"
             )
@@ -89,7 +90,7 @@ def take_back(home: Path, names: Sequence[str] = ALL) -> None:
     Raises Unavailable(BUSY) while a chunkserver runs there.
     """
     home, ours = real_home(home), service_uids()
-    if os.geteuid() != 0 or not ours or home.is_symlink() or not home.is_dir():
+    if os.geteuid() != 0 or not ours or strictpath.is_symlink(home) or not strictpath.is_dir(home):
         return
     with _opened(home) as top:
         if os.fstat(top).st_uid in ours:

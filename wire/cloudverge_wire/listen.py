@@ -8,7 +8,6 @@ A running server loads renewed certificates: it checks the files at new connecti
 
 import errno
 import ipaddress
-import os
 import socket
 import ssl
 import time
@@ -20,6 +19,7 @@ from typing import Any
 
 import structlog
 
+from cloudverge_host import memoryfiles
 from cloudverge_host.socketlimits import STREAM_BUFFER_BYTES, STREAM_WINDOW_BYTES, allows_stream_buffer
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.typed import pem_of
@@ -105,7 +105,7 @@ def _as_ascii(path: Path) -> Iterator[Path]:
     if data.isascii() and b"\0" not in data and b"\n" in data:
         yield path
         return
-    with open(os.memfd_create("pem"), "wb", buffering=0) as converted:
+    with open(memoryfiles.create("pem"), "wb", buffering=0) as converted:
         converted.write(pem_of(data))
         yield Path(f"/proc/self/fd/{converted.fileno()}")
 

@@ -9,6 +9,7 @@ from typing import Any, Final
 
 from fastapi import FastAPI
 from pydantic import BaseModel, Field
+from starlette.routing import Route
 
 _BEARER: Final = "token"
 _WORDS: Final = {
@@ -61,6 +62,10 @@ def describe(app: FastAPI, *, public: Collection[str], token: str) -> None:
         return app.openapi_schema
 
     app.openapi = openapi  # type: ignore[method-assign]
+    # Released servers answer HEAD at these two paths, but recent versions of FastAPI declare only GET there.
+    for route in app.routes:
+        if isinstance(route, Route) and route.path in (app.docs_url, app.openapi_url):
+            route.methods = {"GET", "HEAD"}
 
 
 def _describe(schema: dict[str, Any], public: frozenset[str], token: str) -> None:

@@ -17,6 +17,7 @@ from cloudverge_cli.commands.autostart import outlives_logins, warn_of_proxy
 from cloudverge_cli.commands.systemdunits import PREFIX, Unit, printable
 from cloudverge_cli.commands.unitfolder import Units, kept_environment, own_units, unit_of_folder
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.nodefolder import default_folder
 from cloudverge_host.systemd import RUNS, Service, note_adopted, own_programs, service_of, systemctl
@@ -48,7 +49,7 @@ def adopt(
     machine. All data stays where it is, and mounts go on.
     """
     found, units = _find(folder), own_units()
-    if RUNS.exists() and not outlives_logins(units):
+    if strictpath.exists(RUNS) and not outlives_logins(units):
         raise Refused(
             Code.INVALID,
             "systemd would stop your servers when you log out. First run: "

@@ -14,6 +14,7 @@ from cloudverge_cli.commands.needrestart import update_rule
 from cloudverge_cli.commands.systemdunits import PREFIX, Unit, printable, unit_name
 from cloudverge_cli.commands.unitfolder import PROXY_VARIABLES, Units, own_units, unit_of_folder
 from cloudverge_client.account.clusteraddress import default_cluster_folder, supervisor_runs
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.locks import is_locked
 from cloudverge_host.mounts import mounted_at
@@ -164,7 +165,7 @@ def _hand_over(unit: Unit) -> None:
 
 def outlives_logins(units: Units) -> bool:
     """Whether these units also run while their user is not logged in."""
-    return units.of_system or (LINGERS / getpass.getuser()).exists()
+    return units.of_system or strictpath.exists(LINGERS / getpass.getuser())
 
 
 def advise_linger(units: Units) -> None:

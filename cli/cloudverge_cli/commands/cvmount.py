@@ -33,6 +33,7 @@ from cloudverge_client.space.openspace import sole_error
 from cloudverge_client.words.limits import parse_limits
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import disk_warning
+from cloudverge_host import strictpath
 from cloudverge_host.systemd import is_packaged, lacks_its_data, own_programs
 from cloudverge_mount.kernel.mountoptions import MountOptions, parse_options
 from cloudverge_mount.kernel.mounttable import prepare, resolve_mountpoint
@@ -105,14 +106,14 @@ def start_cluster(folder: Path) -> None:
             f"the cluster in {folder} should start with this machine, but its data is missing: mount its disk, or "
             "restore a backup. To create an empty cluster instead, run cv up",
         )
-    if is_packaged() and not (own_programs() / "cloudverge-auth").exists():
+    if is_packaged() and not strictpath.exists(own_programs() / "cloudverge-auth"):
         raise Unavailable(
             Code.UNAVAILABLE,
             "this machine has no CloudVerge servers: sign in to your server with cv login ADDRESS, or install the "
             "package cloudverge-server",
         )
     beside = Path(sys.executable).parent / "cv"
-    command = str(beside) if beside.exists() else shutil.which("cv")
+    command = str(beside) if strictpath.exists(beside) else shutil.which("cv")
     if command is None:
         raise Unavailable(
             Code.UNAVAILABLE,
@@ -271,6 +272,6 @@ def _first_warning(config: MountConfig) -> str:
 def _unmount_command() -> str:
     """In a clone, ``cvumount`` is not in the user's PATH."""
     clone = Path(sys.prefix).parent
-    if not (clone / "dev").exists():
+    if not strictpath.exists(clone / "dev"):
         return "cvumount"
     return "./dev umount" if os.environ.get("PWD") == str(clone) else f"{clone}/dev umount"

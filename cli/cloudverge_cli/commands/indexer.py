@@ -11,6 +11,7 @@ from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_mount.process.shares.siblingfolder import remove_if_empty
 from cloudverge_mount.process.statefolders import state_root
@@ -27,7 +28,7 @@ def keep_indexer_out(folder: Path) -> None:
         if program is None or not _may_be_indexed(folder):
             return
         memory = state_root() / EXCLUDED
-        done = memory.read_bytes().split(b"\0")[:-1] if memory.exists() else []
+        done = memory.read_bytes().split(b"\0")[:-1] if strictpath.exists(memory) else []
         if bytes(folder) not in done and _exclude(program, folder):
             memory.parent.mkdir(mode=0o700, parents=True, exist_ok=True)
             paths = [*done, bytes(folder)][-REMEMBERED_MAX:]

@@ -26,6 +26,7 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import parse_past, show_state, show_when
+from cloudverge_host import strictpath
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused
@@ -499,7 +500,7 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
     """
     if not yes:
         _show_purge(path)
-        if not path.is_file():
+        if not strictpath.is_file(path):
             typer.echo(
                 "Snapshots, also named ones, can lose a whole purged folder, even its unchanged files."
             )

@@ -11,6 +11,7 @@ from typing import Final
 
 from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
@@ -123,7 +124,7 @@ def invitation(file: Path | None, *, needed: bool = False) -> str:
         return ""
     if file is None:
         text = _not_empty(getpass.getpass("invitation: ").strip(), "invitation")
-    elif file == Path("-") and not file.exists():
+    elif file == Path("-") and not strictpath.exists(file):
         text = line_of_stdin("invitation").strip()
     else:
         text = secret_in(file, "invitation")

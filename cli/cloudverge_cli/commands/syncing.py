@@ -13,6 +13,7 @@ import platformdirs
 from cloudverge_cli.commands.inmount import mount_with, not_mounted, through_link
 from cloudverge_cli.commands.terminal import clean, show
 from cloudverge_client.space.unsent import has_unsent
+from cloudverge_host import strictpath
 from cloudverge_host.mounts import mounted_at, topmost_mounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, read_record, with_shares
@@ -41,7 +42,7 @@ def _left_at(path: Path) -> set[str]:
     places = (named, named if mounted_at(named) else Path(os.path.realpath(named)))
     return {
         os.path.realpath(file.parent)
-        for file in (*root.glob("*/mount.json"), *root.glob("elsewhere/*/mount.json"))
+        for file in (*strictpath.glob(root, "*/mount.json"), *strictpath.glob(root, "elsewhere/*/mount.json"))
         if (last := read_record(file))
         and not is_alive(last)
         and any(

@@ -12,6 +12,7 @@ from typing import Final
 from urllib.parse import unquote_to_bytes
 
 from cloudverge_cli.commands.systemdunits import PATH_KEY, PREFIX, Unit
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_below
@@ -67,12 +68,16 @@ class Units:
 
     def names(self) -> list[str]:
         """The names of the units of CloudVerge, with those of the Debian package that are enabled."""
-        files = (path for folder in (self.folder, self._wants) for path in folder.glob(f"{PREFIX}*.service"))
-        return sorted({path.name for path in files if path.exists()})
+        files = (
+            path
+            for folder in (self.folder, self._wants)
+            for path in strictpath.glob(folder, f"{PREFIX}*.service")
+        )
+        return sorted({path.name for path in files if strictpath.exists(path)})
 
     def file_of(self, name: str) -> Path:
         """The file of a unit, or the link to that of the Debian package."""
-        return self.folder / name if (self.folder / name).exists() else self._wants / name
+        return self.folder / name if strictpath.exists(self.folder / name) else self._wants / name
 
     def describe(self, name: str) -> str:
         """The kind and the path of the service that a unit starts."""
@@ -100,7 +105,7 @@ def own_units() -> Units:
 def unit_of_folder(folder: Path) -> Unit | None:
     """The unit for the cluster or storage node in ``folder``; None if there is none, or that of another user."""
     for kind, mark in (("node", NodeFolder(folder).node_file), ("cluster", Folder(folder).settings_file)):
-        if os.access(folder, os.W_OK) and mark.exists():
+        if os.access(folder, os.W_OK) and strictpath.exists(mark):
             return _server_unit(kind, folder, own_programs(), mounted_below(folder))
     return None
 

@@ -20,6 +20,7 @@ from cloudverge_cli.commands.vaultclosing import close_vault
 from cloudverge_cli.vaults import gocryptfs, keys
 from cloudverge_cli.vaults.keeper import Keeper, Opening
 from cloudverge_cli.vaults.lock import VaultLock
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import expanded
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import filesystem_of
@@ -95,9 +96,9 @@ def create_vault(
     path, mount = _in_mount(path)
     if not path.name.endswith(SUFFIX):
         raise Refused(Code.INVALID, f"the name of a vault ends in {SUFFIX}: use {path}{SUFFIX}")
-    if not path.parent.is_dir():
+    if not strictpath.is_dir(path.parent):
         raise Refused(Code.NOT_FOUND, f"{path.parent} is not a folder: create it first")
-    if path.exists() and (not path.is_dir() or os.listdir(path)):
+    if strictpath.exists(path) and (not strictpath.is_dir(path) or os.listdir(path)):
         raise Refused(
             Code.EXISTS, f"{path} exists already: choose a new name, and then copy files into the open vault"
         )
@@ -259,7 +260,7 @@ def _in_mount(path: Path) -> tuple[Path, MountRecord]:
 
 
 def _existing(path: Path) -> Path:
-    if not (path / ENCRYPTED).is_dir() or (path / ENCRYPTED).is_symlink():
+    if not strictpath.is_dir(path / ENCRYPTED) or strictpath.is_symlink(path / ENCRYPTED):
         raise Refused(Code.NOT_FOUND, f"{path} is not a vault: cv vault create makes one")
     return path
 
@@ -278,7 +279,7 @@ def _other_writer(path: Path) -> str | None:
 def _earlier_state(path: Path, at: str) -> Path:
     name: str = ask_about(path, "state", **state_arguments(at, "at"))["name"]
     other = path / ".cv-snapshots"  # it exists if a real folder is called .snapshots
-    return (other if other.is_dir() else path / ".snapshots") / name
+    return (other if strictpath.is_dir(other) else path / ".snapshots") / name
 
 
 def _outside_mounts(path: Path, what: str) -> Path:
@@ -292,7 +293,7 @@ def _outside_mounts(path: Path, what: str) -> Path:
             Code.BUSY, f"a vault is open at {real} already: close it first, or choose another folder"
         )
     real = Path(os.path.realpath(real))
-    kinds = (filesystem_of(each) for each in (real, *real.parents) if each.exists())
+    kinds = (filesystem_of(each) for each in (real, *real.parents) if strictpath.exists(each))
     if mount_above(real, all_mounts()) is not None or "fuse.cloudverge" in kinds:
         raise Refused(
             Code.INVALID,

@@ -21,6 +21,7 @@ from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final, NamedTuple
 
+from cloudverge_host import strictpath
 from cloudverge_host.mounts import is_mounted, mounted_at
 from cloudverge_mount.kernel.emptymountpoint import guarded
 from cloudverge_mount.kernel.mounttable import unmount
@@ -196,7 +197,7 @@ class Decrypting:
     def open_files(self) -> list[OpenFile]:
         """The regular files that gocryptfs has open. Blocks while the mount with these files does not answer."""
         files = []
-        for link in Path(f"/proc/{self._process.pid}/fd").glob("*"):
+        for link in strictpath.glob(Path(f"/proc/{self._process.pid}/fd"), "*"):
             with suppress(OSError):
                 if stat.S_ISREG((found := link.stat()).st_mode):
                     files.append(

@@ -15,6 +15,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cloudverge_client.servers.route import Route, RoutedTls, address_in
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import REPORT, Folder, default_root
 from cloudverge_host.locks import is_locked
 from cloudverge_host.serverfolder import read_membership
@@ -92,7 +93,7 @@ def split_address(text: str, default_port: int = METASERVER_PORT) -> tuple[str, 
 
 def has_cluster(folder: Path) -> bool:
     """Whether a cluster was ever started in ``folder``."""
-    return (folder / REPORT).exists()
+    return strictpath.exists(folder / REPORT)
 
 
 def load_cluster(folder: Path) -> Endpoints:
@@ -124,7 +125,7 @@ def _stores_on_disk_of(folder: Path, path: Path) -> list[Path]:
         if any(server["name"].startswith("gateway") for server in servers):
             return []
         stores = [Path(server["data_dir"]) for server in servers if server["name"].startswith("chunkserver")]
-        existing = next(each for each in (path, *path.parents) if each.exists())
+        existing = next(each for each in (path, *path.parents) if strictpath.exists(each))
         return stores if {store.stat().st_dev for store in stores} == {existing.stat().st_dev} else []
     except (OSError, ValueError, KeyError, TypeError):
         return []

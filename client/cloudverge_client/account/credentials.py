@@ -16,6 +16,7 @@ from typing import BinaryIO
 import msgspec
 from msgspec.structs import replace
 
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_host.locks import take_lock
@@ -161,7 +162,7 @@ def _safe(cluster: str) -> str:
 def secret_in(file: Path, what: str, *, private: bool = False) -> str:
     """The secret in a file. ``private``: refuse a file that other users can read. Raises Refused."""
     try:
-        if private and file.is_file() and file.stat().st_mode & 0o077:
+        if private and strictpath.is_file(file) and file.stat().st_mode & 0o077:
             raise Refused(Code.NOT_PERMITTED, f"other users can read {file}: run chmod 600 {file} first")
         with file.open("rb") as opened:
             text = typed.text_of(opened.read(4 * SECRET_BYTES_MAX))

@@ -23,6 +23,7 @@ from cloudverge_client.account.credentials import (
     user_name,
 )
 from cloudverge_client.account.keyring import Keyring
+from cloudverge_host import strictpath
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_protocol.errors import Code, Unavailable
 
@@ -89,10 +90,10 @@ class Profiles:
         owner = owner_of(folder, cluster)
         name = user or owner
         profile = self.file(cluster, name)
-        if user and profile.path.exists():
+        if user and strictpath.exists(profile.path):
             return name, profile
         file = file_in_cluster_folder(folder, cluster, name)
-        if name != owner and not file.path.exists():
+        if name != owner and not strictpath.exists(file.path):
             raise no_such_user(name, folder)
         return name, file
 
@@ -118,7 +119,7 @@ class Profiles:
 
     def _kept(self) -> list[Credentials]:
         self._adopt_old()
-        found = (CredentialFile(path).load() for path in sorted(self._folder.glob("*.json")))
+        found = (CredentialFile(path).load() for path in sorted(strictpath.glob(self._folder, "*.json")))
         return [profile for profile in found if profile is not None]
 
     def make_current(self, cluster: str, user: str) -> None:
@@ -129,7 +130,7 @@ class Profiles:
 
     def _adopt_old(self) -> None:
         """Convert the files of an older version, which had one per cluster and did not contain its URL."""
-        for path in sorted(self._old_folder.glob("*.json")):
+        for path in sorted(strictpath.glob(self._old_folder, "*.json")):
             self._adopt(CredentialFile(path))
 
     def _adopt(self, old: CredentialFile) -> None:
@@ -141,6 +142,6 @@ class Profiles:
             if kept is None:
                 return
             new = ProfileFile(self._folder / file_name(kept.cluster, kept.user), self._keyring)
-            if not new.path.exists():
+            if not strictpath.exists(new.path):
                 new.save(kept)
             old.remove()

@@ -31,6 +31,7 @@ from cloudverge_client.account.credentials import (
 )
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.waiting import RetryPolicy
+from cloudverge_host import strictpath
 from cloudverge_host.locks import release
 from cloudverge_protocol.errors import (
     CloudVergeError,
@@ -144,7 +145,7 @@ class SignIn:
                 try:
                     await self._renew()
                 except Expired:
-                    if self._successor.path.exists():
+                    if strictpath.exists(self._successor.path):
                         self._file = self._successor
                     raise
         return self._access

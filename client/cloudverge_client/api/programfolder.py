@@ -22,6 +22,7 @@ import platformdirs
 
 from cloudverge_client.space.cachefolder import CacheFolder, Home, folder_names
 from cloudverge_client.space.copiedfolder import CLOSED
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, file_error
 
 FOLDERS_MAX: Final = 1000
@@ -95,7 +96,7 @@ def _leave(folder: CacheFolder) -> None:
                 # Keep the files that identify the session only if it is still open, so that the next program can
                 # continue it. The id of a closed session could get into a container image, and many containers would
                 # start with the same session.
-                is_open = note.exists() and not note.read_bytes().startswith(CLOSED)
+                is_open = strictpath.exists(note) and not note.read_bytes().startswith(CLOSED)
                 _empty(folder.path, SESSION if is_open else ())
             finally:
                 folder.unlock()
@@ -103,7 +104,7 @@ def _leave(folder: CacheFolder) -> None:
 
 def _empty(path: Path, kept: Collection[str]) -> None:
     for each in path.iterdir():
-        if each.is_dir():
+        if strictpath.is_dir(each):
             shutil.rmtree(each)
         elif each.name not in ("lock", *kept):
             each.unlink()

@@ -14,6 +14,7 @@ from cloudverge_client.history.trashpurging import entries_named
 from cloudverge_client.metadata.virtualfolders import FRESH_S
 from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_client.waiting import RetryPolicy
+from cloudverge_host import strictpath
 from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
@@ -60,7 +61,7 @@ class TrashPolicy:
     ) -> None:
         self._forget_past, self._purged, self.steps = forget_past, trio.Event(), 0
         self._rights, self._meta, self._note = rights, meta, folder / NOTE
-        self._has_trash = not self._note.exists()
+        self._has_trash = not strictpath.exists(self._note)
         self._fresh_until = float("-inf")
         self.mounted = trio.Event()
 

@@ -35,6 +35,7 @@ from cloudverge_client.metadata.database import FORMAT, Replica
 from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.metadata.stalerows import StaleRows
 from cloudverge_client.servers.sessioninfo import Rights
+from cloudverge_host import strictpath
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import RESTORE_JUMP, InodeId, Seq
@@ -127,7 +128,7 @@ def drop_fallback(path: Path) -> None:
 
 def fall_back(path: Path) -> None:
     """Return to the copy that ``keep_fallback`` has made, if an unfinished start has left one."""
-    if _fallback_of(path).exists():
+    if strictpath.exists(_fallback_of(path)):
         for suffix in ("-wal", "-shm"):
             path.with_name(path.name + suffix).unlink(missing_ok=True)
         _fallback_of(path).replace(path)

@@ -18,6 +18,7 @@ from typing import Any, NamedTuple
 import msgspec
 
 from cloudverge_client.journal.order import Held
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import EntryNumber, Incarnation, InodeId
@@ -50,7 +51,7 @@ class RecoveryFolder:
 
     def lists(self) -> list[Path]:
         """The paths of all lists of changes, oldest first."""
-        return sorted(self.path.glob("*.jsonl"))
+        return sorted(strictpath.glob(self.path, "*.jsonl"))
 
     def new_list(self, first_number: int) -> Path:
         """A path for a new list. Neither a list nor a folder of copies has its name yet."""

@@ -37,6 +37,7 @@ from cloudverge_client.journal.records import ASIDE, AsideRecord, encode
 from cloudverge_client.journal.recoveryfolder import RecoveryFolder, UnsentWork, incomplete_in
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.status import saved_in
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.operations import (
@@ -121,18 +122,22 @@ class Aside:
 
     def _reason(self, text: str, path: Path) -> str:
         reason = saved_in(text, path, "delete this file when you do not need them")
-        if (copies := path.with_suffix("")).exists():
+        if strictpath.exists(copies := path.with_suffix("")):
             reason += (
                 f". Files in the mount can be incomplete or missing, so first copy them back from {copies}"
             )
-        if (words := path.with_suffix(".txt")).exists():
+        if strictpath.exists(words := path.with_suffix(".txt")):
             reason += f". {words} lists the changes in words"
         self._saved_in[reason] = path
         return reason
 
     def open_reasons(self) -> list[str]:
         """The reasons for the status, without those whose file the user has deleted."""
-        shown = [each for each in self.reasons if each not in self._saved_in or self._saved_in[each].exists()]
+        shown = [
+            each
+            for each in self.reasons
+            if each not in self._saved_in or strictpath.exists(self._saved_in[each])
+        ]
         if len(self.reasons) >= REASONS_MAX:
             named = {self._saved_in.get(each) for each in shown}
             if any(path not in named for path in self._folder.lists()):
@@ -154,7 +159,7 @@ class Aside:
     def check_whole(self, ino: int) -> None:
         """Raise if this file is incomplete."""
         if (error := self._incomplete.get(ino)) is not None:
-            if self._saved_in[error.message].exists():
+            if strictpath.exists(self._saved_in[error.message]):
                 raise error.with_traceback(None)
             del self._incomplete[ino]
 

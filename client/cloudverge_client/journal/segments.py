@@ -25,6 +25,7 @@ import trio
 from cloudverge_client.journal.records import HEADER, HeaderRecord, encode, frame, unframe
 from cloudverge_client.localdisk import DiskTrouble, disk_fault
 from cloudverge_client.waiting import Signal
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, ProtocolFault, Unavailable
@@ -51,7 +52,7 @@ def segment_of(position: int) -> int:
 
 def records_in(folder: Path) -> Iterator[Found]:
     """All readable records of a journal that this process does not own. Nothing is changed."""
-    for path in sorted(folder.glob("*.log")):
+    for path in sorted(strictpath.glob(folder, "*.log")):
         if path.stem.isdigit():
             segment, data, offset = int(path.stem), memoryview(path.read_bytes()), 0
             while (found := unframe(segment, data, offset)) is not None:
@@ -84,7 +85,9 @@ class Journal:
         return self._folder / f"{segment:08d}.log"
 
     def _segments_on_disk(self) -> list[int]:
-        return sorted(int(path.stem) for path in self._folder.glob("*.log") if path.stem.isdigit())
+        return sorted(
+            int(path.stem) for path in strictpath.glob(self._folder, "*.log") if path.stem.isdigit()
+        )
 
     @property
     def end(self) -> int:

@@ -22,6 +22,7 @@ from collections.abc import Callable, Collection, Iterable, Iterator
 from pathlib import Path
 from typing import Any, Final, NamedTuple
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.codec import decode
 from cloudverge_protocol.ids import InodeId
@@ -79,16 +80,27 @@ class Replica:
     def __init__(self, path: Path, encode: Callable[[Any], bytes]) -> None:
         self.path = path
         self._encode = encode
-        self._reader = self._connect()
-        self._writer = self._connect()
-        if self.state("format") is None:
-            self._writer.executescript(f"begin; {_SCHEMA} commit;")
-            self._writer.execute("insert into state values ('format', ?)", (FORMAT,))
+        self._reader, self._writer = self._connect()
+        try:
+            if self.state("format") is None:
+                self._writer.executescript(f"begin; {_SCHEMA} commit;")
+                self._writer.execute("insert into state values ('format', ?)", (FORMAT,))
+        except sqlite3.Error:
+            self.close()
+            raise
         select = self._reader.execute
         self._select = select
 
-    def _connect(self) -> sqlite3.Connection:
+    def _connect(self) -> tuple[sqlite3.Connection, sqlite3.Connection]:
+        """The connections for reading and for writing. If either fails, as for a damaged file, none stays open."""
+        with contextlib.ExitStack() as opened:
+            links = self._open_link(opened), self._open_link(opened)
+            opened.pop_all()
+        return links
+
+    def _open_link(self, opened: contextlib.ExitStack) -> sqlite3.Connection:
         link = sqlite3.connect(self.path, isolation_level=None, check_same_thread=False, cached_statements=64)
+        opened.callback(link.close)
         link.execute("pragma journal_mode = wal")
         link.execute("pragma synchronous = normal")
         link.execute("pragma wal_autocheckpoint = 0")
@@ -100,7 +112,7 @@ class Replica:
         """Use the copy at ``path`` from now on. No write may be in progress."""
         former, self.path = self.path, path
         try:
-            reader, writer = self._connect(), self._connect()
+            reader, writer = self._connect()
         except sqlite3.Error:
             self.path = former
             raise
@@ -327,7 +339,7 @@ class Replica:
 
     def _checkpoint(self) -> None:
         log = self.path.with_name(self.path.name + "-wal")
-        if log.exists() and log.stat().st_size > WAL_BYTES_MAX:
+        if strictpath.exists(log) and log.stat().st_size > WAL_BYTES_MAX:
             self._writer.execute("pragma wal_checkpoint(truncate)")
             # The first write to an empty log waits for the disk. Do it here, so that it does not block the event loop.
             with contextlib.suppress(sqlite3.Error):

@@ -16,6 +16,7 @@ import trio
 
 from cloudverge_client.localdisk import disk_fault, tag_as_cache
 from cloudverge_client.pins.tables import Damaged, Tables
+from cloudverge_host import strictpath
 from cloudverge_protocol.checksum import Buffer
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 from cloudverge_protocol.extents import clip
@@ -55,7 +56,7 @@ class KeptStore:
     def __init__(self, folder: Path) -> None:
         self._folder, self._path = folder, folder / "pinned.sqlite3"
         self._reading, self._writing = _Turns(), _Turns()
-        self.is_empty = not self._path.exists()
+        self.is_empty = not strictpath.exists(self._path)
         self.losses = 0
 
     async def views(self, extents: Extents, offset: int, length: int) -> list[Buffer] | None:

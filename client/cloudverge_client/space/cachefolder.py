@@ -15,6 +15,7 @@ from typing import Final, NamedTuple
 
 import platformdirs
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_host.locks import take_lock
 from cloudverge_protocol.errors import Code, Refused, file_error
@@ -64,7 +65,7 @@ def folder_names(home: Home, *, owned: bool) -> list[str]:
 def default_cache_folder(home: Home, *, owned: bool) -> Path:
     """The folder in the user's cache. One with the old name is still used if the user owns the space."""
     paths = [platformdirs.user_cache_path("cloudverge") / name for name in folder_names(home, owned=owned)]
-    return next((path for path in paths if path.exists()), paths[0])
+    return next((path for path in paths if strictpath.exists(path)), paths[0])
 
 
 class CacheFolder:
@@ -96,7 +97,7 @@ class CacheFolder:
     def cache_id(self) -> bytes:
         """The id of the folder. The first call creates it."""
         path = self.path / "cache-id"
-        known = path.read_bytes() if path.exists() else b""
+        known = path.read_bytes() if strictpath.exists(path) else b""
         if len(known) == CACHE_ID_BYTES:
             return known
         made = secrets.token_bytes(CACHE_ID_BYTES)
@@ -106,7 +107,7 @@ class CacheFolder:
     def belong_to(self, home: Home) -> None:
         """Store the owner of this cache. Raises Refused if the folder has another owner."""
         path = self.path / "home"
-        kept = path.read_text(errors="replace") if path.exists() else ""
+        kept = path.read_text(errors="replace") if strictpath.exists(path) else ""
         if not home.may_own(kept):
             raise Refused(
                 Code.INVALID,

@@ -27,6 +27,7 @@ from cloudverge_client.journal.outbox import item_of
 from cloudverge_client.journal.segments import records_in
 from cloudverge_client.space.lastsession import LAST_SESSION, LastSession
 from cloudverge_client.space.unsent import has_unsent
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import Code, Refused
@@ -108,7 +109,7 @@ def begin_anew(folder: Path, *, keeps_rows: bool = False) -> None:
     for name in ("journal", "spill"):
         shutil.rmtree(folder / name, ignore_errors=True)
     for path in (
-        *(() if keeps_rows else folder.glob("replica.sqlite3*")),
+        *(() if keeps_rows else strictpath.glob(folder, "replica.sqlite3*")),
         folder / "sent",
         folder / "cache-id",
         folder / "incarnation",

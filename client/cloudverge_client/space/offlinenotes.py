@@ -11,6 +11,7 @@ from cloudverge_client.servers.session import Session
 from cloudverge_client.space import lastsession
 from cloudverge_client.space.lastsession import LastSession
 from cloudverge_client.space.unsent import has_unsent
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Unavailable, file_error
 from cloudverge_protocol.messages import SessionReply
 
@@ -78,7 +79,7 @@ class OfflineNotes:
         if (
             last is None
             or not last.allows_start(time.time())
-            or not (self._folder / "replica.sqlite3").exists()
+            or not strictpath.exists(self._folder / "replica.sqlite3")
         ):
             return None
         if last.reply.spare is not None and not reads:

@@ -34,6 +34,7 @@ from cloudverge_client.space import lastcopies, lastsession
 from cloudverge_client.space.restoreguard import held_by_mount
 from cloudverge_client.space.salvage import BEFORE_RESTORE, LAST_COPIES, try_salvage
 from cloudverge_client.space.vfs import Vfs
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 
 _log = structlog.get_logger()
@@ -148,7 +149,11 @@ class Eviction:
         )
 
     async def _has_last_copies(self, cache: Path, was_restored: bool | None) -> bool:
-        return await trio.Path(cache / KEPT).exists() if was_restored is None else was_restored
+        return (
+            await trio.to_thread.run_sync(strictpath.exists, cache / KEPT)
+            if was_restored is None
+            else was_restored
+        )
 
     async def _forget_contents(self, cache: Path, *, may_go: bool) -> None:
         """Remove cached and pinned bytes if they ``may_go``.
@@ -190,7 +195,7 @@ async def _keep_unsent(vfs: Vfs, content: Content) -> bool:
 
 def _remove(paths: Iterable[Path]) -> None:
     for path in paths:
-        if path.is_dir():
+        if strictpath.is_dir(path):
             shutil.rmtree(path, ignore_errors=True)
         else:
             with suppress(OSError):

@@ -26,6 +26,7 @@ from cloudverge_client.journal.recoveryfolder import write_changes
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
 from cloudverge_client.space.plaincopies import Copies
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path, sync_tree
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.extents import clip
@@ -86,11 +87,11 @@ def saved_instead(cache: Path) -> list[str]:
     return [
         f"changes were not sent, because access had ended or a copy of this mount was used; they are saved in {path}: "
         "delete this folder when you do not need them. Files that end in .partial have only the bytes that you wrote"
-        for path in sorted(cache.glob(f"recovery/*{NOT_SHIPPED}"))
+        for path in sorted(strictpath.glob(cache, f"recovery/*{NOT_SHIPPED}"))
     ] + [
         f"access ended after the servers were restored from a backup, which may lack your pinned files; they are saved "
         f"in {path}: move them to a safe place, then delete this folder"
-        for path in sorted(cache.glob(f"recovery/*{BEFORE_RESTORE}"))
+        for path in sorted(strictpath.glob(cache, f"recovery/*{BEFORE_RESTORE}"))
     ]
 
 
@@ -99,7 +100,7 @@ def saved_before_following(cache: Path) -> list[str]:
     return [
         f"the servers were restored, and lack files of this device or have them in another state; they are saved in "
         f"{path}: to put them back, copy what you need from there into the mount with cp -af, then delete this folder"
-        for path in sorted(cache.glob(f"recovery/*{LAST_COPIES}"))
+        for path in sorted(strictpath.glob(cache, f"recovery/*{LAST_COPIES}"))
     ]
 
 

@@ -21,6 +21,7 @@ from cloudverge_client.journal import recovery
 from cloudverge_client.localdisk import ROOM_BYTES
 from cloudverge_client.metadata.databasewriter import ReplicaWriter
 from cloudverge_client.waiting import Rounds
+from cloudverge_host import strictpath
 
 RESERVE: Final = "reserve"
 RESERVE_BYTES: Final = 8 << 20  # the journal's records for about 40,000 small files
@@ -79,7 +80,9 @@ class StartingRoom:
     def __init__(self, folder: Path) -> None:
         self._folder, self._reserve = folder, folder / RESERVE
         self._files = [folder / DATABASE, folder / f"{DATABASE}-wal"]
-        self._needed = ROOM_BYTES + min(GROWTH_MAX_BYTES, GROWTH * _size(*folder.glob("journal/*.log")))
+        self._needed = ROOM_BYTES + min(
+            GROWTH_MAX_BYTES, GROWTH * _size(*strictpath.glob(folder, "journal/*.log"))
+        )
         self.is_short = _free(folder) < self._needed
         self._is_in_memory = False
         self.cache_gives_way: Callable[[int], int] = lambda _: 0  # set when the disk cache exists
@@ -157,7 +160,7 @@ class StartingRoom:
         if _free(scratch) < self._needed + 2 * _size(*self._files):
             return False
         try:
-            for path in filter(Path.exists, self._files):
+            for path in filter(strictpath.exists, self._files):
                 shutil.copyfile(path, scratch / path.name)
         except OSError:
             return False

@@ -7,6 +7,7 @@ change counts as unsent until the journal records that it is committed or set as
 import contextlib
 from pathlib import Path
 
+from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError
 
 
@@ -29,7 +30,7 @@ def has_unsent(folder: Path) -> bool:
 
 
 def _journal_end(folder: Path) -> bytes:
-    last = max((folder / "journal").glob("*.log"), default=None)
+    last = max(strictpath.glob(folder / "journal", "*.log"), default=None)
     if last is None:
         return b""
     found = last.stat()

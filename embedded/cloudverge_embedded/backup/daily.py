@@ -16,6 +16,7 @@ from cloudverge_embedded.backup.folders import OffsiteFiles, backups_in, place_o
 from cloudverge_embedded.logs import log_event
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.settings import Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 
 NAME: Final = "backup"  # of the log
@@ -87,7 +88,10 @@ def offsite_is_due(folder: Folder, _settings: Settings, now_s: float) -> bool:
     try:
         if abs(now_s - files.config.stat().st_mtime) < FIRST_AFTER_S:
             return False
-        return not files.last_backup.exists() or abs(now_s - files.last_backup.stat().st_mtime) > EVERY_S
+        return (
+            not strictpath.exists(files.last_backup)
+            or abs(now_s - files.last_backup.stat().st_mtime) > EVERY_S
+        )
     except OSError:
         return False
 

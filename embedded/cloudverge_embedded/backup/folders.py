@@ -11,6 +11,7 @@ from typing import Final
 import msgspec
 
 from cloudverge_embedded.settings import WEB, Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import CA_NAME, Folder
 from cloudverge_host.files import read_optional, write_atomically
 from cloudverge_host.locks import acquire
@@ -57,7 +58,7 @@ def load_info(backup: Path) -> Info:
             return msgspec.json.decode(content, type=Info)
     except (OSError, msgspec.DecodeError):
         pass
-    inside = max(backup.glob(f"[0-9]*/{INFO}"), default=None)
+    inside = max(strictpath.glob(backup, f"[0-9]*/{INFO}"), default=None)
     advice = f": name one of the backups in it, such as {inside.parent}" if inside else ""
     raise ProtocolFault(Code.INVALID, f"{backup} is not a complete backup of a CloudVerge cluster{advice}")
 
@@ -65,7 +66,7 @@ def load_info(backup: Path) -> Info:
 def backups_in(place: Path, cluster: str) -> dict[Path, Info]:
     """The complete backups of a cluster in a folder, the oldest first."""
     found = dict[Path, Info]()
-    for path in place.glob(f"*/{INFO}"):
+    for path in strictpath.glob(place, f"*/{INFO}"):
         with contextlib.suppress(ProtocolFault):  # one damaged backup must not stop the daily backups
             info = load_info(path.parent)
             if info.cluster == cluster:
@@ -97,7 +98,7 @@ def reserved(unfinished: Path) -> Iterator[bool]:
 
 def drop_old_backups(place: Path, cluster: str) -> None:
     """Delete a cluster's daily backups, except the newest ones, and what interrupted backups have left."""
-    for path in place.glob(".[0-9]*_[0-9]*"):
+    for path in strictpath.glob(place, ".[0-9]*_[0-9]*"):
         if abs(time.time() - path.stat().st_mtime) > MAKING_LIMIT_S:
             # Check the lock, too: a leap of the date can make a running backup look old.
             with reserved(path) as is_free:
@@ -111,10 +112,10 @@ def drop_old_backups(place: Path, cluster: str) -> None:
 def restore_files(folder: Folder, backup: Path) -> None:
     """Copy the settings and secrets of a backup to a folder that lacks them."""
     take_back(folder.home_of(WEB))
-    for path in backup.rglob("*"):
+    for path in strictpath.descendants(backup):
         target = folder.root / path.relative_to(backup)
-        if path.is_file() and path.name not in (INFO, DUMP) and not target.exists():
+        if strictpath.is_file(path) and path.name not in (INFO, DUMP) and not strictpath.exists(target):
             for above in reversed(target.parents):
-                if not above.exists():
+                if not strictpath.exists(above):
                     above.mkdir(mode=0o700)
             write_atomically(target, path.read_bytes(), 0o644 if path.name == CA_NAME else 0o600)

@@ -21,6 +21,7 @@ import asyncpg
 
 from cloudverge_embedded.backup.folders import backups_in, place_of
 from cloudverge_embedded.settings import Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_protocol.errors import Code, Refused
 
@@ -142,9 +143,9 @@ def folder_holds(folder: Folder) -> list[str]:
     """The files in the cluster's folder that only the operator deletes."""
     found = [
         f"{path}: a replaced database. Delete it when you do not need it"
-        for path in sorted(folder.postgres.glob("before-*"))
+        for path in sorted(strictpath.glob(folder.postgres, "before-*"))
     ]
-    if folder.reserve_file.exists():
+    if strictpath.exists(folder.reserve_file):
         size_mib = folder.reserve_file.stat().st_size // _MIB
         found.append(
             f"{folder.reserve_file}: {size_mib} MiB for a start on a full disk (cv up --use-reserve)"

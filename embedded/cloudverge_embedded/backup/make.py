@@ -47,6 +47,7 @@ from cloudverge_embedded.binaries import (
 from cloudverge_embedded.processes import leash
 from cloudverge_embedded.secretfiles import read_dsn
 from cloudverge_embedded.settings import WEB, Settings
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import CA_NAME, Folder
 from cloudverge_host.files import read_foreign, sync_path, write_json
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, file_error
@@ -94,7 +95,7 @@ def make_backup(
     """Back up a running cluster into a new folder in ``place``; returns it."""
     try:
         check_room(folder, settings, place)
-        created = [path for path in (place, *place.parents) if not path.exists()]
+        created = [path for path in (place, *place.parents) if not strictpath.exists(path)]
         place.mkdir(mode=0o700, parents=True, exist_ok=True)
     except OSError as error:
         raise file_error(error, f"no backup can be written to {place}") from error
@@ -113,13 +114,17 @@ def make_backup(
         run_client(binaries, "pg_dump", _DUMP_OPTIONS, dsn, unfinished / DUMP, yields=yields)
         _copy_files(folder, unfinished)
         disks = tuple(
-            readable(str(each.resolve())) for each in folder.root.glob("chunkserver-*") if each.is_symlink()
+            readable(str(each.resolve()))
+            for each in strictpath.glob(folder.root, "chunkserver-*")
+            if strictpath.is_symlink(each)
         )
         number = next_number(place, settings.cluster)
         info = Info(settings.cluster, now_s, version("cloudverge"), automatic, disks, number, name, keep_days)
         write_json(unfinished / INFO, info)
-        size_bytes = sum(path.stat().st_size for path in unfinished.rglob("*") if path.is_file())
-        for path in (*unfinished.rglob("*"), unfinished):
+        size_bytes = sum(
+            path.stat().st_size for path in strictpath.descendants(unfinished) if strictpath.is_file(path)
+        )
+        for path in (*strictpath.descendants(unfinished), unfinished):
             sync_path(path)
         asyncio.run(_tell(folder, _FINISH, name, size_bytes, keep_days * _DAY_S))
         unfinished.rename(finished)
@@ -169,9 +174,9 @@ def _copy_foreign(source: Path, target: Path) -> None:
     Symlinks in it are not followed: the server that owns the folder has fewer rights than this process, and could use a
     link to have any file copied.
     """
-    if not source.is_dir():
+    if not strictpath.is_dir(source):
         return
-    if source.is_symlink() and source.lstat().st_uid == os.geteuid():
+    if strictpath.is_symlink(source) and source.lstat().st_uid == os.geteuid():
         source = source.parent / source.readlink()  # the operator's own link
     for above, folders, files, descriptor in os.fwalk(source):
         folders[:] = [name for name in folders if not name.startswith(".")]

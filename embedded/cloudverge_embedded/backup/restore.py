@@ -30,6 +30,7 @@ from cloudverge_embedded.postgres import create_data_folder, evict_leftovers, po
 from cloudverge_embedded.postgresuser import postgres_account
 from cloudverge_embedded.secretfiles import external_dsn, load_passwords, read_dsn
 from cloudverge_embedded.settings import WEB, Restart, Settings, Wish
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -64,10 +65,14 @@ def check_backup(folder: Folder, backup: Path) -> None:
     is_external = settings is not None and settings.external_database
     if dsn := external_dsn() or (read_dsn(folder, "owner") if is_external else ""):
         _check_empty(dsn)
-    for path in backup.rglob("*"):
-        is_needed = path.suffix != ".lock" and not path.name.startswith(".") and path.is_file()
+    for path in strictpath.descendants(backup):
+        is_needed = path.suffix != ".lock" and not path.name.startswith(".") and strictpath.is_file(path)
         is_needed = is_needed and not path.is_relative_to(backup / WEB)
-        if is_needed and not path.stat().st_size and not (folder.root / path.relative_to(backup)).exists():
+        if (
+            is_needed
+            and not path.stat().st_size
+            and not strictpath.exists(folder.root / path.relative_to(backup))
+        ):
             raise Refused(Code.INVALID, f"{path} is damaged, it is empty: restore another backup")
     if settings is None and Settings.load(Folder(backup)) is None:
         raise Refused(Code.INVALID, f"{backup} lacks the settings of the cluster: restore another backup")
@@ -88,7 +93,7 @@ def restore_database(
 
     ``adjust`` may change the restored database before the cluster uses it.
     """
-    if not folder.settings_file.exists():
+    if not strictpath.exists(folder.settings_file):
         write_atomically(folder.unfinished_restore, bytes(backup))
     if given := external_dsn():
         _restore_external(folder, given, backup)
@@ -183,7 +188,7 @@ def replace_data(
         adjust(dsn)
     new.postgres_data.rename(folder.postgres_restored)
     old = None
-    if folder.postgres_data.exists():
+    if strictpath.exists(folder.postgres_data):
         old = folder.postgres / time.strftime("before-%Y-%m-%d_%H%M%S")
         folder.postgres_data.rename(old)
     remember(folder.postgres_data, binaries)

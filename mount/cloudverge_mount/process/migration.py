@@ -22,6 +22,7 @@ import structlog
 
 from cloudverge_client.space.cachefolder import CacheFolder, Home, folder_names
 from cloudverge_client.space.copiedfolder import mark_as_copy, share_an_id
+from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path, sync_tree
 from cloudverge_mount.process.statefolders import cache_root, free_path, is_used, leave_pointer, state_root
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
@@ -50,7 +51,7 @@ def migrate_all() -> None:
     try:
         if state_root().resolve() != cache_root().resolve():
             _resume()
-            for old in sorted(cache_root().glob("*")):
+            for old in sorted(strictpath.glob(cache_root(), "*")):
                 if is_used(old) and old.name in _default_names(old):
                     _migrate(old)
                     _resume()
@@ -99,7 +100,7 @@ def _migrate(old: Path) -> None:
 
 
 def _move(old: Path) -> None:
-    if not old.is_symlink():  # a relative one would lead elsewhere
+    if not strictpath.is_symlink(old):  # a relative one would lead elsewhere
         try:
             return _put_in_place(old, old.name)
         except OSError as error:
@@ -128,16 +129,16 @@ def _put_in_place(folder: Path, name: str) -> None:
 
 def _resume() -> None:
     """Complete the moves that have passed step 2, and undo the others."""
-    for ready in sorted(state_root().glob("*.READY")):
+    for ready in sorted(strictpath.glob(state_root(), "*.READY")):
         if share_an_id(ready, Path(os.fsdecode((ready / SOURCE).read_bytes()))):
             _rename(
                 ready, ready.with_suffix(".PART")
             )  # an earlier version may have used the old folder since
         else:
             _put_in_place(ready, ready.stem)
-    for part in sorted(state_root().glob("*.PART")):
+    for part in sorted(strictpath.glob(state_root(), "*.PART")):
         shutil.rmtree(part, ignore_errors=True)
-    for moved in sorted(cache_root().glob("*.MOVED")):
+    for moved in sorted(strictpath.glob(cache_root(), "*.MOVED")):
         _return_blocks(moved, moved.with_suffix(""))
         shutil.rmtree(moved.resolve(), ignore_errors=True)
         with contextlib.suppress(OSError):

@@ -15,6 +15,7 @@ from typing import Final
 
 import msgspec
 
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_at
 from cloudverge_host.processes import start_time
@@ -92,7 +93,7 @@ def all_vaults() -> list[VaultRecord]:
             record = jsontext.decode(file.read_bytes(), VaultRecord)
             if record.state is VaultState.CLOSED or record.is_kept():
                 found.append(record)
-            elif file.exists():  # else its keeper has just ended in order
+            elif strictpath.exists(file):  # else its keeper has just ended in order
                 reason = "its process has ended. Open the vault again"
                 found.append(msgspec.structs.replace(record, state=VaultState.CLOSED, reason=reason))
     return sorted(found, key=lambda record: record.folder)

@@ -19,6 +19,7 @@ from typing import Any, NamedTuple
 
 import platformdirs
 
+from cloudverge_host import strictpath
 from cloudverge_host.mounts import mountpoint_behind
 from cloudverge_host.processes import start_time
 from cloudverge_protocol.errors import Code, Refused
@@ -114,7 +115,7 @@ def _candidates() -> Iterator[Path]:
 
 def _is_private(folder: Path) -> bool:
     found = folder.lstat()
-    return found.st_uid == os.geteuid() and not found.st_mode & 0o077 and folder.is_dir()
+    return found.st_uid == os.geteuid() and not found.st_mode & 0o077 and strictpath.is_dir(folder)
 
 
 def runtime_folder() -> Path:
@@ -123,7 +124,7 @@ def runtime_folder() -> Path:
         if len(os.fsencode(folder / "1234567890.sock")) > SOCKET_PATH_BYTES_MAX:
             continue
         try:
-            if not folder.parent.is_dir() and "run" in folder.parent.parts[:2]:
+            if not strictpath.is_dir(folder.parent) and "run" in folder.parent.parts[:2]:
                 continue  # only the system creates /run/user/UID
             folder.mkdir(mode=0o700, parents=True, exist_ok=True)
             if _is_private(folder):
@@ -170,7 +171,7 @@ def write_record(record: MountRecord) -> None:
 def is_listed(record: MountRecord) -> bool:
     """Whether the files are there by which commands find this mount."""
     control = Path(record.socket)
-    return control.exists() and control.with_suffix(".json").exists()
+    return strictpath.exists(control) and strictpath.exists(control.with_suffix(".json"))
 
 
 def record_files(pattern: str) -> list[Path]:
@@ -178,7 +179,11 @@ def record_files(pattern: str) -> list[Path]:
     found = []
     for folder in dict.fromkeys(_candidates()):
         try:
-            found += sorted(folder.glob(pattern)) if folder.is_dir() and _is_private(folder) else []
+            found += (
+                sorted(strictpath.glob(folder, pattern))
+                if strictpath.is_dir(folder) and _is_private(folder)
+                else []
+            )
         except OSError:
             continue
     return found

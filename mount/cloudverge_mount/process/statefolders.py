@@ -20,6 +20,7 @@ import platformdirs
 
 from cloudverge_client.space.cachefolder import Home, folder_names
 from cloudverge_client.space.unsent import has_unsent
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_at
 from cloudverge_mount.process.runningmounts import (
@@ -55,7 +56,9 @@ def used_folders(given: Path | None) -> list[Path]:
     """The folders that a mount can have used before. ``given``: by --cache-dir."""
     if given is not None:
         return [moved_to(given) or given]
-    return [path for root in (state_root(), cache_root()) for path in root.glob("*") if is_used(path)]
+    return [
+        path for root in (state_root(), cache_root()) for path in strictpath.glob(root, "*") if is_used(path)
+    ]
 
 
 def free_path(name: str, infix: str = "") -> Path:
@@ -72,7 +75,7 @@ def choose(home: Home, running: Sequence[MountRecord], *, owned: bool) -> Path:
     names = folder_names(home, owned=owned)
     found = [path for name in names if is_used(path := cache_root() / name)]  # could not be moved
     for name in names:
-        paths = sorted(state_root().glob(f"{name}*"))
+        paths = sorted(strictpath.glob(state_root(), f"{name}*"))
         found += [
             path for path in paths if path.name == name or (path.stem == name and path.suffix[1:].isdecimal())
         ]
@@ -154,10 +157,10 @@ class Unmounted(NamedTuple):
 
 def unmounted() -> list[Unmounted]:
     """The folders of this user that need attention."""
-    caches = list(cache_root().glob("*"))
+    caches = list(strictpath.glob(cache_root(), "*"))
     paths = [
-        *state_root().glob("*"),
-        *state_root().glob("elsewhere/*"),
+        *strictpath.glob(state_root(), "*"),
+        *strictpath.glob(state_root(), "elsewhere/*"),
         *caches,
         *filter(None, map(moved_to, caches)),
     ]

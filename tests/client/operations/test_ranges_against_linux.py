@@ -16,6 +16,7 @@ from cloudverge_mount.kernel.refusals import errno_of
 from cloudverge_protocol.errors import CloudVergeError
 from tests.client.conftest import Mounts
 from tests.fixtures.fakespace import assert_same
+from tests.fixtures.libc import copy_file_range
 from tests.fixtures.openfiles import ROOT, content_of
 
 KEEP, PUNCH, ZERO = 1, 2, 16
@@ -87,7 +88,7 @@ class Pair:
         elif kind == "truncate":
             os.truncate(fd, at)
         elif kind == "copy":
-            return os.copy_file_range(fd, self.real[0], length, at, at // 2)
+            return copy_file_range(fd, self.real[0], length, at, at // 2)
         elif libc.fallocate(fd, kind, ctypes.c_long(at), ctypes.c_long(length)):
             raise OSError(ctypes.get_errno(), "fallocate")
 

@@ -43,7 +43,7 @@ class AppSignIns:
     """
 
     def __init__(self) -> None:
-        self._secret = secrets.token_hex(32)
+        self._secret = jwt.Key.load(secrets.token_hex(32), "HS256")
         self._granted: TTLCache[str, tuple[str, str]] = TTLCache(GRANTED_MAX, LIFE_S)
 
     def begin(self, name: str) -> tuple[str, str]:

@@ -138,9 +138,9 @@ def _group_of(found: Space | Grant, user: str) -> str:
 def _version() -> str:
     """A part of the addresses of styles and scripts, so that browsers can cache them for ever."""
     found = hashlib.sha256()
-    for file in sorted(resources.files(PACKAGE).joinpath("static").iterdir(), key=lambda each: each.name):
-        if file.is_file():
-            found.update(file.read_bytes())
+    for entry in sorted(resources.files(PACKAGE).joinpath("static").iterdir(), key=lambda each: each.name):
+        if entry.is_file():
+            found.update(entry.read_bytes())
     return found.hexdigest()[:10]
 
 

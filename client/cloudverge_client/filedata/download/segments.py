@@ -16,6 +16,7 @@ from pathlib import Path
 from typing import Final
 
 from cloudverge_client.localdisk import tag_as_cache
+from cloudverge_host import strictpath
 
 SEGMENT_BYTES: Final = 32 * 1024 * 1024
 SUFFIXES: Final = {False: ".blocks", True: ".large"}
@@ -63,7 +64,7 @@ class Segments:
         self._current: dict[bool, int] = {}  # the number of the segment being written, by ``is_large``
         self._all: OrderedDict[int, Segment] = OrderedDict()  # least recently used first
         for is_large, suffix in SUFFIXES.items():
-            for path in folder.glob(f"*{suffix}"):
+            for path in strictpath.glob(folder, f"*{suffix}"):
                 if path.stem.isdigit():
                     with suppress(FileNotFoundError):
                         self._all[int(path.stem)] = Segment(path, path.stat().st_size, is_large=is_large)
@@ -126,7 +127,9 @@ class Segments:
         if self._is_tagged:
             tag_as_cache(self._folder)
         self._current.clear()
-        for number in [number for number, segment in self._all.items() if not segment.path.exists()]:
+        for number in [
+            number for number, segment in self._all.items() if not strictpath.exists(segment.path)
+        ]:
             self._remove(number)
 
     def __getitem__(self, number: int) -> Segment:

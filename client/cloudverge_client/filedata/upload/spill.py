@@ -38,6 +38,7 @@ from cloudverge_client.filedata.interface import Spilled
 from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.filedata.upload.spillroom import OVERDRAFT_BYTES, Claim, allowed
 from cloudverge_client.localdisk import disk_fault
+from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, NoRoom
@@ -75,10 +76,10 @@ class Spill:
         self._number = max((first_number, *self._listed))
         self._lives: dict[int, dict[int, Spilled]] = {}  # segment -> its live records, by number
         self._shrinkable: set[int] = set()  # segments that may still contain the bytes of freed records
-        self._sizes = {_number_of(path): _used_by(path) for path in folder.glob("*.spill")}
+        self._sizes = {_number_of(path): _used_by(path) for path in strictpath.glob(folder, "*.spill")}
         self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
         # The segments of the overdraft, and their part of ``size_bytes``.
-        self.overdrawn = {segment for segment in self._sizes if self._marker(segment).exists()}
+        self.overdrawn = {segment for segment in self._sizes if strictpath.exists(self._marker(segment))}
         self._overdraft_bytes = sum(self._sizes[segment] for segment in self.overdrawn)
         self._current = max(self._sizes, default=0)  # no segment is open: the next write opens a new one
         self._fd = -1

@@ -31,6 +31,7 @@ from cloudverge_client.status import (
     listed,
     problems,
 )
+from cloudverge_host import strictpath
 from cloudverge_mount.kernel.directmount import DirectMount
 from cloudverge_mount.kernel.lasting import LONG_S
 from cloudverge_mount.kernel.mount import REQUEST_TIMEOUT_S, fuse_options
@@ -210,7 +211,7 @@ class Share:
         self.folder = folder.path
         remember(self.record())
         on_device = self._household.own.space.on_device
-        if on_device is None or (folder.path / LIMITS).exists():
+        if on_device is None or strictpath.exists(folder.path / LIMITS):
             return {}
         return {name: size for name, size in on_device.status()["limits"].items() if size}
 
