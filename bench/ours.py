@@ -145,7 +145,7 @@ class Released(CloudVerge):
 
     def install(self):
         super().install()
-        made_for = self.source / "environment"  # the release borrows the libraries of this environment
+        made_for = self.source / "environment"  # the libraries of the release lie in this environment
         if made_for.exists() and made_for.read_text() == sys.prefix:
             return
         shutil.rmtree(self.source, ignore_errors=True)
@@ -159,7 +159,7 @@ class Released(CloudVerge):
         made_for.write_text(sys.prefix)
 
     def note(self):
-        return f"the released commit {self.release} of {super().note()}"
+        return f"the released commit {self.release}, on the system's Python, of {super().note()}"
 
 
 class Unprivileged(CloudVerge):

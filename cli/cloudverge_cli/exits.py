@@ -16,6 +16,8 @@ A missing right has the same code as other refusals. Servers often do not tell w
 callers cannot find out what exists. ``cv doctor`` has meanings of its own for 3 and 4.
 """
 
+__lazy_modules__ = ["shlex"]  # Python 3.15 then loads it at its first use, which cv sync does not reach
+
 import importlib.util
 import io
 import json

@@ -196,18 +196,17 @@ async def test_a_slow_copy_goes_on_where_the_ticket_of_the_last_one_ended(cluste
     """Over a slow line, a whole chunk takes longer than a ticket is valid."""
     await sealed_on(cluster, 1)
     source, target = cluster.servers[1], await cluster.start(2)
-    check, left = source.rights.read, [0]
+    check, is_first_ticket = source.rights.read, True
 
     def check_slowly(message):
-        left[0] -= 1
-        if left[0] < 0:
+        """The first ticket lasts for the first read. The second one fails if the copy begins again."""
+        if (message.offset == 0) != is_first_ticket:
             raise Denied(Code.UNAUTHORIZED, "expired")
         return check(message)
 
     monkeypatch.setattr(source.rights, "read", check_slowly)
-    left[0] = 1
     assert (await error_of(fetch(cluster, 2, 1))).code == Code.DAMAGED
-    left[0] = 1
+    is_first_ticket = False
     assert (await fetch(cluster, 2, 1)).state == "SEALED"
     assert (await (await cluster.client(2)).read(5, 0, 4 << 20))[1] == DATA
     assert {file.part for file in target.store.disk.stored()} == {Part.DATA, Part.TABLE}

@@ -1,24 +1,27 @@
 """The programs of a released commit or of this tree, and a user who runs them.
 
 A release is taken from the repository's history. It gets a virtual environment with its own packages, commands and
-metadata, and shares only the libraries of the environment that runs the tests.
+metadata. As on the machines of its users, it runs on the system's Python, with the libraries that the latest release
+has locked: old code does not fit today's libraries, and the first two releases fail in the Python of conda-forge.
 """
 
 import contextlib
+import fcntl
 import json
 import os
 import subprocess
 import sys
-import sysconfig
+import tempfile
 import tomllib
-import venv
 from pathlib import Path
 
+import devenv
 from cloudverge_mount.process.runningmounts import mount_at
 from tests.fixtures.cluster import detach, kill_process, try_program
 
 ROOT = Path(__file__).parents[2]
 CURRENT = Path(sys.executable).parent
+SYSTEM_PYTHON = Path("/usr/bin/python3").resolve()
 RELEASES = {
     "0ffb782": "0ffb782ef4429093874fd51dfcb1ff7b607dc334",
     "b9b78ce": "b9b78ce82a340ebad6db3d71f3913494107418dd",
@@ -45,19 +48,38 @@ run(["status", "--json"], installed_verbs())
 """
 
 
-def install(release, folder):
-    """Install a release in an empty folder. Returns the folder of its programs."""
+def _unpack(release, folder):
     archive = subprocess.run(["git", "-C", ROOT, "archive", RELEASES[release]], stdout=subprocess.PIPE)
     assert archive.returncode == 0, (
         f"this test needs a clone with the commit {release}: run git fetch --unshallow"
     )
     subprocess.run(["tar", "-xC", folder], input=archive.stdout, check=True)
-    venv.create(folder / "venv", symlinks=True)
+
+
+def _released_libraries():
+    """The folder with the libraries of all releases. The first caller installs them, and other workers wait."""
+    libraries = devenv.VENV / f"libraries-{LATEST}-{SYSTEM_PYTHON.name}"
+    with open(devenv.VENV / "libraries.lock", "w") as lock:
+        fcntl.flock(lock, fcntl.LOCK_EX)
+        if not libraries.exists():
+            with tempfile.TemporaryDirectory(dir=devenv.VENV) as scratch:
+                _unpack(LATEST, scratch)
+                command = [devenv.UV, "pip", "install", "-q", "--python", SYSTEM_PYTHON, "--compile-bytecode"]
+                command += ["--target", "libraries", "-c", "requirements.lock", "-r", "pyproject.toml"]
+                command += [f"--extra={name}" for name in ("embedded", "pyfuse3", "fsspec")]
+                subprocess.run(command, cwd=scratch, env=devenv.prepare(), check=True)
+                Path(scratch, "libraries").rename(libraries)
+    return libraries
+
+
+def install(release, folder):
+    """Install a release in an empty folder. Returns the folder of its programs."""
+    _unpack(release, folder)
+    subprocess.run([SYSTEM_PYTHON, "-m", "venv", "--without-pip", folder / "venv"], check=True)
     (site,) = folder.glob("venv/lib/python*/site-packages")
     settings = tomllib.loads((folder / "pyproject.toml").read_text())
     rooms = [str(folder / room) for room in settings["tool"]["hatch"]["build"]["dev-mode-dirs"]]
-    # Python does not read the .pth files of a folder that is named here, so this tree cannot be imported.
-    (site / "release.pth").write_text("\n".join([*rooms, sysconfig.get_path("purelib"), RARE_COLLECTIONS]))
+    (site / "release.pth").write_text("\n".join([*rooms, str(_released_libraries()), RARE_COLLECTIONS]))
     project = settings["project"]
     metadata = site / f"cloudverge-{project.get('version', 0)}.dist-info"
     metadata.mkdir()

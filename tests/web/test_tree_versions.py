@@ -36,6 +36,7 @@ async def test_an_app_lists_a_folder_again_after_the_servers_have_refused_to_del
     await mounts.settle()
     assert b"kept" in await mounts.names(1)
     assert await versions.of(1) != without
+    mounts.kill()
 
 
 class Server:

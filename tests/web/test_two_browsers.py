@@ -23,6 +23,7 @@ async def mounts(tmp_path) -> AsyncIterator[Mounts]:
         await nursery.start(mounts.vfs.run)
         yield mounts
         nursery.cancel_scope.cancel()
+    mounts.kill()
 
 
 @pytest.fixture

@@ -3,6 +3,8 @@
 ``cv sync`` imports this module, so it must not import typer.
 """
 
+__lazy_modules__ = ["shlex"]  # Python 3.15 then loads it at its first use, which cv sync does not reach
+
 import os
 import shlex
 import sys

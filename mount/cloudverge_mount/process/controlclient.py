@@ -3,7 +3,6 @@
 Every ``cv status`` and ``cvumount`` imports this module. It must stay quick to import: no trio, no structlog.
 """
 
-import contextlib
 import json
 import os
 import socket
@@ -23,12 +22,12 @@ def ask(
 ) -> Iterator[Status]:
     """The answers of the mount whose control socket is ``path``. Raises its error, or Unavailable if it ends first."""
     answer: Status = {}
-    with socket.socket(socket.AF_UNIX) as client, contextlib.ExitStack() as stack:
+    with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as lines:
         client.settimeout(timeout_s)
         try:
             client.connect(os.fspath(path))
             client.sendall(json.dumps({"do": do, **(arguments or {})}).encode() + b"\n")
-            for line in stack.enter_context(client.makefile("rb")):
+            for line in lines:
                 answer = json.loads(line)
                 if "error" in answer:
                     raise make_error(answer["code"], answer["error"])
