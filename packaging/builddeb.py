@@ -49,7 +49,7 @@ def files_in(tree: Path) -> set[Path]:
 def write(path: Path, content: bytes) -> None:
     """Create a file with its folders. A name that ends with .gz gets compressed contents."""
     path.parent.mkdir(parents=True, exist_ok=True)
-    path.write_bytes(gzip.compress(content, mtime=0) if path.suffix == ".gz" else content)
+    path.write_bytes(gzip.compress(content, compresslevel=9, mtime=0) if path.suffix == ".gz" else content)
 
 
 def create_environment(tree: Path) -> None:

@@ -38,7 +38,7 @@ from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
 from cloudverge_wire.rights import AUTH, SIGNED_IN, Role, Rule
 from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, routes_of
-from cloudverge_wire.routers import add_routes
+from cloudverge_wire.routers import add_routes, refuse_undeclared_methods
 from cloudverge_wire.tokencheck import RequireToken
 
 if TYPE_CHECKING:
@@ -88,6 +88,7 @@ def make_api(services: Services) -> FastAPI:
     ):
         add_routes(api, make(services))
     check_declared(routes_of(api), AUTH)
+    refuse_undeclared_methods(api)
     answer_errors(api)
     describe(api, public=PUBLIC, token="access token of /v1/login; on routes for servers the join token")  # noqa: S106
     return api

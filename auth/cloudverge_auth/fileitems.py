@@ -22,6 +22,7 @@ from msgspec.structs import replace
 
 from cloudverge_auth.grants import Grant, look_to_give
 from cloudverge_auth.signins import Caller
+from cloudverge_host import systemcas
 from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
@@ -166,7 +167,7 @@ class FileItems:
 
     @cached_property
     def _trust(self) -> ssl.SSLContext:
-        return ssl.create_default_context(cadata=self._ca_pem or None)
+        return ssl.create_default_context(cadata=self._ca_pem) if self._ca_pem else systemcas.client_context()
 
     async def _ask(
         self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None

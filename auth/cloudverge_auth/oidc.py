@@ -27,6 +27,7 @@ from joserfc.jwk import KeySet
 from joserfc.jws import JWSRegistry
 
 from cloudverge_auth.ssosettings import Person, Settings, person_of
+from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_wire.listen import is_loopback
 
@@ -99,7 +100,7 @@ def _is_local(url: str) -> bool:
 @cache
 def _system_trust() -> ssl.SSLContext:
     """Trust the system's CAs, because a company's provider often has a certificate from the company's own CA."""
-    return ssl.create_default_context()
+    return systemcas.client_context()
 
 
 @asynccontextmanager

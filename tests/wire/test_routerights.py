@@ -1,8 +1,12 @@
 """The tables of rights name all routes and frames, and nothing starts without its row."""
 
+import re
 from unittest.mock import MagicMock
 
+import httpx
 import pytest
+from fastapi.routing import APIRoute
+from starlette.responses import Response
 from starlette.routing import Mount, Route
 
 from cloudverge_auth.app import make_api as auth_api
@@ -52,3 +56,25 @@ def test_a_line_end_in_a_path_does_not_hide_its_row(path):
     assert [rule.roles for rule in RouteRules(rights.AUTH, lambda path: Role.USER).of("GET", path)] == [
         Role.ADMIN
     ]
+
+
+@pytest.mark.anyio
+@pytest.mark.parametrize("name", ["AUTH", "METASERVER", "WEB"])
+async def test_no_handler_gets_a_head_request_that_its_route_does_not_declare(name):
+    """Some handlers take each method but GET for a change. FastAPI would give them HEAD, too."""
+    api, reached = SERVERS[name](), []
+
+    async def handler(scope, receive, send):
+        reached.append(scope["path"])
+        await Response()(scope, receive, send)
+
+    routes = [each for each in api.routes if isinstance(each, APIRoute) and "HEAD" not in each.methods]
+    assert routes
+    for route in routes:
+        route.app = handler
+    api.routes[:] = routes
+    async with httpx.AsyncClient(transport=httpx.ASGITransport(api), base_url="http://test") as http:
+        answers = [await http.head(re.sub("{[^}]+}", "1", route.path)) for route in routes]
+    assert not reached
+    assert {answer.status_code for answer in answers} <= {400, 405}
+    assert not any("HEAD" in answer.headers.get("allow", "") for answer in answers)

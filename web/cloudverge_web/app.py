@@ -77,7 +77,7 @@ from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
 from cloudverge_wire.rights import WEB
 from cloudverge_wire.routerights import check_declared, routes_of
-from cloudverge_wire.routers import add_routes
+from cloudverge_wire.routers import add_routes, refuse_undeclared_methods
 
 
 class AnyPath(PathConvertor):
@@ -152,6 +152,7 @@ def make_app(
     _add_links(api, pages, folder_links, file_links, spaces, thumbnails, is_secure=is_secure)
     api.mount("/static", Static(directory=str(resources.files(PACKAGE).joinpath("static"))))
     check_declared(routes_of(api), WEB)
+    refuse_undeclared_methods(api)
     answer_errors(api, pages)
     expire = _expiring(locks, uploads, chunks, devices, spaces, thumbnails)
     watched = indexer.watching(api) if indexer else api

@@ -6,9 +6,10 @@ refuses them.
 
 import itertools
 import re
-import ssl
 from typing import Final
 from urllib.parse import quote, unquote
+
+from cloudverge_host import systemcas
 
 # The servers have time limits and checks of their own. asyncpg cannot bind a password to its TLS connection.
 _ONLY_OF_LIBPQ: Final = (
@@ -64,9 +65,8 @@ def _split(dsn: str) -> tuple[str, dict[str, str]]:
     start, _, query = as_url(dsn).partition("?")
     given = dict(each.partition("=")[::2] for each in query.split("&") if each)
     if given.get("sslrootcert") == "system":
-        paths = ssl.get_default_verify_paths()
         # Anybody can get a certificate from these CAs, so the name must be checked, too.
-        given |= {"sslrootcert": quote(paths.cafile or paths.openssl_cafile), "sslmode": "verify-full"}
+        given |= {"sslrootcert": quote(systemcas.bundle()), "sslmode": "verify-full"}
     return start, given
 
 

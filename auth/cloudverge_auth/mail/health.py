@@ -7,6 +7,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from typing import Any, Final, NamedTuple
 
+from cloudverge_host import systemcas
 from cloudverge_protocol.translation import N_
 
 TOO_OLD_S: Final = 2 * 86_400
@@ -66,7 +67,9 @@ class Probe:
         import httpx
 
         found: dict[str, str] = {}
-        trust = ssl.create_default_context(cadata=self._ca_pem or None)
+        trust = (
+            ssl.create_default_context(cadata=self._ca_pem) if self._ca_pem else systemcas.client_context()
+        )
         headers = {"authorization": f"Bearer {self._join_token}"}
         async with httpx.AsyncClient(
             verify=trust, headers=headers, timeout=WITHIN_S, trust_env=False

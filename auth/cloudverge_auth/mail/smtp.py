@@ -15,6 +15,7 @@ from urllib.parse import urlsplit
 import msgspec
 
 from cloudverge_auth.mail.texts import Message
+from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Refused
 
 if TYPE_CHECKING:
@@ -131,7 +132,7 @@ async def _client(settings: Settings, url: str, limit_s: float) -> "aiosmtplib.S
 
 
 def _trust(ca: str) -> ssl.SSLContext:
-    return ssl.create_default_context(cadata=ca or None)
+    return ssl.create_default_context(cadata=ca) if ca else systemcas.client_context()
 
 
 def _reply_code(error: Exception) -> int:

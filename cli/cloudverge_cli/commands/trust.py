@@ -21,6 +21,7 @@ from cloudverge_client.account.jsonhttp import JsonHttp
 from cloudverge_client.account.oneaddress import introduction_of
 from cloudverge_client.servers.route import address_in
 from cloudverge_client.servers.tlserrors import Untrusted
+from cloudverge_host import systemcas
 from cloudverge_protocol import typed
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Refused, Unavailable
 
@@ -105,7 +106,7 @@ async def _authority_at(url: str, transport: httpx.AsyncBaseTransport | None) ->
     """The CA that the server at ``url`` names, and whether a certificate that the system trusts vouches for it."""
     trouble: Unavailable | None = None
     try:
-        found = await introduction_of(url, ssl.create_default_context(), transport)
+        found = await introduction_of(url, systemcas.client_context(), transport)
     except Unavailable as error:
         found, trouble = None, error
     if found is not None:

@@ -15,7 +15,7 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cloudverge_client.servers.route import Route, RoutedTls, address_in
-from cloudverge_host import strictpath
+from cloudverge_host import strictpath, systemcas
 from cloudverge_host.clusterfolder import REPORT, Folder, default_root
 from cloudverge_host.locks import is_locked
 from cloudverge_host.serverfolder import read_membership
@@ -46,7 +46,7 @@ class Endpoints:
         """The TLS settings for the servers; None for plain text, which is allowed on loopback without a CA."""
         if self.ca is not None or self.ca_pem:
             return trusting(self.ca, self.ca_pem, self.route)
-        return ssl.create_default_context() if self.auth_url.startswith("https:") else None
+        return systemcas.client_context() if self.auth_url.startswith("https:") else None
 
 
 def pem_in(file: Path) -> str:

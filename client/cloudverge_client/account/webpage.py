@@ -12,6 +12,7 @@ import trio
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.servers.httpways import way_to_front
 from cloudverge_client.servers.route import RoutedTls
+from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 SIGN_OUT_S: Final = 3.0  # the time limit for signing out; short, because an unmount waits for it
@@ -46,7 +47,7 @@ async def entrance(people: People, device: str) -> AsyncIterator[tuple[httpx.Asy
     url = await web_url(people)
     trusted = people.tls()
     if trusted is not None:
-        trusted.load_default_certs()  # the page may have a certificate that all browsers trust
+        systemcas.add_to(trusted)  # the page may have a certificate that all browsers trust
     way = way_to_front(trusted.outer) if isinstance(trusted, RoutedTls) and url == trusted.route.url else None
     try:
         async with httpx.AsyncClient(

@@ -2,7 +2,6 @@
 
 import os
 import re
-import ssl
 import sys
 from collections.abc import AsyncIterator
 from contextlib import AsyncExitStack, asynccontextmanager
@@ -32,6 +31,7 @@ from cloudverge_client.servers.session import STARTING
 from cloudverge_client.space.cachefolder import Home
 from cloudverge_client.space.openspace import SpaceUse
 from cloudverge_client.space.startup import OwnerPolicy
+from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 
 DEFAULT: Final = "~"  # the name for the user's first space, and for the folder of a token
@@ -167,7 +167,7 @@ async def _with_authority(target: Target) -> Target:
         return target
     try:
         found = await STARTING.within(SERVERS_WAIT_S).call(
-            partial(introduction_of, url, ssl.create_default_context())
+            partial(introduction_of, url, systemcas.client_context())
         )
     except Unavailable:
         if not os.environ.get("https_proxy", os.environ.get("HTTPS_PROXY")):

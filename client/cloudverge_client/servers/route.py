@@ -16,6 +16,8 @@ from urllib.parse import quote, urlsplit
 
 from cachetools import TTLCache
 
+from cloudverge_host import systemcas
+
 REMEMBER_S: Final = 300.0
 REMEMBERED_MAX: Final = 1024
 HTTPS_PORT: Final = 443
@@ -89,7 +91,7 @@ class RoutedTls(ssl.SSLContext):
     @cached_property
     def outer(self) -> ssl.SSLContext:
         """The TLS settings for the one address itself. They trust the system's CAs, or those in SSL_CERT_FILE."""
-        return ssl.create_default_context()
+        return systemcas.client_context()
 
     @cached_property
     def relayed(self) -> TTLCache[Address, bool]:

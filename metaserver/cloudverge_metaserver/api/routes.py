@@ -45,7 +45,7 @@ from cloudverge_wire.metrics import MeasureHttp
 from cloudverge_wire.openapi import describe
 from cloudverge_wire.rights import METASERVER, TICKETS, Role, Rule
 from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, public_paths, routes_of
-from cloudverge_wire.routers import add_routes
+from cloudverge_wire.routers import add_routes, refuse_undeclared_methods
 from cloudverge_wire.tokencheck import RequireToken
 
 PUBLIC: Final = public_paths(METASERVER)
@@ -178,6 +178,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     add_routes(api, make_search_routes(people.queries, people.backlog))
     add_routes(api, make_item_routes(people.holders))
     check_declared(routes_of(api), METASERVER)
+    refuse_undeclared_methods(api)
     describe(
         api,
         public=(*PUBLIC, LINK, LINK_FILE),

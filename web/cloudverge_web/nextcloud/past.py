@@ -159,7 +159,7 @@ def _add_versions(router: APIRouter) -> None:
                     Code.NOT_FOUND, "this file has no version of that time: list its versions again"
                 )
             item = found[item]["item"]
-        if request.method != "GET":
+        if request.method in ("MOVE", "COPY"):
             await visit.check_unlocked(files, names)
             await files.past.restore(path=text_of(names), item=item)
             return Response(status_code=201)

@@ -63,7 +63,7 @@ def make_share_routes() -> APIRouter:
 
         async def work() -> object:
             tree, fields = Tree(visit_of(request)), await fields_of(request)
-            if request.method == "GET":
+            if request.method not in ("POST", "PUT", "DELETE"):
                 return await (
                     _described(tree, [await _grant(tree, number)]) if number else _list(tree, fields)
                 )
