@@ -15,6 +15,7 @@ from pathlib import Path
 import pytest
 
 from cloudverge_protocol.ids import CHUNK_BYTES
+from tests.faults.test_cached_files import has_stored_name
 from tests.fixtures.cluster import Cluster, Mount, is_running, program, try_program, wait_until
 
 DISK_BYTES = 200 << 20
@@ -354,6 +355,7 @@ def test_after_a_restart_above_the_limit_of_unsent_bytes_a_document_is_saved_off
     mount.sync()
     data = os.urandom(85 << 20)
     (mount / "film").write_bytes(data)
+    wait_until(lambda: has_stored_name(mount, b"film"), 30, "an offline start will know the folder (D17)")
     mount.end()
     for name in ("metaserver-1", *cluster.chunkservers()):
         cluster.kill(name)

@@ -1,7 +1,6 @@
 """PostgreSQL as providers offer it."""
 
 import asyncio
-import ssl
 from unittest.mock import AsyncMock, Mock
 from urllib.parse import urlsplit
 
@@ -9,6 +8,7 @@ import asyncpg
 import pytest
 
 from cloudverge_embedded.database import check_service
+from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Refused
 from cloudverge_wire.dsn import for_asyncpg, for_libpq
 from tests.fixtures.cluster import program
@@ -36,8 +36,7 @@ def test_a_string_for_libpq_is_translated(given, taken):
 
 
 def test_the_cas_of_the_system_count_only_with_a_check_of_the_name():
-    paths = ssl.get_default_verify_paths()
-    wanted = f"postgresql://h?sslmode=verify-full&sslrootcert={paths.cafile or paths.openssl_cafile}"
+    wanted = f"postgresql://h?sslmode=verify-full&sslrootcert={systemcas.bundle()}"
     assert {
         each("postgresql://h?sslmode=require&sslrootcert=system") for each in (for_asyncpg, for_libpq)
     } == {wanted}

@@ -67,6 +67,7 @@ def _released_libraries():
                 command = [devenv.UV, "pip", "install", "-q", "--python", SYSTEM_PYTHON, "--compile-bytecode"]
                 command += ["--target", "libraries", "-c", "requirements.lock", "-r", "pyproject.toml"]
                 command += [f"--extra={name}" for name in ("embedded", "pyfuse3", "fsspec")]
+                command += ["pytest", "hypothesis"]  # a test runs the simulations of the releases
                 subprocess.run(command, cwd=scratch, env=devenv.prepare(), check=True)
                 Path(scratch, "libraries").rename(libraries)
     return libraries

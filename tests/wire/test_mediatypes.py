@@ -1,10 +1,22 @@
-"""The media types of names that look like URLs."""
+"""The media types of names and paths that look like URLs."""
+
+import pytest
 
 from cloudverge_client.api.thumbnails import is_picture
 from cloudverge_wire.mediatypes import type_of
 
 
-def test_a_name_is_not_read_as_a_url():
-    assert type_of("Re: invoice #12.pdf") == "application/pdf"
-    assert type_of("data:a,notes.jpg") == "image/jpeg"
-    assert is_picture(b"Meeting: who?.jpg")
+@pytest.mark.parametrize(
+    "name",
+    [
+        "Re: photo #12.jpg",
+        "Meeting: who?.jpg",
+        "data:a,b.jpg",
+        "/[2024] Trip/a.jpg",
+        "//[x]/a.jpg",
+        "/a：b.jpg",
+    ],
+)
+def test_a_name_is_not_read_as_a_url(name):
+    assert type_of(name) == "image/jpeg"
+    assert is_picture(name.encode())

@@ -14,9 +14,9 @@ _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; img-src 'self';
 
 def type_of(name: bytes | str) -> str:
     """The media type of a file, by its name."""
-    # Without the slash, Python takes "Re: invoice #12.pdf" for a URL, and cuts it at the "#".
+    # Without "./", Python takes "Re: invoice #12.pdf" for a URL, and cuts it at the "#".
     return (
-        mimetypes.guess_type(f"/{os.fsdecode(name).lower()}", strict=False)[0] or "application/octet-stream"
+        mimetypes.guess_type(f"./{os.fsdecode(name).lower()}", strict=False)[0] or "application/octet-stream"
     )
 
 

@@ -1,7 +1,7 @@
 """HTTP routes for chunkservers: registration and heartbeats."""
 
 import binascii
-from base64 import b64decode, urlsafe_b64decode
+from base64 import b64decode
 from dataclasses import dataclass
 from typing import Final
 
@@ -138,6 +138,6 @@ def _key_of(text: str) -> bytes:
     """A key in base64, in either alphabet, with or without padding."""
     padded = text + "=" * (-len(text) % 4)
     try:
-        return urlsafe_b64decode(padded) if "-" in text or "_" in text else b64decode(padded, validate=True)
+        return b64decode(padded.replace("-", "+").replace("_", "/"), validate=True)
     except (binascii.Error, ValueError):
         raise ProtocolFault(Code.BAD_REQUEST, "the receipt key is not base64") from None

@@ -8,6 +8,7 @@ This is a cache. If it fails, uploads and lists go on without checksums.
 """
 
 import sqlite3
+import weakref
 from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
@@ -87,6 +88,7 @@ class ChecksumStore:
             if self._path:
                 make_folder(self._path.parent)
             self._database = sqlite3.connect(self._path or ":memory:", check_same_thread=False)
+            weakref.finalize(self, self._database.close)
             self._database.executescript(_SCHEMA)
         return self._database
 
