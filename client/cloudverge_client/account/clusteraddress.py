@@ -5,6 +5,8 @@ The folder's ``cluster.json`` is read again for every new connection, because th
 If a CA is known, nothing is ever sent in plain text.
 """
 
+__lazy_modules__ = ["cloudverge_host.systemcas"]  # Python 3.15 then does not load it for cv status
+
 import json
 import os
 import ssl
@@ -15,10 +17,11 @@ from typing import Any
 from urllib.parse import urlsplit
 
 from cloudverge_client.servers.route import Route, RoutedTls, address_in
-from cloudverge_host import strictpath, systemcas
+from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import REPORT, Folder, default_root
 from cloudverge_host.locks import is_locked
 from cloudverge_host.serverfolder import read_membership
+from cloudverge_host.systemcas import client_context
 from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import ServerId
@@ -46,7 +49,7 @@ class Endpoints:
         """The TLS settings for the servers; None for plain text, which is allowed on loopback without a CA."""
         if self.ca is not None or self.ca_pem:
             return trusting(self.ca, self.ca_pem, self.route)
-        return systemcas.client_context() if self.auth_url.startswith("https:") else None
+        return client_context() if self.auth_url.startswith("https:") else None
 
 
 def pem_in(file: Path) -> str:

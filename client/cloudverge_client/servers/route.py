@@ -7,6 +7,8 @@ The ``Route`` is an attribute of the TLS settings (``RoutedTls``). So everything
 relay, and the relay is never used without the cluster's own TLS inside.
 """
 
+__lazy_modules__ = ["cloudverge_host.systemcas"]  # Python 3.15 then does not load it for cv status
+
 import ssl
 from dataclasses import dataclass
 from functools import cached_property
@@ -16,7 +18,7 @@ from urllib.parse import quote, urlsplit
 
 from cachetools import TTLCache
 
-from cloudverge_host import systemcas
+from cloudverge_host.systemcas import client_context
 
 REMEMBER_S: Final = 300.0
 REMEMBERED_MAX: Final = 1024
@@ -91,7 +93,7 @@ class RoutedTls(ssl.SSLContext):
     @cached_property
     def outer(self) -> ssl.SSLContext:
         """The TLS settings for the one address itself. They trust the system's CAs, or those in SSL_CERT_FILE."""
-        return systemcas.client_context()
+        return client_context()
 
     @cached_property
     def relayed(self) -> TTLCache[Address, bool]:
