@@ -13,7 +13,7 @@ from typing import Final
 STEP_BYTES: Final = 64 * 1024  # sizes are rounded up to this
 SMALL_BYTES: Final = 256 * 1024  # smaller buffers are not pooled: rounding up would waste much of them
 LENT_BYTES: Final = 96 << 20
-FREE_BYTES: Final = 16 << 20
+FREE_BYTES: Final = 4 << 20  # with more, a copy within a mount can pass 200 MiB in Python 3.15
 
 
 class BufferPool:

@@ -57,10 +57,11 @@ class Seen:
     secrets: dict[str, bytes]
 
 
-def wait_for_heartbeat(cluster: Cluster) -> None:
-    """Of each chunkserver."""
-    ((now,),), query = cluster.sql("select meta.now()"), "select 1 from meta.servers where last_seen > $1"
-    wait_until(lambda: len(cluster.sql(query, now)) >= len(cluster.chunkservers()), what="the heartbeats")
+def wait_for_heartbeat(cluster: Cluster, capture: Capture) -> None:
+    """The database cannot tell, because the metaserver keeps the heartbeats of an idle server in memory."""
+    port = cluster.ports()["metaserver-1"]
+    before = capture.bytes_to(port)
+    wait_until(lambda: capture.bytes_to(port) > before, 60, "a heartbeat")
 
 
 def copy_in_and_out(cluster: Cluster) -> Seen:
@@ -74,7 +75,7 @@ def copy_in_and_out(cluster: Cluster) -> Seen:
         mount = cluster.remount_cold(mount)
         assert (mount / name).read_bytes() == marker
         for _ in range(2):  # servers show their tokens regularly, and the first one may be under way already
-            wait_for_heartbeat(cluster)
+            wait_for_heartbeat(cluster, capture)
     assert capture.dropped == 0
     return Seen(capture, marker, name.encode(), known_secrets(cluster, mount.user))
 

@@ -11,7 +11,8 @@ class Budgets:
     """The default limits. ``dirty_bytes`` and ``cache_bytes`` limit memory; the other sizes limit the disk."""
 
     dirty_bytes: int = 48 * MIB
-    cache_bytes: int = 32 * MIB
+    # Enough for all read-ahead (WINDOW_SUM) beside the bytes that streams have passed (PASSED_BYTES).
+    cache_bytes: int = 28 * MIB
     disk_cache_bytes: int = 2048 * MIB
     # Bounded because each MiB in the spill file needs a record in memory; ``upload/spillroom`` has further limits.
     spill_bytes: int = 256 * 1024 * MIB
