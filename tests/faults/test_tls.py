@@ -57,11 +57,15 @@ class Seen:
     secrets: dict[str, bytes]
 
 
-def wait_for_heartbeat(cluster: Cluster, capture: Capture) -> None:
-    """The database cannot tell, because the metaserver keeps the heartbeats of an idle server in memory."""
-    port = cluster.ports()["metaserver-1"]
-    before = capture.bytes_to(port)
-    wait_until(lambda: capture.bytes_to(port) > before, 60, "a heartbeat")
+def wait_for_tokens_of_servers(cluster: Cluster, capture: Capture) -> None:
+    """Chunkservers show theirs in each heartbeat. The metaserver shows the join token only when it polls auth."""
+    ports = cluster.ports()
+    before = {ports[name]: capture.bytes_to(ports[name]) for name in ("metaserver-1", "auth")}
+    wait_until(
+        lambda: all(capture.bytes_to(port) > count for port, count in before.items()),
+        60,
+        "a heartbeat and a poll",
+    )
 
 
 def copy_in_and_out(cluster: Cluster) -> Seen:
@@ -75,7 +79,7 @@ def copy_in_and_out(cluster: Cluster) -> Seen:
         mount = cluster.remount_cold(mount)
         assert (mount / name).read_bytes() == marker
         for _ in range(2):  # servers show their tokens regularly, and the first one may be under way already
-            wait_for_heartbeat(cluster, capture)
+            wait_for_tokens_of_servers(cluster, capture)
     assert capture.dropped == 0
     return Seen(capture, marker, name.encode(), known_secrets(cluster, mount.user))
 

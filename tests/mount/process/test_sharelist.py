@@ -73,8 +73,8 @@ def test_some_choices_mount_one_space(choice):
 
 def test_shares_in_use_divide_the_memory():
     assert divided_memory([False]) == [(Budgets().dirty_bytes, Budgets().cache_bytes)]
-    first, second, quiet, *_ = divided_memory([True, True, *[False] * 14])
-    assert first == second == (ALL_BYTES // 2, ALL_BYTES // 2)
+    first, second, third, quiet, *_ = divided_memory([True, True, True, *[False] * 13])
+    assert first == second == third == (ALL_BYTES // 3, ALL_BYTES // 3)
     assert quiet < first
 
 
