@@ -18,7 +18,7 @@ from cloudverge_web.spaces import OPEN_EACH, OPEN_MAX, Slot, Spaces, divided_mem
 def test_idle_spaces_take_no_memory_from_a_busy_one():
     busy, *idle = divided_memory([True] + [False] * 100)
     assert busy[0] == Budgets().dirty_bytes
-    assert busy[1] >= 32 * MIB
+    assert busy[1] == Budgets().cache_bytes
     assert sum(dirty for dirty, _ in idle) <= 200 * MIB
 
 
