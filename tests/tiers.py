@@ -54,6 +54,7 @@ ALSO_SLOW = (
     "client/filedata/test_dirty.py::TestDirtyFile",
     "client/filedata/test_diskcache.py::test_a_huge_file_that_is_read_fast_is_cached_only_in_part",
     "client/filedata/test_rates.py::test_a_seek_drops_the_read_ahead_of_the_old_position",
+    "client/filedata/test_rates.py::test_a_stream_on_a_slow_network_does_not_wait_behind_its_own_read_ahead",
     "client/filedata/test_reading.py::test_good_blocks_beside_a_damaged_one_can_be_read",
     "client/metadata/test_loading.py::test_an_error_of_the_server_fails_the_call_and_the_next_call_succeeds",
     "devices/test_openfiles.py::test_a_file_that_another_device_keeps_replacing_is_never_missing",

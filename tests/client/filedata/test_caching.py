@@ -2,6 +2,8 @@
 
 import itertools
 
+import pytest
+
 from cloudverge_client.filedata.download.memorycache import LEAST_WEIGHT, BlockCache, Run
 from cloudverge_client.filedata.download.readahead import (
     FIRST_TRAIL,
@@ -32,6 +34,18 @@ def test_the_readahead_of_a_stream_grows_and_requests_nothing_twice():
     assert all(end == start for (_, end), (start, _) in itertools.pairwise(asked))
     assert asked[-1][1] - at <= LARGEST_WINDOW
     assert len(asked) < 40
+
+
+@pytest.mark.parametrize("fitted", [0, 100 * KIB, 3 * MIB])
+def test_read_ahead_that_was_cut_short_continues_without_a_gap(fitted):
+    patterns, reached = Readahead(), 0
+    for at in range(0, 64 * MIB, 128 * KIB):
+        advice = patterns.note(1, at, 128 * KIB)
+        if advice.ahead_end:
+            assert advice.ahead_start == max(reached, at + 128 * KIB)
+            reached = min(advice.ahead_end, advice.ahead_start + fitted)
+            patterns.cut_short(1, reached)
+    assert reached >= 64 * MIB
 
 
 def test_slightly_reordered_reads_are_still_a_stream():

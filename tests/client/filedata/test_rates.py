@@ -11,6 +11,7 @@ import pytest
 import trio
 import trio.testing
 
+from cloudverge_client.filedata.download.linespeed import AHEAD_S
 from cloudverge_client.filedata.limits import MIB, Budgets, Limits
 from cloudverge_protocol import codec
 from cloudverge_protocol.messages import FrameType
@@ -222,6 +223,24 @@ async def test_a_seek_drops_the_read_ahead_of_the_old_position(clock, open_mount
         for at in [*range(0, 14 * MIB, 128 * KIB), *range(22 * MIB, 23 * MIB, 128 * KIB)]:
             assert await mount.names.read(INO, at, 128 * KIB) == data[at : at + 128 * KIB]
         assert max(end for start, end in asked(mount) if start < 22 * MIB) <= 16 * MIB
+
+
+@both
+@pytest.mark.parametrize("extent_bytes", [24 * MIB, 1536 * KIB], ids=["one extent", "many extents"])
+async def test_a_stream_on_a_slow_network_does_not_wait_behind_its_own_read_ahead(
+    clock, open_mount, monkeypatch, confined, extent_bytes
+):
+    slow_downloads(monkeypatch, 1e6)
+    async with open_mount(confined=confined) as mount:
+        data, waits_s = os.urandom(24 * MIB), []
+        store(mount, data)
+        name_file(mount, *[(at, extent_bytes, at) for at in range(0, len(data), extent_bytes)])
+        for at in range(0, len(data), 128 * KIB):
+            began = trio.current_time()
+            assert await mount.names.read(INO, at, 128 * KIB) == data[at : at + 128 * KIB]
+            waits_s.append(trio.current_time() - began)
+        # The first requests are large and overtake each other, because the speed is not known yet.
+        assert max(waits_s[len(waits_s) // 2 :]) < AHEAD_S / 2
 
 
 @both

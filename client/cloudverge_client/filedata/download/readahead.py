@@ -115,6 +115,16 @@ class Readahead:
             self._expects_stream = False
         return self._ahead(stream)
 
+    def cut_short(self, ino: InodeId, at: int) -> None:
+        """Note that the advised read-ahead was started only up to the file offset ``at``, so the next one begins there.
+
+        Otherwise the stream would have a gap, and the program would wait for that gap behind all later read-ahead: up
+        to four seconds on a slow network. The window shrinks to what has fitted, which leaves room for other streams.
+        """
+        stream = self._streams.get(ino)
+        if stream is not None and at < stream.until:
+            stream.until, stream.window = at, max(FIRST_WINDOW, at - stream.end)
+
     def reached_end(self) -> None:
         """Note that a long file or extent was read to its end, so that the next file counts as a stream at once."""
         self._expects_stream = True

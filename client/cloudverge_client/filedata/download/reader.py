@@ -129,8 +129,8 @@ class Reader:
             # On a slow network, queue this read with the read-ahead. Otherwise it would overtake earlier bytes, which
             # the program needs first.
             await self._read_ahead(ino, Advice("stream", offset, offset + length))
-        if advice.ahead_end:
-            await self._read_ahead(ino, advice)
+        if advice.ahead_end and (reached := await self._read_ahead(ino, advice)) < advice.ahead_end:
+            self._patterns.cut_short(ino, reached)
         return await self._access.retrying(self._read, ino, offset, length, advice.pattern)
 
     async def _read(self, ino: InodeId, offset: int, length: int, pattern: str) -> list[Buffer]:
@@ -343,19 +343,24 @@ class Reader:
             if area is not None:
                 self._ahead(-chunk, Wanted(ino, extent, *area), need=0, loads_disk=False)
 
-    async def _read_ahead(self, ino: InodeId, advice: Advice) -> None:
+    async def _read_ahead(self, ino: InodeId, advice: Advice) -> int:
+        """Start the advised read-ahead, as far as its bound allows. Returns the file offset that it reaches."""
         start, end = advice.ahead_start, advice.ahead_end
         for extent in await self._sink.file_extents(ino, start, end - start):
             low, high = max(start, extent.offset), min(end, extent.end)
             if low < high:
                 at = extent.chunk_offset + low - extent.offset
                 stop = at + high - low
-                self._ahead(ino, Wanted(ino, extent, at, stop), need=stop)
+                reached = self._ahead(ino, Wanted(ino, extent, at, stop), need=stop)
+                if reached < stop:
+                    return low + max(0, reached - at)
+        return end
 
-    def _ahead(self, stream: int, wanted: Wanted, need: int, *, loads_disk: bool = True) -> None:
+    def _ahead(self, stream: int, wanted: Wanted, need: int, *, loads_disk: bool = True) -> int:
         """Start read-ahead for the missing bytes of ``wanted``. The chunk may end anywhere from ``need`` on.
 
         With ``loads_disk``, bytes of the disk cache are loaded into memory, because they will probably be read next.
+        Returns the chunk offset that the read-ahead reaches, which is below ``wanted.end`` if the bound has stopped it.
         """
         speed, chunk = self._sources.speed, wanted.extent.chunk
         start, end = self._access.rounded(wanted.start, wanted.end)
@@ -373,7 +378,7 @@ class Reader:
             # may ask for a ticket.
             weight = most if self._access.is_confined else stop - start
             if self._ahead_bytes + weight > speed.ahead(AHEAD_BYTES):
-                return
+                break
             piece = Wanted(wanted.ino, wanted.extent, start, max(start, min(stop, need)))
             fetch = _Fetch(piece, start, stop, is_on_disk)
             fetch.turn = None if is_on_disk else self._gate.enter(stream, stop - start)
@@ -382,6 +387,7 @@ class Reader:
             self._cold_at = trio.current_time() + COLD_AFTER_S
             self._nursery.start_soon(self._fetch_ahead, fetch, weight)
             start = stop
+        return start
 
     async def _fetch_ahead(self, fetch: _Fetch, weight: int) -> None:
         try:
