@@ -48,6 +48,15 @@ def test_read_ahead_that_was_cut_short_continues_without_a_gap(fitted):
     assert reached >= 64 * MIB
 
 
+def test_the_window_shrinks_to_the_read_ahead_that_has_fitted():
+    patterns = Readahead()
+    for at in range(0, 32 * MIB, MIB):
+        patterns.note(1, at, MIB)
+    patterns.cut_short(1, 34 * MIB)
+    assert not patterns.note(1, 32 * MIB, MIB).ahead_end
+    assert patterns.note(1, 33 * MIB, MIB) == ("stream", 34 * MIB, 36 * MIB)
+
+
 def test_slightly_reordered_reads_are_still_a_stream():
     patterns = Readahead()
     offsets = [0, 128, 384, 256, 640, 512, 768]

@@ -244,6 +244,22 @@ async def test_a_stream_on_a_slow_network_does_not_wait_behind_its_own_read_ahea
 
 
 @both
+async def test_a_step_back_on_a_slow_network_does_not_wait_behind_the_read_ahead_of_later_bytes(
+    clock, open_mount, monkeypatch, confined
+):
+    slow_downloads(monkeypatch, 1e6)
+    async with open_mount(confined=confined) as mount:
+        data = os.urandom(24 * MIB)
+        store(mount, data)
+        name_file(mount, (0, len(data), 0))
+        for at in [*range(0, 6 * MIB, 128 * KIB), *range(16 * MIB, 17 * MIB + 512 * KIB, 128 * KIB)]:
+            await mount.names.read(INO, at, 128 * KIB)
+        at, began = 16 * MIB - 256 * KIB, trio.current_time()  # as a player looks for a key frame
+        assert await mount.names.read(INO, at, 128 * KIB) == data[at : at + 128 * KIB]
+        assert trio.current_time() - began < AHEAD_S / 2
+
+
+@both
 async def test_two_programs_that_read_one_file_at_two_places_both_get_their_bytes(
     clock, open_mount, monkeypatch, confined
 ):

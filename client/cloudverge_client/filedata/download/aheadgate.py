@@ -4,6 +4,7 @@ A request cannot be taken back, so after a seek the bytes of the new position wo
 The limit is even lower after a random read of any file, such as a player makes when it opens a video.
 """
 
+import bisect
 import math
 from collections import deque
 from typing import Final
@@ -21,16 +22,17 @@ SEEKING_S: Final = 60.0  # after a seek, further seeks are expected for this tim
 class Turn:
     """The place of one fetch in the queue. ``is_awaited`` says that a read waits for its bytes."""
 
-    __slots__ = ("decided", "is_admitted", "is_awaited", "length")
+    __slots__ = ("decided", "is_admitted", "is_awaited", "length", "offset")
 
-    def __init__(self, length: int) -> None:
+    def __init__(self, offset: int, length: int) -> None:
+        self.offset = offset
         self.length = length
         self.decided = trio.Event()
         self.is_admitted = self.is_awaited = False
 
 
 class AheadGate:
-    """The queue of read-ahead. The fetches of each stream pass in order, and the streams take turns.
+    """The queue of read-ahead. The fetches of each stream pass by offset, and the streams take turns.
 
     A *stream* is a series of consecutive reads, usually of one file.
 
@@ -43,10 +45,14 @@ class AheadGate:
         self._admitted_bytes = 0
         self._moved_at = -math.inf
 
-    def enter(self, stream: int, length: int) -> Turn:
-        """Queue a fetch. ``leave`` must follow."""
-        turn = Turn(length)
-        self._waiting.setdefault(stream, deque()).append(turn)
+    def enter(self, stream: int, offset: int, length: int) -> Turn:
+        """Queue a fetch behind those of its stream with the same or a lower ``offset``. ``leave`` must follow.
+
+        A program can need earlier bytes than the queued ones, after a step back or a failed fetch. At the end of the
+        queue, those bytes would wait for all read-ahead.
+        """
+        turn = Turn(offset, length)
+        bisect.insort(self._waiting.setdefault(stream, deque()), turn, key=lambda each: each.offset)
         self._admit()
         return turn
 

@@ -119,7 +119,8 @@ class Readahead:
         """Note that the advised read-ahead was started only up to the file offset ``at``, so the next one begins there.
 
         Otherwise the stream would have a gap, and the program would wait for that gap behind all later read-ahead: up
-        to four seconds on a slow network. The window shrinks to what has fitted, which leaves room for other streams.
+        to four seconds on a slow network. The window shrinks to what has fitted, so that the following reads do not
+        look up extents that cannot be fetched yet.
         """
         stream = self._streams.get(ino)
         if stream is not None and at < stream.until:

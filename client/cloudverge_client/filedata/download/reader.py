@@ -381,7 +381,9 @@ class Reader:
                 break
             piece = Wanted(wanted.ino, wanted.extent, start, max(start, min(stop, need)))
             fetch = _Fetch(piece, start, stop, is_on_disk)
-            fetch.turn = None if is_on_disk else self._gate.enter(stream, stop - start)
+            # A trail runs through many files, whose offsets cannot be compared, so its fetches keep their order.
+            offset = piece.offset if stream == wanted.ino else 0
+            fetch.turn = None if is_on_disk else self._gate.enter(stream, offset, stop - start)
             self._fetches.add(fetch)  # now, not when the task starts: the next read must see it
             self._ahead_bytes += weight
             self._cold_at = trio.current_time() + COLD_AFTER_S
