@@ -118,7 +118,8 @@ def needed_in(source):
     return re.findall(r'"([\w.-]+)"', " ".join(lists))
 
 
-def test_each_program_that_a_test_needs_is_installed_for_its_file():
+def is_installed_for(files, program):
+    """Whether CI has the program when it has chosen these slow files."""
     packages = {
         "bwrap": "bubblewrap", "etcd": "etcd-server", "gdbus": "libglib2.0-bin", "gio": "libglib2.0-bin",
         "linux.uml": "user-mode-linux", "nextcloudcmd": "nextcloud-desktop-cmd", "nft": "nftables", "setfacl": "acl",
@@ -129,14 +130,32 @@ def test_each_program_that_a_test_needs_is_installed_for_its_file():
         r"[\w.-]+", " ".join(re.findall(r'^for_\w+="([^"]*)"', (ROOT / "dev").read_text(), re.M))
     )
     of_debian = ["addpart", "bash", "dpkg"]  # each installation has these
+    return packages.get(program, program) in of_debian + of_dev + programs.debian_packages(files)
+
+
+def test_each_program_that_a_test_needs_is_installed_for_its_file():
     missing = [
         (file, program)
         for file in TEST_FILES
         if file != "tests/oneaddress/test_desktop_app.py"  # CI runs no soak test
         for program in needed_in((ROOT / file).read_text())
-        if packages.get(program, program) not in of_debian + of_dev + programs.debian_packages([file])
+        if not is_installed_for([file], program)
     ]
     assert missing == [], "add the package to DEBIAN in tests/programs.py"
+
+
+def test_the_usual_tests_of_this_run_need_only_programs_that_each_landing_installs(request):
+    """A usual test runs in each landing, but the programs of its file come only with the slow tests of that file."""
+    missing = [
+        (item.nodeid, needed[1])
+        for item in request.session.items
+        if tiers.tier_of(item) in ("quick", "usual")
+        for mark in item.iter_markers("skipif")
+        if (needed := re.fullmatch(r"needs ([\w.-]+)", mark.kwargs.get("reason", "")))
+        and needed[1] != "root"
+        and not is_installed_for([], needed[1])
+    ]
+    assert missing == [], "give the test the mark slow"
 
 
 def test_only_the_programs_of_the_chosen_files_are_installed():

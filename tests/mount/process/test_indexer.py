@@ -48,6 +48,7 @@ def test_baloo_is_kept_out_of_a_mount_its_shares_and_a_vault_until_the_user_undo
     assert baloo("list") == {home / "cloud.shared", plain}
 
 
+@pytest.mark.slow
 @needs("balooctl")
 def test_a_folder_outside_the_home_is_excluded_if_the_user_has_given_baloo_more_folders(
     tmp_path, monkeypatch
