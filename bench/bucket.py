@@ -156,7 +156,9 @@ def capacity(work: Path, s3, checks: Checks, gib: float) -> None:
         found = [
             hashlib.sha256((made.path / str(number)).read_bytes()).digest() for number in range(len(digests))
         ]
-        checks.note("wrong or missing files", count - sum(map(bytes.__eq__, found, digests)), "", 0.5)
+        checks.note(
+            "wrong or missing files", count - sum(map(bytes.__eq__, found, digests, strict=False)), "", 0.5
+        )
         checks.note("objects", len(paths := site.objects()), "")
         plain = sum(MARKER in bytes(site.store.get(path).bytes()) for path in paths)
         checks.note("objects with plain contents", plain, "", 0.5)

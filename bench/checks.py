@@ -18,7 +18,7 @@ class Memory:
         self._over = threading.Event()
         self._thread = threading.Thread(target=self._look, daemon=True)
 
-    def __enter__(self) -> "Memory":
+    def __enter__(self) -> Memory:
         self._thread.start()
         return self
 

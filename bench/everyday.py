@@ -1,18 +1,13 @@
 """Workloads for a network. They do each step once, because other systems need many round trips for each file."""
 
-from __future__ import annotations
-
 import os
 import shutil
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from measure import RAM, MiB, sh, write_file
 from programs import Metrics
-
-if TYPE_CHECKING:
-    from fsbench import Bench
+lazy from fsbench import Bench
 
 # Git compares only sizes and times of modification. So an index from another folder is valid, and a system whose
 # inode numbers change at a remount does not have to read all files again.

@@ -135,7 +135,7 @@ def postgres_s() -> float:
     for path in Path("/proc").glob("[0-9]*/stat"):
         try:
             name, fields = path.read_text().split("(", 1)[1].rsplit(") ", 1)
-        except (OSError, IndexError):
+        except OSError, IndexError:
             continue
         if name == "postgres":
             total += sum(map(int, fields.split()[11:13]))

@@ -1,7 +1,5 @@
 """Workloads that do what common programs do: copy a large file, load a data set, commit, and trim a disk image."""
 
-from __future__ import annotations
-
 import contextlib
 import ctypes
 import errno
@@ -12,12 +10,9 @@ import random
 import sqlite3
 import tempfile
 from pathlib import Path
-from typing import TYPE_CHECKING
 
 from measure import RAM, MiB, percentile, read_file, sh, write_file
-
-if TYPE_CHECKING:
-    from fsbench import Bench
+lazy from fsbench import Bench
 
 Metrics = dict[str, float | None]
 

@@ -100,7 +100,7 @@ def read(path: Path) -> None:
             pass
 
 
-def streams(made: "Cluster", browser: Browser, checks: Checks, size_mib: int) -> None:
+def streams(made: Cluster, browser: Browser, checks: Checks, size_mib: int) -> None:
     """One large file, in turns by a mount and by the page. The mount reads without its cache."""
     mounted, paged = ([], []), ([], [])
     for number in range(ROUNDS):

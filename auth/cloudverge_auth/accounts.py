@@ -19,10 +19,10 @@ sign-in that outlasts her change.
 """
 
 import time
-from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import (
     admin,
@@ -46,9 +46,6 @@ from cloudverge_auth.spaces import Quota as Quota
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 WRONG_MESSAGE = "user name or password is wrong"
 _ADDRESS_HINT = ": if your address is not confirmed, or several accounts have it, enter the user name"
@@ -110,7 +107,7 @@ class Accounts:
         except asyncpg.UniqueViolationError:
             raise Refused(Code.EXISTS, f"the name {name} is taken") from None
 
-    async def insert(self, connected: "PoolConnectionProxy", name: str, hashed: str) -> UserId:
+    async def insert(self, connected: PoolConnectionProxy, name: str, hashed: str) -> UserId:
         """Add a user with a first space. ``hashed``: "" for one without a password."""
         of_user, of_space = self.user_quota, self.space_quota
         user = UserId(await connected.fetchval(_INSERT, name, hashed, of_user.bytes, of_user.inodes))
@@ -250,7 +247,7 @@ def _charges(typed: str, name: str, address: str) -> tuple[list[loginrate.Charge
     return loginrate.login_charges(typed, address), loginrate.account_charges(name, address)
 
 
-async def _set_password(connected: "PoolConnectionProxy", caller: Caller, user: UserId, hashed: str) -> None:
+async def _set_password(connected: PoolConnectionProxy, caller: Caller, user: UserId, hashed: str) -> None:
     """Store the hash and end the other sign-ins. The user's row must be locked."""
     await connected.execute(_SET_HASH, user, hashed)
     await signins.end_others(connected, user, caller.family, "password")

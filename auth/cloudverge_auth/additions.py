@@ -15,10 +15,11 @@ device called "desktop", and when Ann later signs in under that name, both have 
 from collections import defaultdict
 from contextlib import suppress
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, get_args
+from typing import Final, get_args
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, devices, epochs, groups, invites, members, signins
 from cloudverge_auth.mail import addresses
@@ -27,9 +28,6 @@ from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import DeviceId, SpaceId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_LISTED: Final = 1000  # of each query
 
@@ -95,14 +93,14 @@ async def end_all(pool: asyncpg.Pool, caller: Caller, device: DeviceId) -> Addit
     return await find(pool, caller, device)
 
 
-async def _lineage(connected: "PoolConnectionProxy", caller: Caller, device: DeviceId) -> list[int]:
+async def _lineage(connected: PoolConnectionProxy, caller: Caller, device: DeviceId) -> list[int]:
     rows = await connected.fetch(_LINEAGE, device, caller.user, caller.device, caller.family)
     if not rows:
         raise Refused(Code.NOT_FOUND, "you have no device with this number")
     return [row["id"] for row in rows]
 
 
-async def _end_grants(connected: "PoolConnectionProxy", caller: Caller, lineage: list[int]) -> None:
+async def _end_grants(connected: PoolConnectionProxy, caller: Caller, lineage: list[int]) -> None:
     ended = defaultdict[SpaceId, list[str]](list)
     for row in await connected.fetch(_END_GRANTS, lineage):
         ended[row["space_id"]].append(str(row["id"]))

@@ -7,10 +7,10 @@ when the user is enabled.
 """
 
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs, signins
 from cloudverge_auth.audit import ACCOUNTS
@@ -18,9 +18,6 @@ from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 FOR_ADMINISTRATORS = (
     "only an administrator can do this. If you have an administrator's invitation, run cv admin claim"
@@ -84,7 +81,7 @@ async def change_user(pool: asyncpg.Pool, caller: Caller, name: str, change: Cha
         return after
 
 
-async def guard_administrator(connected: "PoolConnectionProxy", caller: Caller, user: UserId) -> None:
+async def guard_administrator(connected: PoolConnectionProxy, caller: Caller, user: UserId) -> None:
     """Require a recent sign-in of the caller if ``user`` is an administrator. Raises Denied(FORBIDDEN).
 
     Call it with the user's row locked, before a change that lets somebody sign in as this user, such as a new password.
@@ -94,7 +91,7 @@ async def guard_administrator(connected: "PoolConnectionProxy", caller: Caller, 
         signins.need_proof(caller)
 
 
-async def user_of(connected: "PoolConnectionProxy", user: UserId) -> User:
+async def user_of(connected: PoolConnectionProxy, user: UserId) -> User:
     """An existing user."""
     row = await connected.fetchrow(_USERS + "where u.id = $1", user)
     assert row is not None
@@ -102,7 +99,7 @@ async def user_of(connected: "PoolConnectionProxy", user: UserId) -> User:
 
 
 async def lock(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     caller: Caller,
     name: str,
     *,
@@ -127,7 +124,7 @@ async def lock(
 
 
 async def _apply(
-    connected: "PoolConnectionProxy", caller: Caller, user: UserId, name: str, change: Change
+    connected: PoolConnectionProxy, caller: Caller, user: UserId, name: str, change: Change
 ) -> None:
     quotas = (change.quota_bytes, change.quota_inodes)
     await connected.execute(_CHANGE, user, change.disabled, change.admin, *quotas)

@@ -5,9 +5,10 @@ and those of servers. Then the caller must meet the route's row in ``cloudverge_
 the body is read.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 from fastapi import FastAPI
+from starlette.types import ASGIApp
 
 from cloudverge_auth.admin import FOR_ADMINISTRATORS
 from cloudverge_auth.growth import RefuseGrowth
@@ -40,9 +41,6 @@ from cloudverge_wire.rights import AUTH, SIGNED_IN, Role, Rule
 from cloudverge_wire.routerights import RequireRight, RouteRules, check_declared, routes_of
 from cloudverge_wire.routers import add_routes, refuse_undeclared_methods
 from cloudverge_wire.tokencheck import RequireToken
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp
 
 _RULES: Final = RouteRules(
     AUTH, absent=lambda path: Role.ADMIN if path.startswith("/v1/admin/") else Role.USER
@@ -94,7 +92,7 @@ def make_api(services: Services) -> FastAPI:
     return api
 
 
-def make_app(services: Services, disk: DatabaseDisk | None = None) -> "ASGIApp":
+def make_app(services: Services, disk: DatabaseDisk | None = None) -> ASGIApp:
     """The application with all checks."""
     tokens = AccessTokens(services.ids.cluster)
 

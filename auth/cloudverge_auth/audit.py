@@ -11,19 +11,17 @@ Appending locks the end of the chain until the transaction ends. So it comes las
 """
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import loginrate
 from cloudverge_auth.tokens import INVALID_MESSAGE
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import DeviceId, SpaceId, UserId
 from cloudverge_wire.database import connection
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 ACCOUNTS: Final = SpaceId(0)  # the chain for changes of accounts
 MAX_ENTRIES: Final = 1000
@@ -66,7 +64,7 @@ class Log(msgspec.Struct, frozen=True):
 
 
 async def record(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     actor: Actor,
     space: SpaceId,
     action: str,

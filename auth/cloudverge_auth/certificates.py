@@ -37,7 +37,7 @@ class Authority:
         try:
             self._certificate = x509.load_pem_x509_certificate(certificate_pem)
             key = load_pem_private_key(key_pem, None)
-        except (ValueError, TypeError, UnsupportedAlgorithm):
+        except ValueError, TypeError, UnsupportedAlgorithm:
             raise ProtocolFault(Code.INVALID, "the cluster CA's certificate or key is not PEM") from None
         if not isinstance(key, PrivateKey) or key.public_key() != self._certificate.public_key():
             raise ProtocolFault(Code.INVALID, "the cluster CA's key is not the one of its certificate")
@@ -95,7 +95,7 @@ def public_key_of(csr_pem: str) -> PublicKey:
     try:
         csr = x509.load_pem_x509_csr(csr_pem.encode())
         key, proved = csr.public_key(), csr.is_signature_valid
-    except (ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature):
+    except ValueError, TypeError, UnsupportedAlgorithm, InvalidSignature:
         raise ProtocolFault(Code.BAD_REQUEST, "csr: not a request for a certificate in PEM") from None
     if not proved:
         raise ProtocolFault(Code.BAD_REQUEST, "csr: its signature is not that of its key")

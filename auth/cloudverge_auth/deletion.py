@@ -6,10 +6,11 @@ KEPT_DAYS, so a restore cannot meet another account. Then the metaserver removes
 """
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import admin, audit, epochs, handover, members, signins, spaces
 from cloudverge_auth.admin import User
@@ -18,9 +19,6 @@ from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_wire.database import transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_NAMED: Final = 100
 
@@ -109,7 +107,7 @@ async def restore(pool: asyncpg.Pool, caller: Caller, name: str) -> User:
         return await admin.user_of(connected, user)
 
 
-async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name: str, to: str) -> UserId:
+async def _lock_deletable(connected: PoolConnectionProxy, caller: Caller, name: str, to: str) -> UserId:
     user, is_last = await admin.lock(connected, caller, name, also=to)
     if is_last:
         raise Refused(
@@ -125,7 +123,7 @@ async def _lock_deletable(connected: "PoolConnectionProxy", caller: Caller, name
     return user
 
 
-async def _plan(connected: "PoolConnectionProxy", user: UserId, name: str, to: str) -> Plan:
+async def _plan(connected: PoolConnectionProxy, user: UserId, name: str, to: str) -> Plan:
     """Raises Refused(NOT_PERMITTED) if a team space would be left without an owner who can sign in."""
     handovers, orphans = [], {}
     for team in await connected.fetch(_OWNED_TEAMS, user):

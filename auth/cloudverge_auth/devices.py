@@ -7,10 +7,10 @@ that know the new epoch refuse older tickets of the device. Users never see devi
 import itertools
 from collections.abc import Collection
 from datetime import datetime
-from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs, factors, signins
 from cloudverge_auth.audit import ACCOUNTS
@@ -19,9 +19,6 @@ from cloudverge_auth.signins import Caller, SignIn
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FORMER_DEVICES_MAX, DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 
 class Device(msgspec.Struct, frozen=True):
@@ -69,7 +66,7 @@ def free_name(wanted: str, taken: Collection[str]) -> str:
     return next(name for name in itertools.chain((wanted,), numbered) if name not in taken)
 
 
-async def check_lasting(connected: "PoolConnectionProxy", caller: Caller) -> None:
+async def check_lasting(connected: PoolConnectionProxy, caller: Caller) -> None:
     """Require a recent sign-in of the caller, unless a password alone opens the account. Raises Denied(FORBIDDEN).
 
     Call it before a browser signs in an app or a command, because these are never asked for a second factor.
@@ -108,7 +105,7 @@ async def revoke_device(pool: asyncpg.Pool, caller: Caller, device: DeviceId) ->
             raise Refused(Code.NOT_FOUND, "you have no device with this number")
 
 
-async def revoke_all(connected: "PoolConnectionProxy", caller: Caller, devices: Collection[int]) -> bool:
+async def revoke_all(connected: PoolConnectionProxy, caller: Caller, devices: Collection[int]) -> bool:
     """Revoke those of ``devices`` that are the caller's; returns whether there were any. The user's row must be locked.
 
     No rate limit refuses this, because a thief could use up the limit to prevent the revocation.

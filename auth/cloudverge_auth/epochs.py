@@ -11,18 +11,16 @@ gets none. Because all users of the space need new tickets, an epoch is raised o
 in whatever order their transactions commit.
 """
 
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import loginrate
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import Epoch, GrantId, SpaceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 LATELY_S: Final = 180.0  # three times a ticket's life
 MAX_TO_PURGE: Final = 1000
@@ -40,22 +38,22 @@ class Ended(msgspec.Struct, frozen=True):
     deleted: list[SpaceId]
 
 
-async def raise_space(connected: "PoolConnectionProxy", space: SpaceId) -> None:
+async def raise_space(connected: PoolConnectionProxy, space: SpaceId) -> None:
     """Make all tickets for one space invalid."""
     await connected.execute(_RAISE + "where id = $1", space)
 
 
-async def lock_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> None:
+async def lock_with_shared(connected: PoolConnectionProxy, team: SpaceId) -> None:
     """Lock a team that may lose members, and the spaces that share folders with it, in the order of their ids."""
     await connected.execute(_WITH_SHARED, team)
 
 
-async def raise_with_shared(connected: "PoolConnectionProxy", team: SpaceId) -> None:
+async def raise_with_shared(connected: PoolConnectionProxy, team: SpaceId) -> None:
     """Make all tickets invalid for a team, and for the spaces that share folders with it."""
     await connected.execute(f"{_RAISE} where id in ({_WITH_SHARED})", team)
 
 
-async def raise_spaces_of(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def raise_spaces_of(connected: PoolConnectionProxy, user: UserId) -> None:
     """Make all tickets invalid for the spaces of this user: as a member, with a grant, or where the user has given
     grants.
 
@@ -64,7 +62,7 @@ async def raise_spaces_of(connected: "PoolConnectionProxy", user: UserId) -> Non
     await connected.execute(_RAISE + _OF_USER, user)
 
 
-async def raise_spaces_of_caller(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def raise_spaces_of_caller(connected: PoolConnectionProxy, user: UserId) -> None:
     """Like ``raise_spaces_of``, but with a rate limit, for actions that a user can repeat at will.
 
     Otherwise one user could make all users of these spaces fetch new tickets all the time. Beyond the limit, no epoch

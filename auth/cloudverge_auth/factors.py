@@ -10,11 +10,12 @@ import re
 import secrets
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
 import pyotp
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import admin, audit, loginrate, signins
 from cloudverge_auth.audit import ACCOUNTS, Actor
@@ -23,9 +24,6 @@ from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, WRONG_CODE, Code, Denied, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 RECOVERY_CODES: Final = 10
 STEP_S: Final = 30
@@ -78,7 +76,7 @@ def must_enrol() -> Denied:
     return Denied(Code.UNAUTHORIZED, f"{NEEDS_ENROLMENT}: set one up with cv login, or sign in on the page")
 
 
-async def of_user(connected: "PoolConnectionProxy", user: UserId) -> Factors:
+async def of_user(connected: PoolConnectionProxy, user: UserId) -> Factors:
     """The factors of a user."""
     row = await connected.fetchrow(_FACTORS, user)
     assert row is not None
@@ -100,7 +98,7 @@ async def guessing(pool: asyncpg.Pool, user: UserId, code: str) -> AsyncIterator
         await loginrate.give_back(pool, charges)
 
 
-async def check(connected: "PoolConnectionProxy", actor: Actor, code: str, now_s: float) -> tuple[str, ...]:
+async def check(connected: PoolConnectionProxy, actor: Actor, code: str, now_s: float) -> tuple[str, ...]:
     """The second half of a sign-in by password; raises Denied(UNAUTHORIZED).
 
     If a factor is required and missing, the code confirms the offered secret, and the result is the recovery codes.
@@ -127,7 +125,7 @@ async def check(connected: "PoolConnectionProxy", actor: Actor, code: str, now_s
     return ()
 
 
-async def offer(connected: "PoolConnectionProxy", user: UserId, name: str, host: str) -> Offer:
+async def offer(connected: PoolConnectionProxy, user: UserId, name: str, host: str) -> Offer:
     """Offer a new secret for an authenticator app. It takes effect when ``confirm`` or ``check`` gets a right code."""
     secret = pyotp.random_base32()
     await connected.execute(_OFFER, user, secret)
@@ -137,7 +135,7 @@ async def offer(connected: "PoolConnectionProxy", user: UserId, name: str, host:
 
 
 @asynccontextmanager
-async def changing(pool: asyncpg.Pool, caller: Caller) -> AsyncIterator["PoolConnectionProxy"]:
+async def changing(pool: asyncpg.Pool, caller: Caller) -> AsyncIterator[PoolConnectionProxy]:
     """The transaction for a change of the caller's factors; raises Denied, Refused(NOT_PERMITTED)."""
     async with transaction(pool) as connected:
         await signins.lock_caller(connected, caller)
@@ -156,7 +154,7 @@ async def confirm(pool: asyncpg.Pool, caller: Caller, code: str, now_s: float) -
 
 
 async def _confirm(
-    connected: "PoolConnectionProxy", actor: Actor, code: str, now_s: float, refusal: Code
+    connected: PoolConnectionProxy, actor: Actor, code: str, now_s: float, refusal: Code
 ) -> tuple[str, ...]:
     offered = await connected.fetchval(_OFFERED, actor.user)
     if offered is None:
@@ -168,15 +166,13 @@ async def _confirm(
     return await added(connected, actor, before, "an authenticator app")
 
 
-async def added(
-    connected: "PoolConnectionProxy", actor: Actor, before: Factors, what: str
-) -> tuple[str, ...]:
+async def added(connected: PoolConnectionProxy, actor: Actor, before: Factors, what: str) -> tuple[str, ...]:
     """Log a new factor; returns recovery codes if it is the first."""
     await audit.record(connected, actor, ACCOUNTS, "factor.add", what)
     return () if before.has_any else await _new_codes(connected, actor.user)
 
 
-async def removed(connected: "PoolConnectionProxy", caller: Caller, what: str) -> None:
+async def removed(connected: PoolConnectionProxy, caller: Caller, what: str) -> None:
     """Log the end of a factor; raises Refused(NOT_PERMITTED) if it was the last one, and one is required."""
     left = await of_user(connected, caller.user)
     if not left.has_any:
@@ -205,14 +201,14 @@ async def renew_codes(pool: asyncpg.Pool, caller: Caller) -> tuple[str, ...]:
         return await _new_codes(connected, caller.user)
 
 
-async def _new_codes(connected: "PoolConnectionProxy", user: UserId) -> tuple[str, ...]:
+async def _new_codes(connected: PoolConnectionProxy, user: UserId) -> tuple[str, ...]:
     codes = tuple(secrets.token_bytes(16).hex("-", 2) for _ in range(RECOVERY_CODES))
     await connected.execute("delete from recovery_codes where user_id = $1", user)
     await connected.execute(_KEEP_CODES, user, [hash_of(plain(code)) for code in codes])
     return codes
 
 
-async def clear(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def clear(connected: PoolConnectionProxy, user: UserId) -> None:
     """Remove all factors of a user."""
     await connected.execute(_CLEAR, user)
 

@@ -13,7 +13,7 @@ import asyncio
 import ssl
 from collections.abc import Awaitable, Callable, Sequence
 from functools import cached_property
-from typing import Final, TypeVar
+from typing import Final
 
 import asyncpg
 import msgspec
@@ -33,7 +33,6 @@ FIND_WITHIN_S: Final = 1.5
 # So many files fit into one request, even with the longest paths.
 AT_ONCE: Final = cap(200, tiny=2)
 
-T = TypeVar("T")
 _log = structlog.get_logger("cloudverge.auth")
 
 _FILES: Final = """
@@ -169,7 +168,7 @@ class FileItems:
     def _trust(self) -> ssl.SSLContext:
         return ssl.create_default_context(cadata=self._ca_pem) if self._ca_pem else systemcas.client_context()
 
-    async def _ask(
+    async def _ask[T](
         self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None
     ) -> T | None:
         """POST to the metaservers in turn; returns the first answer, or None if there is none.

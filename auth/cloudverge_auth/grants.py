@@ -9,10 +9,11 @@ and are listed and revoked here, too.
 import secrets
 from datetime import datetime
 from pathlib import PurePosixPath
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs, loginrate, notices, spaces, userlookup
 from cloudverge_auth.expiry import moment_of
@@ -25,9 +26,6 @@ from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
 from cloudverge_protocol.ids import ID_MAX, GrantId, InodeId, SpaceId, UserId
 from cloudverge_protocol.typed import user_of
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_IN_SPACE: Final = 10_000
 MAX_FROM_ONE: Final = 200  # to one user or team
@@ -80,13 +78,13 @@ class Grant(msgspec.Struct, frozen=True):
     deleted: bool = False
 
 
-async def look_to_give(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId) -> Entered:
+async def look_to_give(connected: PoolConnectionProxy, caller: Caller, space: SpaceId) -> Entered:
     """The space, if the caller may give grants there."""
     return await spaces.look(connected, caller, space, *_GIVERS)
 
 
 async def enter_to_give(
-    connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *, adds: bool = True
+    connected: PoolConnectionProxy, caller: Caller, space: SpaceId, *, adds: bool = True
 ) -> Entered:
     """Like ``look_to_give``, and lock the space. With ``adds``, raises NoRoom(QUOTA) if no further grant fits."""
     seen = await spaces.enter(connected, caller, space, *_GIVERS)
@@ -142,7 +140,7 @@ async def give_to_team(
 
 
 async def _give(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     caller: Caller,
     wanted: Wanted,
     kind: Kind,
@@ -175,7 +173,7 @@ async def make_token(pool: asyncpg.Pool, caller: Caller, wanted: Wanted, label: 
 
 
 async def _insert(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     caller: Caller,
     wanted: Wanted,
     kind: Kind,

@@ -7,10 +7,11 @@ with her. So restoring or purging her account never touches the files again.
 
 from collections.abc import Container
 from itertools import count
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, notices
 from cloudverge_auth.signins import Caller
@@ -18,9 +19,6 @@ from cloudverge_auth.tokens import INVALID_MESSAGE
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import GrantId, SpaceId, UserId
 from cloudverge_wire.database import connection
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 UPLOADS: Final = "link for uploads"  # the label that the web server gives the token behind such a link
 
@@ -52,7 +50,7 @@ def name_for(leaver: str, taken: Container[str]) -> str:
 
 
 async def plan(
-    connected: "PoolConnectionProxy", user: UserId, name: str, to: str, space: SpaceId, teams: list[SpaceId]
+    connected: PoolConnectionProxy, user: UserId, name: str, to: str, space: SpaceId, teams: list[SpaceId]
 ) -> Transfer:
     """Work out what the user ``to`` would receive.
 
@@ -72,7 +70,7 @@ async def plan(
 
 
 async def carry_out(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     caller: Caller,
     user: UserId,
     name: str,

@@ -7,10 +7,11 @@ administrator (the view ``open_invites``).
 
 import secrets
 from datetime import datetime
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, notices
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR, Actor
@@ -20,9 +21,6 @@ from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 NOT_VALID: Final = (
     "this invitation is not valid: it is misspelt, used, revoked or expired, "
@@ -132,12 +130,12 @@ async def describe(pool: asyncpg.Pool, secret: str) -> Invitation:
     return Invitation(person(row["name"] or "", row["display_name"]), team, row["admin"], row["mailed_to"])
 
 
-async def take_address(connected: "PoolConnectionProxy", secret: str, user: UserId) -> None:
+async def take_address(connected: PoolConnectionProxy, secret: str, user: UserId) -> None:
     """Give a new user the address to which the invitation was mailed, if any."""
     await connected.execute(_TAKE_ADDRESS, hash_of(secret), user)
 
 
-async def use(connected: "PoolConnectionProxy", secret: str, user: UserId) -> bool:
+async def use(connected: PoolConnectionProxy, secret: str, user: UserId) -> bool:
     """Use an invitation for ``user``; returns whether it makes an administrator. Raises Denied(FORBIDDEN)."""
     admin = await connected.fetchval(_USE, hash_of(secret), user)
     if admin is None:
@@ -145,7 +143,7 @@ async def use(connected: "PoolConnectionProxy", secret: str, user: UserId) -> bo
     return bool(admin)
 
 
-async def join_team(connected: "PoolConnectionProxy", secret: str, actor: Actor) -> None:
+async def join_team(connected: PoolConnectionProxy, secret: str, actor: Actor) -> None:
     """Make a new user an editor of the space that the invitation names, if its maker still owns that."""
     row = await connected.fetchrow(_TEAM, hash_of(secret))
     if row is not None and await connected.fetchval(_OWNS, row["space_id"], row["made_by"]):

@@ -45,12 +45,12 @@ class SigningKey:
         self.kid = kid_of(self.public_bytes)
 
     @classmethod
-    def generate(cls) -> "SigningKey":
+    def generate(cls) -> SigningKey:
         """A new random key."""
         return cls(Ed25519PrivateKey.generate())
 
     @classmethod
-    def from_bytes(cls, private: bytes) -> "SigningKey":
+    def from_bytes(cls, private: bytes) -> SigningKey:
         """The inverse of ``to_bytes``; raises ValueError."""
         return cls(Ed25519PrivateKey.from_private_bytes(private))
 
@@ -58,7 +58,7 @@ class SigningKey:
         """The raw private key (KEY_BYTES long). Secret."""
         return self.private.private_bytes_raw()
 
-    def ring(self) -> "KeyRing":
+    def ring(self) -> KeyRing:
         """A ring with only this key."""
         return KeyRing({self.kid: self.private.public_key()})
 
@@ -73,14 +73,14 @@ class KeyRing:
     keys: Mapping[str, Ed25519PublicKey]
 
     @classmethod
-    def from_public(cls, keys: Mapping[str, str]) -> "KeyRing":
+    def from_public(cls, keys: Mapping[str, str]) -> KeyRing:
         """From {kid: base64url raw key}; raises ProtocolFault(BAD_REQUEST) if anything is invalid."""
         if len(keys) > MAX_RING_KEYS:
             raise ProtocolFault(Code.BAD_REQUEST, f"more than {MAX_RING_KEYS} published keys")
         return cls({kid: _public_key(kid, text) for kid, text in keys.items()})
 
     @classmethod
-    def from_json(cls, value: object) -> "KeyRing":
+    def from_json(cls, value: object) -> KeyRing:
         """From a parsed {"keys": {kid: base64url raw key}, ...}; raises ProtocolFault(BAD_REQUEST)."""
         keys = value.get("keys") if isinstance(value, dict) else None
         if not isinstance(keys, dict):

@@ -13,19 +13,16 @@ passwords at once make a debt of 60 s. The eleventh attempt must wait 6 s, and s
 from collections.abc import Mapping, Sequence
 from datetime import datetime, timedelta
 from hashlib import sha256
-from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_wire import database
 from cloudverge_wire.accept import network_of
 from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 
 class Rate(msgspec.Struct, frozen=True):
@@ -155,7 +152,7 @@ async def charge(pool: asyncpg.Pool, charges: Sequence[Charge], quiet: Sequence[
             return not quiet or await affords(connection, quiet)
 
 
-async def affords(connection: "PoolConnectionProxy", charges: Sequence[Charge]) -> bool:
+async def affords(connection: PoolConnectionProxy, charges: Sequence[Charge]) -> bool:
     """Like ``charge``, within an open transaction; returns False instead of raising if a subject must wait."""
     try:
         async with connection.transaction():
@@ -165,7 +162,7 @@ async def affords(connection: "PoolConnectionProxy", charges: Sequence[Charge]) 
     return True
 
 
-async def _charge_all(connection: "PoolConnectionProxy", charges: Sequence[Charge]) -> None:
+async def _charge_all(connection: PoolConnectionProxy, charges: Sequence[Charge]) -> None:
     waits = [await _charge_one(connection, each) for each in sorted(charges, key=lambda c: c.subject)]
     if max(waits) > 0:
         refusal = Refused(Code.BUSY, f"too many attempts: try again in {max(waits):.0f} s")
@@ -173,7 +170,7 @@ async def _charge_all(connection: "PoolConnectionProxy", charges: Sequence[Charg
         raise refusal  # rolls back: a refused attempt costs nothing
 
 
-async def _charge_one(connection: "PoolConnectionProxy", each: Charge) -> float:
+async def _charge_one(connection: PoolConnectionProxy, each: Charge) -> float:
     await connection.execute(
         "insert into login_rate (subject, free_at) values ($1, cluster_time()) on conflict do nothing",
         each.subject,

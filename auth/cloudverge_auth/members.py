@@ -13,10 +13,11 @@ removes these memberships. It leaves alone any membership that an owner has made
 """
 
 from datetime import datetime
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs, notices, spaces, userlookup
 from cloudverge_auth.audit import OPERATOR
@@ -26,9 +27,6 @@ from cloudverge_auth.tokens import Role
 from cloudverge_protocol.errors import Code, NoRoom, Refused
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_MEMBERS: Final = 1000
 _RANK: Final[dict[Role, int]] = {"reader": 0, "editor": 1, "owner": 2}
@@ -135,7 +133,7 @@ async def remove(pool: asyncpg.Pool, caller: Caller, space: SpaceId, name: str) 
         await follow_groups(connected, space, found.user)
 
 
-async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: UserId | None = None) -> None:
+async def follow_groups(connected: PoolConnectionProxy, space: SpaceId, user: UserId | None = None) -> None:
     """Make the memberships of a locked space agree with its groups, for one user or (None) for all."""
     for row in await connected.fetch(_DIFFERENCES, space, user):
         member, name, had, role, group = row["id"], row["name"], row["had"], row["role"], row["by_group"]
@@ -152,14 +150,14 @@ async def follow_groups(connected: "PoolConnectionProxy", space: SpaceId, user: 
         await audit.record(connected, OPERATOR, space, action, detail)
 
 
-async def follow_user(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def follow_user(connected: PoolConnectionProxy, user: UserId) -> None:
     """Run ``follow_groups`` in all spaces, for a locked user whose groups may have changed."""
     for row in await connected.fetch(_LOCK_SPACES_OF, user):
         await follow_groups(connected, row["id"], user)
 
 
 async def _set_role(
-    connected: "PoolConnectionProxy", space: SpaceId, user: UserId, had: Role, role: Role, group: str
+    connected: PoolConnectionProxy, space: SpaceId, user: UserId, had: Role, role: Role, group: str
 ) -> None:
     await connected.execute(_CHANGE, space, user, role, role != "owner", group)
     if role == "reader":
@@ -168,13 +166,13 @@ async def _set_role(
         await epochs.raise_space(connected, space)
 
 
-async def _drop(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> None:
+async def _drop(connected: PoolConnectionProxy, space: SpaceId, user: UserId) -> None:
     await connected.execute("delete from members where space_id = $1 and user_id = $2", space, user)
     await connected.execute(_END_GIVEN, space, user)
     await epochs.raise_with_shared(connected, space)
 
 
-async def heir_of(connected: "PoolConnectionProxy", space: SpaceId, user: UserId) -> asyncpg.Record | None:
+async def heir_of(connected: PoolConnectionProxy, space: SpaceId, user: UserId) -> asyncpg.Record | None:
     """The id and the name of the owner for whose quota the space would count if ``user`` left; None: there is none."""
     return await connected.fetchrow(_HEIR, space, user)
 
@@ -186,16 +184,14 @@ def _check_role(seen: Entered, role: Role) -> None:
         )
 
 
-async def _find(connected: "PoolConnectionProxy", seen: Entered, name: str) -> _Found:
+async def _find(connected: PoolConnectionProxy, seen: Entered, name: str) -> _Found:
     row = await connected.fetchrow(_FIND, seen.id, name)
     if row is None:
         raise Refused(Code.NOT_FOUND, f"{seen.name} has no member {name!r}")
     return msgspec.convert(dict(row), _Found)
 
 
-async def _leave_owners(
-    connected: "PoolConnectionProxy", caller: Caller, seen: Entered, found: _Found
-) -> None:
+async def _leave_owners(connected: PoolConnectionProxy, caller: Caller, seen: Entered, found: _Found) -> None:
     """Prepare for a member leaving or getting another role.
 
     If the space counts for their quota, pass it to another owner. Raises Refused(NOT_PERMITTED) if the member is the

@@ -5,17 +5,13 @@ by name, and a new "ann" must not inherit anything from a deleted one. So these 
 its first user, and the name with ``~ID`` for every later one, such as ``ann~42``.
 """
 
-from typing import TYPE_CHECKING
-
 import asyncpg
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, factors
 from cloudverge_auth.audit import ACCOUNTS, OPERATOR
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 
 async def purge_due(pool: asyncpg.Pool, name: str | None = None) -> None:
@@ -27,12 +23,12 @@ async def purge_due(pool: asyncpg.Pool, name: str | None = None) -> None:
             await _purge(connected, row["id"])
 
 
-async def tell_apart(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def tell_apart(connected: PoolConnectionProxy, user: UserId) -> None:
     """Give a new user's account the suffix ``~ID``, if an earlier user had the name."""
     await connected.execute(_SUFFIX, user)
 
 
-async def _purge(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def _purge(connected: PoolConnectionProxy, user: UserId) -> None:
     """Free the name, and end the user's memberships and grants.
 
     No epoch needs to rise, because these rights have given no ticket since the user was deleted.

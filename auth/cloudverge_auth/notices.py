@@ -5,10 +5,11 @@ disappears with the right, however that ends.
 """
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import directory
 from cloudverge_auth.passwords import hash_of
@@ -18,9 +19,6 @@ from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.ids import GrantId, SpaceId, UserId
 from cloudverge_protocol.translation import N_, filled
 from cloudverge_wire.database import connection
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 # The limit for each user. A listing must have all stored notices, because reading it marks all as read.
 MAX_KEPT: Final = 500
@@ -114,19 +112,17 @@ class Notice(msgspec.Struct, frozen=True):
         return (_NEW_ROLE if self.was_member else _ADDED if self.by else _JOINED)[self.kind]
 
 
-async def of_share(connected: "PoolConnectionProxy", grant: GrantId) -> None:
+async def of_share(connected: PoolConnectionProxy, grant: GrantId) -> None:
     """Create a notice for each user who receives this grant."""
     await connected.execute(_OF_SHARE, timedelta(), grant)
 
 
-async def pass_on(connected: "PoolConnectionProxy", old: GrantId, new: GrantId) -> None:
+async def pass_on(connected: PoolConnectionProxy, old: GrantId, new: GrantId) -> None:
     """Move the notices of a replaced grant to its successor, so that links in sent mails go on working."""
     await connected.execute("update notices set grant_id = $2 where grant_id = $1", old, new)
 
 
-async def of_member(
-    connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId | None
-) -> None:
+async def of_member(connected: PoolConnectionProxy, space: SpaceId, user: UserId, by: UserId | None) -> None:
     """Create a notice for a new member or owner, unless that user made the change.
 
     An earlier notice about this membership is deleted, because both would show the same text.
@@ -135,12 +131,12 @@ async def of_member(
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "member")
 
 
-async def of_handover(connected: "PoolConnectionProxy", space: SpaceId, user: UserId, by: UserId) -> None:
+async def of_handover(connected: PoolConnectionProxy, space: SpaceId, user: UserId, by: UserId) -> None:
     """Create a notice for the user who has received a space of a deleted user."""
     await connected.execute(_OF_MEMBER, timedelta(), space, user, by, "handover")
 
 
-async def of_lost_address(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def of_lost_address(connected: PoolConnectionProxy, user: UserId) -> None:
     """Tell a user that a change of the password has removed the e-mail address. The notice stays until one is added."""
     await connected.execute(_OF_LOST_ADDRESS, user)
 
@@ -180,7 +176,7 @@ async def mark_read(pool: asyncpg.Pool, user: UserId, newest: int) -> None:
         await connected.execute(_READ, user, newest)
 
 
-async def sweep(connected: "PoolConnectionProxy") -> None:
+async def sweep(connected: PoolConnectionProxy) -> None:
     """Delete old notices."""
     await connected.execute(_SWEEP, LIFE, MAX_KEPT)
 

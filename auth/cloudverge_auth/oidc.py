@@ -12,7 +12,7 @@ import ssl
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager, suppress
 from functools import cache
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlencode, urlsplit
 
 import httpx
@@ -42,8 +42,6 @@ SCOPES: Final = ("profile", "email", "groups", "offline_access")
 ALGORITHMS: Final = (
     "RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA", "Ed25519",
 )  # fmt: skip
-
-Answer = TypeVar("Answer")
 
 
 class Rejected(Denied):
@@ -104,7 +102,7 @@ def _system_trust() -> ssl.SSLContext:
 
 
 @asynccontextmanager
-async def discover(settings: Settings) -> AsyncIterator["Provider"]:
+async def discover(settings: Settings) -> AsyncIterator[Provider]:
     """Fetch and check the provider's description of itself, and yield a ``Provider`` for further requests."""
     try:
         is_local = _is_local(settings.issuer)
@@ -162,13 +160,13 @@ class _Line:
             raise _fault(self._issuer, f"cannot be reached ({why}): {advice}") from None
         try:
             answer = json.loads(content)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             answer = None
         if got.status_code == 200 and not isinstance(answer, dict):
             raise _fault(self._issuer, f"sent no JSON object at {_shown(url)}: check its address")
         return got.status_code, answer if isinstance(answer, dict) else {}
 
-    def converted(self, answer: dict[str, Any], kind: type[Answer]) -> Answer:
+    def converted[Answer](self, answer: dict[str, Any], kind: type[Answer]) -> Answer:
         try:
             return msgspec.convert(answer, kind)
         except msgspec.ValidationError as error:

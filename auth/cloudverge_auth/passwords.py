@@ -12,7 +12,6 @@ import secrets
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from hashlib import sha256
-from typing import TypeVar
 
 import argon2
 
@@ -20,7 +19,6 @@ from cloudverge_auth.commonpasswords import is_common, read_list
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 
 MAX_WAITING = 64
-T = TypeVar("T")
 
 
 def hash_of(secret: str) -> bytes:
@@ -38,7 +36,7 @@ class Passwords:
         self._dummy = ""
         self._others: list[Passwords] = []
 
-    def apart(self, threads: int) -> "Passwords":
+    def apart(self, threads: int) -> Passwords:
         """Another ``Passwords`` with its own threads, so that passwords of links do not delay sign-ins."""
         other = Passwords(threads, self._hasher)
         other._dummy = self._dummy
@@ -78,10 +76,10 @@ class Passwords:
     def _matches(self, known: str, password: str) -> bool:
         try:
             return self._hasher.verify(known, password)
-        except (argon2.exceptions.VerificationError, argon2.exceptions.InvalidHashError):
+        except argon2.exceptions.VerificationError, argon2.exceptions.InvalidHashError:
             return False
 
-    async def _run(self, work: Callable[[], T]) -> T:
+    async def _run[T](self, work: Callable[[], T]) -> T:
         if self._waiting >= MAX_WAITING:
             busy = Unavailable(Code.UNAVAILABLE, "too many sign-ins at once: try again shortly")
             busy.retry_after_s = 2.0

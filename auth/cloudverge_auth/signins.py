@@ -24,11 +24,11 @@ checked before a change of the password cannot begin after it.
 
 import secrets
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING
 
 import asyncpg
 import msgspec
 import structlog
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs
 from cloudverge_auth.audit import ACCOUNTS, Actor
@@ -45,9 +45,6 @@ from cloudverge_protocol.errors import (
 )
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 REFRESH_LIFE = timedelta(days=30)
 SPARE_LIFE = timedelta(days=3650)
@@ -93,12 +90,12 @@ def _unauthorized() -> Denied:
     return Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
 
-async def lock_user(connected: "PoolConnectionProxy", user: UserId) -> None:
+async def lock_user(connected: PoolConnectionProxy, user: UserId) -> None:
     """Lock the user's row. Until this transaction ends, no other can begin or end sign-ins of this user."""
     await connected.execute("select 1 from users where id = $1 for no key update", user)
 
 
-async def lock_caller(connected: "PoolConnectionProxy", caller: Caller) -> datetime:
+async def lock_caller(connected: PoolConnectionProxy, caller: Caller) -> datetime:
     """Lock the caller's row, and return ``proved_at``. Raises Denied if the sign-in has ended since the token check."""
     await lock_user(connected, caller.user)
     row = await connected.fetchrow(ALIVE, caller.family)
@@ -134,7 +131,7 @@ async def take_proof(pool: asyncpg.Pool, caller: Caller, fresh: Caller) -> None:
 
 
 async def begin(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     user: UserId,
     user_name: str,
     device_name: str,
@@ -165,13 +162,13 @@ async def begin(
     return SignIn(user, DeviceId(device), family, token, await _new_spare(connected, family), user_name)
 
 
-async def _keep(connected: "PoolConnectionProxy", family: int, token: str, prior: bytes | None) -> bool:
+async def _keep(connected: PoolConnectionProxy, family: int, token: str, prior: bytes | None) -> bool:
     """Store a token; returns False if it exists already."""
     done = await connected.execute(_KEEP, hash_of(token), family, REFRESH_LIFE, prior)
     return bool(done == "INSERT 0 1")
 
 
-async def _new_spare(connected: "PoolConnectionProxy", family: int) -> str:
+async def _new_spare(connected: PoolConnectionProxy, family: int) -> str:
     """Create a spare token for a sign-in, and delete its unused old one."""
     token = secrets.token_urlsafe(REFRESH_BYTES)
     await connected.execute(
@@ -214,7 +211,7 @@ async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: 
     return renewed
 
 
-async def _refresh(connected: "PoolConnectionProxy", hashed: bytes, chosen: str) -> SignIn | None:
+async def _refresh(connected: PoolConnectionProxy, hashed: bytes, chosen: str) -> SignIn | None:
     token = chosen or secrets.token_urlsafe(REFRESH_BYTES)
     family = await connected.fetchval(_USE, hashed)
     is_again = family is None and bool(chosen)
@@ -244,7 +241,7 @@ async def prolong(pool: asyncpg.Pool, caller: Caller, token: str) -> SignIn:
     return SignIn(caller.user, caller.device, caller.family, token)
 
 
-async def _end_if_reused(connected: "PoolConnectionProxy", hashed: bytes) -> None:
+async def _end_if_reused(connected: PoolConnectionProxy, hashed: bytes) -> None:
     row = await connected.fetchrow(_USED, hashed)
     if row is None:
         return
@@ -258,7 +255,7 @@ async def _end_if_reused(connected: "PoolConnectionProxy", hashed: bytes) -> Non
         )
 
 
-async def end(connected: "PoolConnectionProxy", family: int, reason: str) -> bool:
+async def end(connected: PoolConnectionProxy, family: int, reason: str) -> bool:
     """End a family; returns False if it had ended already."""
     done = await connected.execute(
         "update families set ended_at = now(), end_reason = $2 where id = $1 and ended_at is null",
@@ -268,13 +265,13 @@ async def end(connected: "PoolConnectionProxy", family: int, reason: str) -> boo
     return bool(done == "UPDATE 1")
 
 
-async def end_others(connected: "PoolConnectionProxy", user: UserId, spared: int, reason: str) -> None:
+async def end_others(connected: PoolConnectionProxy, user: UserId, spared: int, reason: str) -> None:
     """End all families of a user except one (0: all)."""
     await connected.execute(_END_OTHERS, user, spared, reason)
     await connected.execute(_END_EXPIRED, user, reason)
 
 
-async def sweep_tokens(connected: "PoolConnectionProxy") -> None:
+async def sweep_tokens(connected: PoolConnectionProxy) -> None:
     """Delete expired tokens. The last one of each sign-in is remembered, so ``refresh`` can still say why it has ended.
 
     Their age counts by the cluster clock. So tokens that only look expired under a wrong date are not deleted, and work

@@ -7,10 +7,11 @@ told so.
 """
 
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs
 from cloudverge_auth.signins import Caller
@@ -20,9 +21,6 @@ from cloudverge_protocol.ids import ID_MAX, SpaceId, UserId
 from cloudverge_protocol.typed import folded
 from cloudverge_wire.clusterclock import ClockKeeper
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_OWNED: Final = 200
 KEPT_DAYS: Final = 7
@@ -35,7 +33,7 @@ class Quota(msgspec.Struct, frozen=True):
     bytes: int = 0
     inodes: int = 0
 
-    def lowered_to(self, wanted_bytes: int) -> "Quota":
+    def lowered_to(self, wanted_bytes: int) -> Quota:
         """This quota, reduced to the bytes that a user has chosen (0: unchanged).
 
         Raises NoRoom(QUOTA) if the user wants more, because only administrators may raise a quota.
@@ -123,7 +121,7 @@ def _as_id(wanted: int | str) -> int:
     return number if number <= ID_MAX else 0
 
 
-async def look(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *roles: Role) -> Entered:
+async def look(connected: PoolConnectionProxy, caller: Caller, space: SpaceId, *roles: Role) -> Entered:
     """The space, if the caller is a member; raises Refused(NOT_FOUND), or Denied(FORBIDDEN) if ``roles`` are given
     and the caller has another one.
     """
@@ -138,7 +136,7 @@ async def look(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId,
     return seen
 
 
-async def enter(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, *roles: Role) -> Entered:
+async def enter(connected: PoolConnectionProxy, caller: Caller, space: SpaceId, *roles: Role) -> Entered:
     """Like ``look``, and lock the space: its roles and grants do not change until the transaction ends."""
     await connected.execute("select 1 from spaces where id = $1 for no key update", space)
     # Read the role in a separate statement, which sees what other transactions committed while we waited for the lock.
@@ -198,7 +196,7 @@ async def update_clock(pool: asyncpg.Pool) -> None:
 
 
 async def mark_deleted(
-    connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, name: str, purge_from: datetime
+    connected: PoolConnectionProxy, caller: Caller, space: SpaceId, name: str, purge_from: datetime
 ) -> None:
     """Delete a space whose epoch this transaction has raised."""
     await connected.execute(_DELETE, space, purge_from)
@@ -206,7 +204,7 @@ async def mark_deleted(
     await audit.record(connected, caller, space, "space.delete", name)
 
 
-async def mark_restored(connected: "PoolConnectionProxy", caller: Caller, space: SpaceId, name: str) -> None:
+async def mark_restored(connected: PoolConnectionProxy, caller: Caller, space: SpaceId, name: str) -> None:
     """Undo ``mark_deleted`` for a locked space."""
     await connected.execute(_RESTORE, space, name)
     await connected.execute(_RESUME_GRANTS, space)
@@ -237,7 +235,7 @@ async def restore_team(pool: asyncpg.Pool, caller: Caller, space: SpaceId) -> st
 
 
 async def _lock_new_owner(
-    connected: "PoolConnectionProxy", caller: Caller, other: UserId | None = None
+    connected: PoolConnectionProxy, caller: Caller, other: UserId | None = None
 ) -> None:
     """Lock the caller and ``other``. Raises Denied if the caller was deleted since the token was checked, because
     the space would have no owner.
@@ -247,13 +245,13 @@ async def _lock_new_owner(
         raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
 
 
-async def _names_of(connected: "PoolConnectionProxy", owner: UserId) -> set[str]:
+async def _names_of(connected: PoolConnectionProxy, owner: UserId) -> set[str]:
     """The names of the user's own spaces."""
     return {row["name"] for row in await connected.fetch(_OWNED_NAMES, owner)}
 
 
 async def _lock_deleted(
-    connected: "PoolConnectionProxy", caller: Caller, space: SpaceId
+    connected: PoolConnectionProxy, caller: Caller, space: SpaceId
 ) -> asyncpg.Record | None:
     """The deleted space, if the caller can restore it."""
     await connected.execute("select 1 from spaces where id = $1 for no key update", space)

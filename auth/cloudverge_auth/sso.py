@@ -56,7 +56,7 @@ class Flow(msgspec.Struct, frozen=True):
     is_separate: bool
 
 
-def provider_of(settings: Settings) -> AbstractAsyncContextManager["Provider"]:
+def provider_of(settings: Settings) -> AbstractAsyncContextManager[Provider]:
     """Call ``oidc.discover``. It is imported here, so that clusters without a provider never load its libraries."""
     from cloudverge_auth.oidc import discover
 
@@ -171,7 +171,7 @@ class Sso:
 
     async def _enter(
         self,
-        connected: "PoolConnectionProxy",
+        connected: PoolConnectionProxy,
         flow: Flow,
         person: Person,
         linker: Caller | None,
@@ -204,7 +204,7 @@ class Sso:
 
 
 async def _lock_account(
-    connected: "PoolConnectionProxy", flow: Flow, person: Person, linker: Caller | None
+    connected: PoolConnectionProxy, flow: Flow, person: Person, linker: Caller | None
 ) -> asyncpg.Record | None:
     """The account of this person; None: there is none yet. Raises if the sign-in or the link is not possible."""
     if linker is not None:
@@ -220,7 +220,7 @@ async def _lock_account(
     return known
 
 
-async def _check_linkable(connected: "PoolConnectionProxy", caller: Caller) -> None:
+async def _check_linkable(connected: PoolConnectionProxy, caller: Caller) -> None:
     """Raise Refused unless the caller's account may switch to single sign-on.
 
     All administrators are locked, so that the last two with passwords cannot give them up at the same time.
@@ -237,7 +237,7 @@ async def _check_linkable(connected: "PoolConnectionProxy", caller: Caller) -> N
         )
 
 
-async def _free_name(connected: "PoolConnectionProxy", flow: Flow, wanted: str) -> str:
+async def _free_name(connected: PoolConnectionProxy, flow: Flow, wanted: str) -> str:
     """A free name for a new account: ``wanted``, or that name with a number.
 
     If an account that is not of this provider has the name, it may belong to the same person, who expects to see their

@@ -11,7 +11,7 @@ Any number of servers may run this. Each first claims the accounts that it will 
 
 import asyncio
 from datetime import datetime, timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
@@ -24,9 +24,7 @@ from cloudverge_auth.ssosettings import Person, Settings
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from cloudverge_auth.oidc import Provider
+lazy from cloudverge_auth.oidc import Provider
 
 TRUSTED_FOR: Final = timedelta(days=7)
 # Retries come soon, because the refresh tokens of the provider Authelia last only 90 minutes.
@@ -120,7 +118,7 @@ async def refresh_due(pool: asyncpg.Pool, name: str | None = None) -> bool:
     return True
 
 
-async def _ask(pool: asyncpg.Pool, settings: Settings, provider: "Provider", account: _Claimed) -> None:
+async def _ask(pool: asyncpg.Pool, settings: Settings, provider: Provider, account: _Claimed) -> None:
     """Ask the provider about one account, and store its groups. Raises Denied if the user must be suspended."""
     if account.issuer != settings.issuer:
         raise Unavailable(Code.UNAVAILABLE, f"the account belongs to the earlier provider {account.issuer}")

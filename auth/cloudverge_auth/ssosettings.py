@@ -46,7 +46,7 @@ class Settings(msgspec.Struct, frozen=True):
         """Whether a user with these groups may sign in."""
         return not self.allowed or not set(self.allowed).isdisjoint(groups)
 
-    def has_domain_of(self, person: "Person") -> bool:
+    def has_domain_of(self, person: Person) -> bool:
         """Whether the person is of an allowed domain.
 
         Only the claim ``hd`` proves that, because anybody can make a Google account with any e-mail address.

@@ -4,7 +4,7 @@ Callers without a token can add rows. The rate limit for each address and the sh
 """
 
 from datetime import timedelta
-from typing import Final, TypeVar
+from typing import Final
 
 import asyncpg
 import msgspec
@@ -13,8 +13,6 @@ from cloudverge_auth.passwords import hash_of
 from cloudverge_wire.database import connection
 
 LIFE: Final = timedelta(minutes=10)
-
-Facts = TypeVar("Facts", bound=msgspec.Struct)
 
 
 def _key(kind: type, secret: str) -> bytes:
@@ -28,17 +26,19 @@ async def put(pool: asyncpg.Pool, secret: str, facts: msgspec.Struct) -> None:
         await connected.execute(_PUT, _key(type(facts), secret), msgspec.json.encode(facts).decode(), LIFE)
 
 
-async def look(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
+async def look[Facts: msgspec.Struct](pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
     """The facts, unless they are taken or too old."""
     return await _fetch(pool, _LOOK, kind, secret)
 
 
-async def take(pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
+async def take[Facts: msgspec.Struct](pool: asyncpg.Pool, kind: type[Facts], secret: str) -> Facts | None:
     """Return the facts and delete them. Of several callers, only one gets them."""
     return await _fetch(pool, _TAKE, kind, secret)
 
 
-async def _fetch(pool: asyncpg.Pool, query: str, kind: type[Facts], secret: str) -> Facts | None:
+async def _fetch[Facts: msgspec.Struct](
+    pool: asyncpg.Pool, query: str, kind: type[Facts], secret: str
+) -> Facts | None:
     async with connection(pool) as connected:
         found = await connected.fetchval(query, _key(kind, secret))
     return None if found is None else msgspec.json.decode(found, type=kind)

@@ -16,7 +16,7 @@ error is the same Denied(UNAUTHORIZED), because the reason would help an attacke
 from collections import OrderedDict
 from collections.abc import Callable
 from functools import lru_cache
-from typing import Any, Final, Generic, Literal, Protocol, TypeVar
+from typing import Any, Final, Literal, Protocol
 
 import jwt
 import msgspec
@@ -179,10 +179,10 @@ _AUDIENCES: Final[dict[type, tuple[str, int]]] = {
 }
 _decoders: Final[dict[type, Any]] = {kind: msgspec.json.Decoder(kind) for kind in _AUDIENCES}
 
-Claims = TypeVar("Claims", Access, Identity, ChunkTicket, ServerTicket)
 
-
-def _sign(key: SigningKey, cluster: str, claims: Claims, now_s: float, until: int = 0) -> str:
+def _sign[Claims: (Access, Identity, ChunkTicket, ServerTicket)](
+    key: SigningKey, cluster: str, claims: Claims, now_s: float, until: int = 0
+) -> str:
     """Sign ``claims``, valid from ``now_s`` for the life of their kind, but not beyond ``until``.
 
     The field ``exp`` of the claims is ignored.
@@ -196,13 +196,15 @@ def _sign(key: SigningKey, cluster: str, claims: Claims, now_s: float, until: in
     return _jws.encode(msgspec.json.encode(payload), signer, ALGORITHM, headers={"kid": key.kid})
 
 
-def _verify(kind: type[Claims], ring: KeyRing, token: str, cluster: str, now_s: float) -> Claims:
+def _verify[Claims: (Access, Identity, ChunkTicket, ServerTicket)](
+    kind: type[Claims], ring: KeyRing, token: str, cluster: str, now_s: float
+) -> Claims:
     try:
         payload = _signed_payload(ring, token)
         _check_frame(kind, _frames.decode(payload), cluster, now_s)
         claims: Claims = _decoders[kind].decode(payload)
         _check_subject(claims)
-    except (jwt.PyJWTError, msgspec.DecodeError, ValueError, TypeError, KeyError, RecursionError):
+    except jwt.PyJWTError, msgspec.DecodeError, ValueError, TypeError, KeyError, RecursionError:
         raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE) from None
     return claims
 
@@ -288,7 +290,7 @@ def kid_of_token(token: str) -> str:
 def _kid_in(header: str) -> str:
     try:
         kid = _jws.get_unverified_header(f"{header}..")["kid"]
-    except (jwt.PyJWTError, KeyError, ValueError):
+    except jwt.PyJWTError, KeyError, ValueError:
         return ""
     return kid if isinstance(kid, str) else ""
 
@@ -298,10 +300,7 @@ class _Expiring(Protocol):
     def exp(self) -> int: ...
 
 
-Held = TypeVar("Held", bound=_Expiring)
-
-
-class VerifiedTokens(Generic[Held]):
+class VerifiedTokens[Held: _Expiring]:
     """Remembers verified tokens, because a verification takes 170 us and every request about a chunk contains a
     ticket.
 

@@ -6,17 +6,14 @@ result (a member, a grant).
 
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING
 
 import asyncpg
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import loginrate
 from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import UserId
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 
 @asynccontextmanager
@@ -30,7 +27,7 @@ async def looking_up(pool: asyncpg.Pool, caller: Caller) -> AsyncIterator[None]:
     await loginrate.give_back(pool, charges)
 
 
-async def find(connected: "PoolConnectionProxy", name: str) -> UserId:
+async def find(connected: PoolConnectionProxy, name: str) -> UserId:
     """The user with this name. Their sign-ins and devices do not change until the transaction ends.
 
     Must come before the lock of a space. Raises Refused(NOT_FOUND).

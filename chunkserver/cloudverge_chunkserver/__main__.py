@@ -16,7 +16,7 @@ import signal
 import sys
 from collections.abc import AsyncIterator
 from contextlib import asynccontextmanager
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 from urllib.parse import urlsplit
 
 import httpx
@@ -34,9 +34,7 @@ from cloudverge_wire.jointoken import check_join_token, read_join_token
 from cloudverge_wire.listen import bracketed, client_tls, server_tls, trust_for
 from cloudverge_wire.process import Endpoints, raise_file_limit, run
 from cloudverge_wire.tokencheck import RequireToken
-
-if TYPE_CHECKING:
-    from cloudverge_chunkserver.settings import Settings
+lazy from cloudverge_chunkserver.settings import Settings
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
@@ -49,12 +47,12 @@ def _descriptors() -> int:
     return min(DESCRIPTORS_MAX, max(64, raise_file_limit() // 2))
 
 
-def _security(settings: "Settings") -> Security:
+def _security(settings: Settings) -> Security:
     as_client = client_tls(settings.tls_ca) if settings.tls_ca else None
     return Security(server_tls(settings.tls) if settings.tls else None, as_client, settings.insecure)
 
 
-def _client(settings: "Settings") -> httpx.AsyncClient:
+def _client(settings: Settings) -> httpx.AsyncClient:
     verify = trust_for(settings.metaserver_url, client_tls(settings.tls_ca) if settings.tls_ca else None)
     return httpx.AsyncClient(
         base_url=settings.metaserver_url, timeout=HTTP_TIMEOUT_S, verify=verify, trust_env=False
@@ -82,7 +80,7 @@ def _gated_app(server: Member, registration: Registration, join_token: str) -> R
     return RequireToken(LimitBody(app), public=PUBLIC, verify=verify)
 
 
-async def _wait_for_keys(server: Member, registration: Registration, joining: "asyncio.Task[None]") -> None:
+async def _wait_for_keys(server: Member, registration: Registration, joining: asyncio.Task[None]) -> None:
     registered = asyncio.ensure_future(registration.registered.wait())
     patience_s = PATIENCE_S if server.home.membership is not None else None
     try:
@@ -93,14 +91,14 @@ async def _wait_for_keys(server: Member, registration: Registration, joining: "a
         joining.result()
 
 
-def _end_process(task: "asyncio.Task[None]") -> None:
+def _end_process(task: asyncio.Task[None]) -> None:
     """A task that should run forever has failed, so the server stops."""
     if not task.cancelled() and task.exception() is not None:
         log.error("the server stops", why=str(task.exception()))
         os.kill(os.getpid(), signal.SIGTERM)
 
 
-def _server(settings: "Settings") -> Member:
+def _server(settings: Settings) -> Member:
     if settings.bucket_file is not None:
         from cloudverge_chunkserver.gateway.server import (
             Gateway,
@@ -118,7 +116,7 @@ def _server(settings: "Settings") -> Member:
 
 
 @asynccontextmanager
-async def _start(settings: "Settings") -> AsyncIterator[Endpoints]:
+async def _start(settings: Settings) -> AsyncIterator[Endpoints]:
     join_token = read_join_token(settings.join_token_file)
     server = _server(settings)
     try:
@@ -130,7 +128,7 @@ async def _start(settings: "Settings") -> AsyncIterator[Endpoints]:
 
 @asynccontextmanager
 async def _serving(
-    settings: "Settings", server: Member, client: httpx.AsyncClient, join_token: str
+    settings: Settings, server: Member, client: httpx.AsyncClient, join_token: str
 ) -> AsyncIterator[Endpoints]:
     await server.listen(settings.host, settings.frame_port)
     host = settings.advertise_host or settings.host

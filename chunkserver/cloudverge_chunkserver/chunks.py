@@ -126,7 +126,7 @@ class OpenChunk:
     redo: RedoFile = field(default_factory=RedoFile)
 
     @classmethod
-    def recovered(cls, log: Log, found: Recovered) -> "OpenChunk":
+    def recovered(cls, log: Log, found: Recovered) -> OpenChunk:
         """The chunk after a restart."""
         return cls(
             header=log.header,

@@ -33,7 +33,7 @@ class _Waiting(NamedTuple):
     kind: FrameType
     message: Message
     body: Sequence[Buffer]
-    answer: "asyncio.Future[Reply]"
+    answer: asyncio.Future[Reply]
 
 
 class Link:
@@ -52,9 +52,7 @@ class Link:
         """Whether no request is waiting for the connection to open."""
         return self._connecting is None
 
-    def begin(
-        self, kind: FrameType, message: Message, body: Sequence[Buffer] = ()
-    ) -> "asyncio.Future[Reply]":
+    def begin(self, kind: FrameType, message: Message, body: Sequence[Buffer] = ()) -> asyncio.Future[Reply]:
         """Send a request, at once or when the connection is open. The future gets the reply or an error."""
         client = self._client
         if client is not None and not client.closed and self._connecting is None:
@@ -102,7 +100,7 @@ class Link:
             self._client.close()
 
 
-def _hand_on(answer: "asyncio.Future[Reply]", done: "asyncio.Future[Reply]") -> None:
+def _hand_on(answer: asyncio.Future[Reply], done: asyncio.Future[Reply]) -> None:
     if answer.done():
         return
     error = done.exception()

@@ -30,7 +30,7 @@ class DamageList:
     def _load(self, path: Path) -> None:
         try:
             found = msgspec.json.decode(path.read_bytes(), type=dict[int, list[int]])
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             return
         self._bad = {ChunkId(chunk): set(blocks) for chunk, blocks in found.items()}
 

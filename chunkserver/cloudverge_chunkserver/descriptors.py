@@ -10,9 +10,6 @@ import threading
 from collections import OrderedDict
 from collections.abc import Callable, Hashable
 from itertools import islice
-from typing import Generic, TypeVar
-
-K = TypeVar("K", bound=Hashable)
 
 
 class Descriptor:
@@ -26,7 +23,7 @@ class Descriptor:
         self.dropped = False  # no longer in the table: the last release closes it
 
 
-class Descriptors(Generic[K]):
+class Descriptors[K: Hashable]:
     """At most ``limit`` unused descriptors stay open."""
 
     def __init__(self, limit: int) -> None:

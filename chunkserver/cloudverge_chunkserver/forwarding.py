@@ -22,7 +22,7 @@ class Forward:
 
     __slots__ = ("_answer", "_next")
 
-    def __init__(self, following: Place, answer: "asyncio.Future[Reply]") -> None:
+    def __init__(self, following: Place, answer: asyncio.Future[Reply]) -> None:
         self._next = following
         self._answer = answer
 

@@ -9,7 +9,6 @@ import asyncio
 from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from functools import partial
-from typing import ParamSpec, TypeVar
 
 import structlog
 
@@ -19,9 +18,6 @@ from cloudverge_chunkserver.redo import Written
 
 log = structlog.get_logger("cloudverge.chunkserver")
 
-P = ParamSpec("P")
-T = TypeVar("T")
-
 
 class Workers:
     """The threads for calls that wait for the disk."""
@@ -29,7 +25,7 @@ class Workers:
     def __init__(self, threads: int = 8) -> None:
         self._pool = ThreadPoolExecutor(threads, thread_name_prefix="disk")
 
-    async def run(self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
+    async def run[**P, T](self, call: Callable[P, T], *args: P.args, **kwargs: P.kwargs) -> T:
         """Run ``call`` in a thread."""
         return await asyncio.get_running_loop().run_in_executor(self._pool, lambda: call(*args, **kwargs))
 

@@ -81,7 +81,7 @@ class Scrub:
                 saved_s = now()
             await asyncio.sleep(pause_s)
 
-    def _sealed(self) -> "array[int]":
+    def _sealed(self) -> array[int]:
         """The sealed chunks, beginning after the saved place."""
         stored = self._replicas.store.disk.stored()
         chunks = array("Q", sorted((file.chunk for file in stored if file.part is Part.TABLE), key=_turn_of))

@@ -8,7 +8,7 @@ its bytes are in place.
 
 import asyncio
 from collections.abc import Awaitable, Callable, Mapping
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import msgspec
 import structlog
@@ -69,10 +69,8 @@ log = structlog.get_logger("cloudverge.chunkserver")
 
 STATS_MAX: Final = 10_000
 
-Handler = TypeVar("Handler")
 
-
-def handler_for(
+def handler_for[Handler](
     handlers: Mapping[FrameType, Handler], rights: Rights, peer: Peer, kind: FrameType, message: Message
 ) -> Handler:
     """Raises if the caller is a server that was removed, lacks the declared right, or if there is no handler."""

@@ -33,7 +33,7 @@ class Verb(NamedTuple):
 
         return summary_of(self.module, self.function)
 
-    def load(self) -> "Callable[..., Any] | typer.Typer":
+    def load(self) -> Callable[..., Any] | typer.Typer:
         """Import the function or group; raises ModuleNotFoundError if a library it needs is missing."""
         found = getattr(load(self.module), self.function)
         if not callable(found):
@@ -41,7 +41,7 @@ class Verb(NamedTuple):
         return found  # type: ignore[no-any-return]
 
 
-def installed_verbs(entries: Iterable["EntryPoint"] | None = None) -> dict[str, Verb]:
+def installed_verbs(entries: Iterable[EntryPoint] | None = None) -> dict[str, Verb]:
     """All installed verbs by name, in alphabetical order."""
     found = load("importlib.metadata").entry_points(group=GROUP) if entries is None else entries
     verbs = (Verb(entry.name, entry.module, entry.attr) for entry in found)

@@ -11,7 +11,7 @@ import re
 from collections.abc import Iterator
 from contextlib import contextmanager
 from dataclasses import dataclass, field, replace
-from typing import Final, TypeAlias
+from typing import Final
 
 from typer.core import TyperArgument, TyperGroup, TyperOption
 
@@ -22,7 +22,7 @@ from cloudverge_cli.programs import command_app
 from cloudverge_cli.running import Command, finished
 from cloudverge_cli.tasks import by_task
 
-Rows: TypeAlias = list[tuple[str, str]]  # terms and their meanings
+type Rows = list[tuple[str, str]]  # terms and their meanings
 
 OPTIONS: Final = "Options"
 COMMANDS: Final = "Commands"
@@ -62,14 +62,14 @@ class Topic:
     usage: str
     text: str  # paragraphs
     lists: dict[str, Rows] = field(default_factory=dict)  # by heading
-    below: tuple["Topic", ...] = ()
+    below: tuple[Topic, ...] = ()
 
     @property
     def summary(self) -> str:
         """The first paragraph, as one line."""
         return " ".join(self.text.partition("\n\n")[0].split())
 
-    def descendants(self) -> Iterator["Topic"]:
+    def descendants(self) -> Iterator[Topic]:
         """All commands below it, each before its own."""
         for topic in self.below:
             yield topic

@@ -81,7 +81,7 @@ def _being_completed() -> list[str]:
     return typed.split()[1:]
 
 
-def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> "typer.Typer":
+def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> typer.Typer:
     """The typer app: the chosen verb completely, the others only with name and help."""
     from cloudverge_cli.running import new_app
     from cloudverge_cli.tasks import VerbsByTask
@@ -96,7 +96,7 @@ def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = 
     return app
 
 
-def _add(app: "typer.Typer", name: str, loaded: "Callable[..., Any] | typer.Typer") -> None:
+def _add(app: typer.Typer, name: str, loaded: Callable[..., Any] | typer.Typer) -> None:
     import typer
 
     if isinstance(loaded, typer.Typer):

@@ -8,7 +8,7 @@ import re
 import sys
 from collections.abc import Sequence
 from importlib.metadata import version
-from typing import Annotated, Any, Final, TypeAlias
+from typing import Annotated, Any, Final
 
 import typer
 from typer.core import TyperArgument, TyperCommand, TyperGroup, TyperOption
@@ -18,7 +18,7 @@ from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.refusals import plain_complaint
 from cloudverge_protocol.terminaltext import clean_lines
 
-Command: TypeAlias = TyperCommand | TyperGroup
+Command = TyperCommand | TyperGroup
 
 _KINDS: Final = {"str": "TEXT", "path": "PATH", "int": "N", "float": "NUMBER"}  # for typer's <str> and so on
 

@@ -10,7 +10,7 @@ import shutil
 from collections.abc import Callable, Iterable, Iterator
 from datetime import UTC, datetime
 from functools import lru_cache, partial
-from typing import IO, Any, Final, TypeVar, cast
+from typing import IO, Any, Final, cast
 
 from fsspec import AbstractFileSystem
 from fsspec.compression import compr
@@ -35,7 +35,6 @@ IGNORED: Final = (
     "asynchronous",
 )
 
-T = TypeVar("T")
 Info = dict[str, Any]
 
 
@@ -44,7 +43,7 @@ def _raise_unless_missing(error: OSError) -> None:
         raise error
 
 
-def _unless_missing(look: Callable[[], T]) -> T | None:
+def _unless_missing[T](look: Callable[[], T]) -> T | None:
     try:
         return look()
     except OSError as error:
@@ -125,7 +124,7 @@ class CloudVergeFileSystem(AbstractFileSystem):  # type: ignore[misc]
             )
         return self._space(name), rest
 
-    def _in_folder(self, path: str, make: Callable[[], T]) -> T:
+    def _in_folder[T](self, path: str, make: Callable[[], T]) -> T:
         """Make a file, and its folders if they are missing, as libraries expect of a remote filesystem."""
         try:
             return make()

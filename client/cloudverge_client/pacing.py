@@ -8,7 +8,7 @@ import heapq
 import time
 from collections.abc import AsyncIterator, Callable, Iterable, Sequence
 from operator import itemgetter
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 import trio
 
@@ -18,7 +18,6 @@ IDLE_PASS_S: Final = 0.00025  # a shorter pass of the event loop means that no o
 WAIT_MAX_S: Final = 0.01  # the longest wait for a turn, so that a busy server still finishes long requests
 SORTED_AT_ONCE: Final = 128
 
-T = TypeVar("T")
 _QUEUE: Final = trio.lowlevel.RunVar[trio.StrictFIFOLock | None]("the queue of long loops")
 
 
@@ -46,7 +45,7 @@ class Pace:
         self._until_s = time.monotonic() + TURN_S
 
 
-class _Paced(AsyncIterator[T]):
+class _Paced[T](AsyncIterator[T]):
     """The iterator of ``paced``. It is no generator, because trio warns of a generator that a loop leaves early."""
 
     def __init__(self, items: Iterable[T]) -> None:
@@ -59,12 +58,14 @@ class _Paced(AsyncIterator[T]):
         raise StopAsyncIteration
 
 
-def paced(items: Iterable[T]) -> AsyncIterator[T]:
+def paced[T](items: Iterable[T]) -> AsyncIterator[T]:
     """The items, for a loop that gives way."""
     return _Paced(items)
 
 
-async def sorted_in_turns(items: Sequence[T], key: Callable[[T], Any], *, reverse: bool = False) -> list[T]:
+async def sorted_in_turns[T](
+    items: Sequence[T], key: Callable[[T], Any], *, reverse: bool = False
+) -> list[T]:
     """Like ``sorted``, but gives way to other work meanwhile."""
     first = itemgetter(0)
     runs = [

@@ -8,18 +8,16 @@ import pickle
 import sqlite3
 import weakref
 from collections.abc import Iterable, Iterator, MutableMapping
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 from cloudverge_host.caps import cap
 
 IN_MEMORY: Final = cap(2_000, tiny=2)  # the most entries that stay in memory
 
-K = TypeVar("K", int, bytes)
-V = TypeVar("V")
 _ABSENT: Final = object()
 
 
-class ScratchMap(MutableMapping[K, V]):
+class ScratchMap[K: (int, bytes), V](MutableMapping[K, V]):
     """A map that iterates in the order of its keys. A value that was changed in place must be stored again."""
 
     def __init__(self, in_memory: int = IN_MEMORY) -> None:
@@ -98,7 +96,7 @@ class ScratchMap(MutableMapping[K, V]):
         return stored
 
 
-class ScratchList(Generic[V]):
+class ScratchList[V]:
     """A list that only grows. It moves whole blocks of entries to the disk."""
 
     def __init__(self, values: Iterable[V] = ()) -> None:

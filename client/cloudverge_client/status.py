@@ -100,7 +100,7 @@ class MountStatus(TypedDict, total=False):
     fuse: dict[str, Any]
     shares: list[dict[str, Any]]
     shares_note: str
-    share_statuses: list["MountStatus"]
+    share_statuses: list[MountStatus]
     # These keys come from the metaserver. ``unknown`` says why the mount cannot tell whether files can be read.
     unknown: str
     servers: list[dict[str, Any]]
@@ -123,4 +123,4 @@ def listed(found: Iterable[Problem]) -> MountStatus:
 
 def problems_in(status: MountStatus) -> list[Problem]:
     """The inverse of ``listed``."""
-    return list(map(Problem, status["degraded_kinds"], status["degraded"]))
+    return list(map(Problem, status["degraded_kinds"], status["degraded"], strict=False))

@@ -6,13 +6,12 @@ Other modules of the client do not sleep, except those that ``tests/test_house.p
 import math
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, replace
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import trio
 
 from cloudverge_protocol.errors import CloudVergeError, Unavailable
 
-T = TypeVar("T")
 DOUBLINGS_MAX: Final = 30
 # Idle tasks wake at multiples of this time. It is less than a third of the usual duration of a session lease, so the
 # session's renewals can use the same wake-ups.
@@ -51,7 +50,7 @@ class RetryPolicy:
         """Sleep before a retry. For loops that do more between their attempts than ``call`` does."""
         await trio.sleep(max(at_least_s, self.pause_s(failures)))
 
-    async def call(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def call[T](self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """The result of the first attempt that succeeds. Raises the error of the last one."""
         deadline, failures = trio.current_time() + self.within_s, 0
         while True:

@@ -4,10 +4,10 @@ The driver reads a dozen fields. Generated code for them would be longer than th
 """
 
 from collections.abc import Mapping, Sequence
-from typing import Final, TypeAlias
+from typing import Final
 
-Value: TypeAlias = "int | str | Mapping[int, Value] | Sequence[Value]"
-Fields: TypeAlias = Mapping[int, Value]  # by the number of the field
+type Value = int | str | Mapping[int, Value] | Sequence[Value]
+type Fields = Mapping[int, Value]  # by the number of the field
 
 _VARINT: Final = 0
 _BYTES: Final = 2
@@ -63,7 +63,7 @@ class Message:
         """A string."""
         return self._contents.get(field, [b""])[-1].decode()
 
-    def inner(self, field: int) -> "Message":
+    def inner(self, field: int) -> Message:
         """An inner message."""
         return Message(b"".join(self._contents.get(field, ())))
 

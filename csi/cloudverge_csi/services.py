@@ -186,7 +186,7 @@ def _registered(status: Message) -> Fields:
     return {}
 
 
-def _handler(name: str, call: Call) -> "grpc.RpcMethodHandler[bytes, bytes]":
+def _handler(name: str, call: Call) -> grpc.RpcMethodHandler[bytes, bytes]:
     def answer(request: bytes, context: grpc.ServicerContext) -> bytes:
         try:
             return encode(call(Message(request)))

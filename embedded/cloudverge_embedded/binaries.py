@@ -149,7 +149,7 @@ def _examine(folder: Path) -> Binaries | None:
         said = subprocess.run(
             [folder / "postgres", "--version"], capture_output=True, text=True, timeout=_VERSION_TIMEOUT_S
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return None
     version = parse_version(said.stdout)
     return Binaries(folder, version) if version else None

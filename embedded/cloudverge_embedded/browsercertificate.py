@@ -96,7 +96,7 @@ def _load(certificate: Path, key: Path) -> x509.Certificate:
         private = serialization.load_pem_private_key(pem_of(key.read_bytes()), password=None)
     except OSError as error:
         raise Refused(Code.INVALID, f"{error.filename} cannot be read: {error.strerror}") from None
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         raise Refused(
             Code.INVALID,
             f"{certificate} and {key} must be a certificate and its key in PEM, without a password",

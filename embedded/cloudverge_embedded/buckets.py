@@ -318,7 +318,7 @@ def _is_endpoint(text: str) -> bool:
     return bool(is_plain and parts.scheme in ("http", "https") and parts.hostname)
 
 
-def _run(access: BucketFile, step: str, history: str) -> "subprocess.CompletedProcess[bytes]":
+def _run(access: BucketFile, step: str, history: str) -> subprocess.CompletedProcess[bytes]:
     """The program has a deadline of its own."""
     command = [sys.executable, "-P", "-m", "cloudverge_chunkserver.gateway.claiming", step, history]
     return subprocess.run(

@@ -63,7 +63,7 @@ class _Authority:
         self.key, self.certificate = key, certificate
 
     @classmethod
-    def load(cls, folder: Folder) -> "_Authority | None":
+    def load(cls, folder: Folder) -> _Authority | None:
         """The existing CA; None if there is none yet."""
         pem = read_optional(folder.ca_certificate)
         if pem is None:
@@ -79,7 +79,7 @@ class _Authority:
         return cls(_load_key(folder.ca_key, key), _load_certificate(folder.ca_certificate, pem))
 
     @classmethod
-    def make(cls, folder: Folder, cluster: str, now: datetime.datetime) -> "_Authority":
+    def make(cls, folder: Folder, cluster: str, now: datetime.datetime) -> _Authority:
         """Create a CA. A key without a certificate is from an interrupted start, and is used."""
         key = _ensure_key(folder.ca_key)
         certificate = make_authority(key, cluster, now)
@@ -135,7 +135,7 @@ def is_good(
     """Whether a server may keep its certificate. Pure."""
     try:
         certificate.verify_directly_issued_by(authority)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         return False
     left = certificate.not_valid_after_utc - now
     if left < datetime.timedelta(days=RENEW_WITHIN_DAYS) or now < certificate.not_valid_before_utc:
@@ -187,7 +187,7 @@ def _ensure_key(path: Path) -> Key:
 def _load_key(path: Path, content: bytes) -> Key:
     try:
         key = serialization.load_pem_private_key(content, password=None)
-    except (ValueError, TypeError):
+    except ValueError, TypeError:
         key = None
     if not isinstance(key, ec.EllipticCurvePrivateKey):
         raise ProtocolFault(

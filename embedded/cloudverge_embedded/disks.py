@@ -230,7 +230,7 @@ def _owner(home: Path) -> str:
         try:
             if content := read_optional(home / name):
                 return msgspec.json.decode(content, type=_Owner).cluster
-        except (NotADirectoryError, msgspec.DecodeError):
+        except NotADirectoryError, msgspec.DecodeError:
             continue
         except OSError as error:
             raise file_error(error, f"cannot read {home}") from error

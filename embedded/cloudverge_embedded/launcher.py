@@ -60,7 +60,7 @@ def bring_up(root: Path, wish: Wish) -> Report:
         check_room_to_start(folder)
     try:
         return _bring_up(folder, wish)
-    except (OSError, Unavailable):
+    except OSError, Unavailable:
         check_room_to_start(folder)  # a full disk shows as all kinds of errors
         raise
 
@@ -247,7 +247,7 @@ def _start_and_ask(folder: Folder, request: Request) -> None:
         raise
 
 
-def _launch(folder: Folder) -> "subprocess.Popen[bytes]":
+def _launch(folder: Folder) -> subprocess.Popen[bytes]:
     log = os.open(folder.log_file("supervisor"), os.O_WRONLY | os.O_APPEND | os.O_CREAT | os.O_CLOEXEC, 0o600)
     try:
         return subprocess.Popen(
@@ -264,7 +264,7 @@ def _launch(folder: Folder) -> "subprocess.Popen[bytes]":
 
 
 def _await_answer(
-    folder: Folder, request: Request, process: "subprocess.Popen[bytes] | None" = None
+    folder: Folder, request: Request, process: subprocess.Popen[bytes] | None = None
 ) -> Answer | None:
     """The answer to this request, or None if the supervisor ended without one."""
     deadline = time.monotonic() + _UP_LIMIT_S
@@ -292,7 +292,7 @@ def _end_supervisor(folder: Folder, supervisor: int) -> None:
         _wait_free(folder)
 
 
-def _wait_free(folder: Folder, process: "subprocess.Popen[bytes] | None" = None) -> bool:
+def _wait_free(folder: Folder, process: subprocess.Popen[bytes] | None = None) -> bool:
     deadline = time.monotonic() + _DOWN_LIMIT_S
     while time.monotonic() < deadline:
         ended = process.poll() is not None if process else True

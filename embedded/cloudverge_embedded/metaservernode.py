@@ -14,7 +14,7 @@ import time
 from collections.abc import Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -36,8 +36,6 @@ RENEW_EVERY_S: Final = 3600.0
 STOP_WITHIN_S: Final = 20.0
 _SIGNALS: Final = (signal.SIGTERM, signal.SIGINT, signal.SIGCHLD)
 _TICK_S: Final = 0.2
-
-T = TypeVar("T")
 
 
 class Secrets(msgspec.Struct, frozen=True):
@@ -132,7 +130,7 @@ def trouble_of(node: Node, authority: str, join_token: str) -> str:
     )
 
 
-def _ask(authority: str, token: str, url: str, reply: type[T], body: dict[str, str] | None = None) -> T:
+def _ask[T](authority: str, token: str, url: str, reply: type[T], body: dict[str, str] | None = None) -> T:
     return ask(ssl.create_default_context(cadata=authority), url, reply, body, token)
 
 

@@ -4,7 +4,7 @@ import time
 from collections import Counter
 from collections.abc import Callable, Sequence
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import msgspec
 import typer
@@ -20,8 +20,6 @@ from cloudverge_protocol.plurals import count_in_words
 AGAIN_S: Final = 2.0
 SILENT_WITHIN_S: Final = 20.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
-
-T = TypeVar("T")
 
 
 class _Server(msgspec.Struct, frozen=True):
@@ -257,7 +255,7 @@ def remove_node(
     typer.echo(cluster.remove(found, dead=dead))
 
 
-def _show(read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_json: bool) -> None:
+def _show[T](read: Callable[[], T], text: Callable[[T], str], *, watch: bool, as_json: bool) -> None:
     """Print an answer of the cluster once, or again and again."""
     if as_json:
         typer.echo(msgspec.json.encode(read()).decode())

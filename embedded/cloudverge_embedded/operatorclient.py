@@ -7,7 +7,7 @@ from contextlib import suppress
 from functools import cached_property
 from itertools import cycle
 from pathlib import Path
-from typing import Annotated, Final, TypeVar
+from typing import Annotated, Final
 
 import httpx
 import msgspec
@@ -29,10 +29,8 @@ ClusterFolder = Annotated[
     Path | None, typer.Option("--dir", help="The cluster's folder.", show_default="your data folder")
 ]
 
-T = TypeVar("T")
 
-
-def ask(
+def ask[T](
     folder: Folder, method: str, url: str, reply: type[T], body: object = None, timeout_s: float = TIMEOUT_S
 ) -> T:
     """The answer of a server. Raises the server's refusal as an error, or Unavailable."""
@@ -91,7 +89,7 @@ class RunningCluster:
             )
         self._settings, self._report = settings, report
 
-    def metaserver(
+    def metaserver[T](
         self, method: str, path: str, reply: type[T], body: object = None, timeout_s: float = TIMEOUT_S
     ) -> T:
         """The answer of a metaserver; see ``ask``. The request is sent once, so it is never applied twice."""
@@ -112,7 +110,7 @@ class RunningCluster:
             further += [each.url for each in listed[1:]]
         return list(dict.fromkeys([str(self._report["metaserver_url"]), *further]))
 
-    def auth(self, method: str, path: str, reply: type[T], body: object = None) -> T:
+    def auth[T](self, method: str, path: str, reply: type[T], body: object = None) -> T:
         """The answer of auth; see ``ask``."""
         return ask(self._folder, method, f"{self._report['auth_url']}/v1/{path}", reply, body)
 

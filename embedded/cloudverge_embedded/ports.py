@@ -197,6 +197,6 @@ def _find_free(taken: set[int], rng: random.Random, host: str, reserved: Reserve
 def _first_outgoing_port() -> int:
     try:
         first = int(_RANGE_FILE.read_text().split()[0])
-    except (OSError, ValueError):
+    except OSError, ValueError:
         first = 32_768
     return first if first > _LOWEST + 1_000 else 32_768

@@ -33,7 +33,7 @@ class Identity(msgspec.Struct, frozen=True):
         """The process that has ``pid`` now, or None. Zombies do not count."""
         try:
             stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-        except (FileNotFoundError, ProcessLookupError):
+        except FileNotFoundError, ProcessLookupError:
             return None
         fields = stat.rpartition(")")[2].split()  # the name before it may contain spaces and brackets
         if fields[0] in "ZX":

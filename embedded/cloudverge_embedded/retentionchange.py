@@ -46,7 +46,7 @@ def with_all_rules(root: Path, wish: Wish) -> Wish:
         new = default if is_default else merged(old, change)
         if may_keep_less(retention_of(old), retention_of(new)):
             _confirm_losses(folder, old, new)
-    except (typer.Abort, Unavailable):
+    except typer.Abort, Unavailable:
         if interim:
             bring_up(root, replace(wish, retention=settings.retention or DEFAULT))
         raise

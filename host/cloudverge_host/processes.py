@@ -12,7 +12,7 @@ def start_time(pid: int) -> int:
     """
     try:
         stat = Path(f"/proc/{pid}/stat").read_text(errors="replace")
-    except (FileNotFoundError, ProcessLookupError, PermissionError):
+    except FileNotFoundError, ProcessLookupError, PermissionError:
         return 0
     fields = stat.rpartition(")")[2].split()  # the name before the bracket may contain spaces and brackets
     state, threads, started = fields[0], int(fields[17]), int(fields[19])

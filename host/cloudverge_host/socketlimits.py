@@ -18,5 +18,5 @@ def allows_stream_buffer(limit: Literal["rmem_max", "wmem_max"]) -> bool:
     """Whether this limit is at least ``STREAM_BUFFER_BYTES``. False if a container does not show it."""
     try:
         return int((SETTINGS / limit).read_bytes()) >= STREAM_BUFFER_BYTES
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return False

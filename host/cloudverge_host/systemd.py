@@ -81,7 +81,7 @@ def systemctl(*words: str) -> str | None:
             timeout=_LIMIT_S,
             check=True,
         )
-    except (OSError, subprocess.SubprocessError):
+    except OSError, subprocess.SubprocessError:
         return None
     return os.fsdecode(done.stdout).strip()
 

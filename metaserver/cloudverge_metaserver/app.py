@@ -163,7 +163,7 @@ def _stop() -> None:
 def _keep_running(stack: AsyncExitStack, *works: _Work) -> None:
     """Start background tasks. If one of them fails, the metaserver stops."""
 
-    def ended(task: "asyncio.Task[None]") -> None:
+    def ended(task: asyncio.Task[None]) -> None:
         if not task.cancelled() and task.exception() is not None:
             _log.critical("background work has failed: this metaserver stops", exc_info=task.exception())
             _stop()
@@ -538,7 +538,7 @@ def _hello(desk: TicketDesk, ids: ClusterIds) -> Hello:
     return Hello(PROTOCOL_VERSION, desk.own("metaserver", time.time()), ids.cluster, software="metaserver")
 
 
-async def _cancelled(task: "asyncio.Task[None]") -> None:
+async def _cancelled(task: asyncio.Task[None]) -> None:
     """Cancel a task, and wait for its end.
 
     This may take several tries. If the rollback of a transaction fails during the cancellation, its error replaces the

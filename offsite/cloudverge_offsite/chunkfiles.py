@@ -75,7 +75,7 @@ class Replica:
                 self.held = OpenChunk.recovered(
                     log, recover(log, self._path(Part.DATA).stat().st_size, self._bytes)
                 )
-        except (SidecarDamaged, OSError):
+        except SidecarDamaged, OSError:
             return
         if self.held is not None and self.held.header.chunk != chunk:
             self.held = None

@@ -96,7 +96,7 @@ class ClusterReader:
                 continue
             try:
                 parts = await self._from(place, search.need, window)
-            except (Unavailable, Denied):
+            except Unavailable, Denied:
                 # Denied is worth a retry, too: the server may not know a new signing key yet.
                 self._failing.add(server)
                 # ``PATIENCE_S`` counts from the end of the first failed request. One request can take longer than that,

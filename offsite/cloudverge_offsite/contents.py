@@ -5,7 +5,7 @@ from collections import deque
 from collections.abc import Callable, Generator, Iterable, Iterator
 from concurrent.futures import Future, ThreadPoolExecutor
 from contextlib import suppress
-from typing import Final, Protocol, TypeVar
+from typing import Final, Protocol
 
 from cloudverge_offsite import wrongbackups
 from cloudverge_offsite.catalog import Catalog
@@ -17,8 +17,6 @@ from cloudverge_protocol.ranges import Ranges, without
 
 THREADS: Final = 3  # each thread has one object in memory, in up to three copies
 
-T = TypeVar("T")
-R = TypeVar("R")
 Parts = Iterator[tuple[int, memoryview]]
 
 
@@ -113,7 +111,7 @@ class BackupContents:
             self._has_others = True
 
 
-def in_threads(work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
+def in_threads[T, R](work: Callable[[T], R], items: Iterable[T]) -> Iterator[R]:
     """Run ``work`` on each item in threads, and yield the results in order. Only a few items are taken ahead."""
     running: deque[Future[R]] = deque()
     with ThreadPoolExecutor(THREADS) as pool:

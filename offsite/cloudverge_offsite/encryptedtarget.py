@@ -13,7 +13,7 @@ import tarfile
 from collections.abc import Iterator
 from hashlib import sha256
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 import pyrage
@@ -24,8 +24,6 @@ from cloudverge_offsite.targets import Target
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, ProtocolFault, Refused
 
 _KEY: Final = re.compile(r"AGESECRETKEY1([0-9A-Z]{58})")
-
-T = TypeVar("T", Head, Writer)
 
 
 class Damaged(ChunkFault):
@@ -66,7 +64,7 @@ class RecoveryKey:
             return None
         try:
             return bytes(pyrage.decrypt(encrypted, [self._identity]))
-        except (pyrage.DecryptError, OSError):
+        except pyrage.DecryptError, OSError:
             return None
 
 
@@ -201,7 +199,7 @@ class EncryptedTarget:
         """Store the ``Writer`` record of the same cluster again, with a new database mark."""
         self._put_record(formats.WRITER, writer)
 
-    def _record(self, path: str, kind: type[T]) -> T:
+    def _record[T: (Head, Writer)](self, path: str, kind: type[T]) -> T:
         encrypted = self.target.get(path)
         try:
             fields = msgspec.json.decode(self._key.decrypt(encrypted or b"") or b"", type=dict[str, object])
@@ -212,10 +210,10 @@ class EncryptedTarget:
                     Code.VERSION, f"{self.location}/{path} was made by a newer CloudVerge: upgrade this one"
                 )
             return msgspec.convert(fields, kind)
-        except (msgspec.DecodeError, UnicodeError, RecursionError):
+        except msgspec.DecodeError, UnicodeError, RecursionError:
             raise Damaged(self.location, path, is_missing=encrypted is None) from None
 
-    def _put_record(self, path: str, record: T) -> None:
+    def _put_record[T: (Head, Writer)](self, path: str, record: T) -> None:
         proven = msgspec.structs.replace(record, proof=self._key.proof)
         self.target.put(path, self._key.encrypt(msgspec.json.encode(proven)))
         self.target.flush()

@@ -126,7 +126,7 @@ class Writer(msgspec.Struct, frozen=True):
     proof: str = ""
     mark: str = ""
 
-    def is_same(self, other: "Writer") -> bool:
+    def is_same(self, other: Writer) -> bool:
         """Whether both name the same cluster and the same database history."""
         return (self.cluster, self.history) == (other.cluster, other.history)
 

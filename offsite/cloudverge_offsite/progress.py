@@ -38,7 +38,7 @@ class Progress:
                 speed = size_in_words(self.done_bytes / max(now_s - self._began_s, TERMINAL_EVERY_S))
                 self._show(f"{self._step}: {done} of {total}, {speed}/s")
 
-    def __enter__(self) -> "Progress":
+    def __enter__(self) -> Progress:
         return self
 
     def __exit__(self, *_: object) -> None:

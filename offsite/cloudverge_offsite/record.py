@@ -89,7 +89,7 @@ class Record:
         try:
             async with self._turn, asyncio.timeout(ANSWER_WITHIN_S):
                 yield self._connection
-        except (asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError):
+        except asyncpg.UndefinedTableError, asyncpg.UndefinedColumnError:
             raise Unavailable(
                 Code.UNAVAILABLE,
                 "the running servers are older than this command: run cv down --force, then cv up",

@@ -92,7 +92,7 @@ def _clients() -> Iterator[Binaries]:
         try:
             command = [str(folder / "pg_restore"), "--version"]
             said = subprocess.run(command, capture_output=True, text=True, timeout=_VERSION_WITHIN_S)
-        except (OSError, subprocess.TimeoutExpired):
+        except OSError, subprocess.TimeoutExpired:
             continue
         if version := parse_version(said.stdout):
             yield Binaries(folder, version)

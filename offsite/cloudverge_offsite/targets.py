@@ -9,7 +9,7 @@ from collections.abc import Callable, Iterator, Sequence
 from contextlib import contextmanager, suppress
 from datetime import timedelta
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, Protocol, TypeVar
+from typing import TYPE_CHECKING, Final, Protocol
 from urllib.parse import urlsplit
 
 import msgspec
@@ -33,8 +33,6 @@ RETRY_WITHIN: Final = timedelta(minutes=2)
 RETRIES: Final = 6
 THROTTLED_PAUSE_S: Final = 2.0
 _OF_NEW_DISKS: Final = {"lost+found", "System Volume Information", "$RECYCLE.BIN"}
-
-T = TypeVar("T")
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -118,7 +116,7 @@ class Directory:
             try:
                 with (self._root / path).open("rb") as file:
                     return file.read() if os.fstat(file.fileno()).st_size <= STORED_BYTES_MAX else b""
-            except (FileNotFoundError, NotADirectoryError):
+            except FileNotFoundError, NotADirectoryError:
                 return None
             except OSError as error:
                 if error.errno not in (errno.EIO, errno.EBADMSG):  # one bad sector must not end a restore
@@ -177,7 +175,7 @@ class Bucket:
         for name in [name for name in os.environ if name.startswith("AWS_")]:
             del os.environ[name]  # these variables could make the library use another endpoint
 
-        def open_store(config: "S3Config") -> S3Store:
+        def open_store(config: S3Config) -> S3Store:
             return S3Store(
                 bucket,
                 prefix=prefix.strip("/") or None,
@@ -194,7 +192,7 @@ class Bucket:
         with self._errors():
             self._store = open_store({})
 
-    def _ask(self, request: Callable[[S3Store], T]) -> T:
+    def _ask[T](self, request: Callable[[S3Store], T]) -> T:
         """Wait while the service throttles us, and send checksums from the first time that it demands one."""
         give_up_s, has_checksum = time.monotonic() + RETRY_WITHIN.total_seconds(), False
         while True:
@@ -220,7 +218,7 @@ class Bucket:
         pages: Iterator[Sequence[ObjectMeta]] | None = None
         last: str | None = None
 
-        def next_page(store: S3Store) -> Sequence["ObjectMeta"]:
+        def next_page(store: S3Store) -> Sequence[ObjectMeta]:
             nonlocal pages
             # After an error, the library's iterator acts as if the listing had ended. So ``pages`` is None while a page
             # is fetched, and a retry begins a new listing after the last path.

@@ -37,7 +37,7 @@ def parse_bucket_file(content: bytes, path: object) -> BucketFile:
     """Raises Refused, which names ``path``."""
     try:
         return msgspec.json.decode(content, type=BucketFile)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         raise Refused(
             Code.INVALID, f"{path} is not the file of a bucket: take it from the folder secrets of a backup"
         ) from None

@@ -3,7 +3,7 @@
 A header that cannot be decoded is an error of the sender (BAD_REQUEST).
 """
 
-from typing import Any, TypeVar
+from typing import Any
 
 import msgspec
 
@@ -11,8 +11,6 @@ from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.frames import FLAG_ERROR, FLAG_REPLY, Frame, encode_frame
 from cloudverge_protocol.messages import REPLIES, REQUESTS, ErrorReply, FrameType, Message
 from cloudverge_protocol.packedextents import PackedExtents
-
-T = TypeVar("T")
 
 
 def _plain(value: object) -> object:
@@ -28,14 +26,14 @@ encode = _encoder.encode
 _decoders: dict[type, msgspec.msgpack.Decoder[Any]] = {}  # bounded by the number of message types
 
 
-def _decoder(kind: type[T]) -> "msgspec.msgpack.Decoder[T]":
+def _decoder[T](kind: type[T]) -> msgspec.msgpack.Decoder[T]:
     known = _decoders.get(kind)
     if known is None:
         known = _decoders[kind] = msgspec.msgpack.Decoder(kind)
     return known
 
 
-def decode(kind: type[T], data: bytes | bytearray | memoryview) -> T:
+def decode[T](kind: type[T], data: bytes | bytearray | memoryview) -> T:
     """The value of type ``kind`` in ``data``; raises ProtocolFault(BAD_REQUEST)."""
     try:
         return _decoder(kind).decode(data)

@@ -5,11 +5,8 @@ refuses it. ``os.fsencode`` of what Python's ``json.loads`` returns gives the by
 """
 
 import json
-from typing import TypeVar
 
 import msgspec
-
-T = TypeVar("T")
 
 
 def encode(value: object) -> bytes:
@@ -21,14 +18,14 @@ def encode(value: object) -> bytes:
         return text.encode(errors="backslashreplace")  # for surrogates, this is the escape of JSON
 
 
-def decode(data: bytes, kind: type[T]) -> T:
+def decode[T](data: bytes, kind: type[T]) -> T:
     """Like ``msgspec.json.decode``. Raises ``msgspec.DecodeError``."""
     try:
         return msgspec.json.decode(data, type=kind)
     except (msgspec.DecodeError, UnicodeError, RecursionError) as error:
         try:
             return msgspec.convert(json.loads(data), kind, str_keys=True)
-        except (ValueError, RecursionError):
+        except ValueError, RecursionError:
             raise msgspec.DecodeError(str(error)) from None
 
 

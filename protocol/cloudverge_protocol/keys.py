@@ -75,7 +75,7 @@ class Keys:
         self.spans.add((ino, 0, REGION_MAX))
         self.xattrs.add(ino)
 
-    def update(self, other: "Keys") -> None:
+    def update(self, other: Keys) -> None:
         """Add all of ``other``."""
         self.inodes |= other.inodes
         self.dentries |= other.dentries

@@ -22,13 +22,13 @@ class MemorySet:
         self.orphans: set[InodeId] = set()
 
     @classmethod
-    def with_root(cls, now_ns: int = 0, mode: int = 0o755, uid: int = 0, gid: int = 0) -> "MemorySet":
+    def with_root(cls, now_ns: int = 0, mode: int = 0o755, uid: int = 0, gid: int = 0) -> MemorySet:
         """A new space: nothing but its root folder."""
         new = cls()
         new.put_inode(root_inode(now_ns, mode, uid, gid))
         return new
 
-    def copy(self) -> "MemorySet":
+    def copy(self) -> MemorySet:
         """An independent set with the same rows."""
         new = MemorySet()
         new.inodes = dict(self.inodes)

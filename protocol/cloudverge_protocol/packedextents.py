@@ -29,7 +29,7 @@ class PackedExtents:
 
     __slots__ = ("_base", "_columns", "_mapped", "gained", "origin")
 
-    def __init__(self, base: int, columns: Iterable["array[int]"]) -> None:
+    def __init__(self, base: int, columns: Iterable[array[int]]) -> None:
         self._base = base
         self._columns = tuple(columns)
         self._mapped: int | None = None  # see ``mapped_bytes``
@@ -37,18 +37,18 @@ class PackedExtents:
         self.gained = Counter[int]()  # used bytes of each chunk, compared to the origin
 
     @classmethod
-    def of(cls, extents: Extents) -> "PackedExtents":
+    def of(cls, extents: Extents) -> PackedExtents:
         """The same extents."""
         base = extents[0].offset // REGION_BYTES * REGION_BYTES
         rows = [_row(base, extent) for extent in extents]
-        return cls(base, map(array, _TYPES, zip(*rows, strict=True)))
+        return cls(base, map(array, _TYPES, zip(*rows, strict=True), strict=False))
 
-    def count_changes(self) -> "PackedExtents":
+    def count_changes(self) -> PackedExtents:
         """Become the origin of all lists that are made from this one."""
         self.origin = object()
         return self
 
-    def splice(self, new: Extents) -> "PackedExtents":
+    def splice(self, new: Extents) -> PackedExtents:
         """The extents with ``new`` over them. The cost depends on ``new``, apart from one copy of the memory."""
         columns = offsets, lengths, places, chunks = [column[:] for column in self._columns]
         changes: list[tuple[int, int]] = []
@@ -76,7 +76,7 @@ class PackedExtents:
                 column[low:high] = array(kind, values)
         return self._successor(columns, changes)
 
-    def cut(self, low: int, high: int, kept: Extents) -> "PackedExtents":
+    def cut(self, low: int, high: int, kept: Extents) -> PackedExtents:
         """The extents with those from index ``low`` to ``high`` replaced by their ``kept`` parts. One must remain."""
         columns = _, lengths, _, chunks = [column[:] for column in self._columns]
         changes = [(chunks[at], -lengths[at]) for at in range(low, high)]
@@ -86,7 +86,7 @@ class PackedExtents:
             column[low:high] = array(column.typecode, [row[index] for row in rows])
         return self._successor(columns, changes)
 
-    def _successor(self, columns: Iterable["array[int]"], changes: list[tuple[int, int]]) -> "PackedExtents":
+    def _successor(self, columns: Iterable[array[int]], changes: list[tuple[int, int]]) -> PackedExtents:
         result = PackedExtents(self._base, columns)
         if self._mapped is not None:
             result._mapped = self._mapped + sum(map(itemgetter(1), changes))
@@ -157,7 +157,7 @@ class PackedExtents:
         return b"".join((MARK, self._base.to_bytes(8, "little"), *map(bytes, columns)))
 
     @classmethod
-    def from_bytes(cls, packed: bytes) -> "PackedExtents":
+    def from_bytes(cls, packed: bytes) -> PackedExtents:
         """The inverse of ``to_bytes``."""
         count, at, columns = (len(packed) - 9) // _ROW_BYTES, 9, []
         for kind in _TYPES:
@@ -169,7 +169,7 @@ class PackedExtents:
         return cls(int.from_bytes(packed[1:9], "little"), columns)
 
 
-def _little_endian(column: "array[int]") -> "array[int]":
+def _little_endian(column: array[int]) -> array[int]:
     if sys.byteorder == "big":
         column = column[:]
         column.byteswap()
@@ -180,7 +180,7 @@ def _row(base: int, extent: Extent) -> Row:
     return extent.offset - base, extent.length, extent.chunk_offset, extent.chunk
 
 
-def _span(offsets: "array[int]", lengths: "array[int]", start: int, end: int) -> tuple[int, int]:
+def _span(offsets: array[int], lengths: array[int], start: int, end: int) -> tuple[int, int]:
     """Indices [low, high) of the extents that overlap the range."""
     low = bisect_right(offsets, start)
     if low and offsets[low - 1] + lengths[low - 1] > start:

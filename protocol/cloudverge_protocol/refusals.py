@@ -7,14 +7,12 @@ count as a server that is away. Only this module decides anything by the words o
 import re
 from enum import Enum
 from http import HTTPStatus
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
 from cloudverge_protocol import errors, jsontext
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
-
-T = TypeVar("T")
 
 _CODE_OF_STATUS: Final = {
     401: Code.UNAUTHORIZED,
@@ -48,12 +46,12 @@ def read_refusal(body: bytes) -> Refusal:
     """The refusal in ``body``, or an empty one."""
     try:
         said = msgspec.json.decode(body, type=_Body)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return Refusal()
     return Refusal(Code.__members__.get(said.code), said.message)
 
 
-def read_answer(server: str, status: int, body: bytes, reply: type[T]) -> T:
+def read_answer[T](server: str, status: int, body: bytes, reply: type[T]) -> T:
     """The value in an HTTP answer. Raises the error that it stands for. ``server`` names the sender in messages."""
     if status >= HTTPStatus.BAD_REQUEST:
         said = read_refusal(body)

@@ -33,15 +33,12 @@ import struct
 from array import array
 from collections.abc import Iterable, Sequence
 from dataclasses import dataclass, field
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, ChunkId, Epoch, SpaceId
 
-if TYPE_CHECKING:
-    Crcs = array[int]
-else:
-    Crcs = array  # which cannot be subscripted at run time before Python 3.12
+Crcs = array[int]
 
 MAGIC: Final = b"CVCHUNK\x00"
 VERSION: Final = 1

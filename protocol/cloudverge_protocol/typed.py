@@ -277,7 +277,7 @@ def _moment(text: str, now_s: float, direction: int) -> float:
         if _UNIX.fullmatch(plain):
             return datetime.fromtimestamp(float(plain), UTC).timestamp()
         return _calendar(text, plain, datetime.fromtimestamp(now_s), direction).timestamp()
-    except (ValueError, ArithmeticError, OSError, StopIteration):
+    except ValueError, ArithmeticError, OSError, StopIteration:
         raise _refused(f"{text!r} is not a time: write {expected}") from None
 
 

@@ -66,10 +66,10 @@ def token(ann: Sharer, space: BlockingSpace, folder: str) -> dict[str, object]:
 
 
 @pytest.fixture
-def python(tmp_path: Path) -> Callable[..., "subprocess.CompletedProcess[str]"]:
+def python(tmp_path: Path) -> Callable[..., subprocess.CompletedProcess[str]]:
     """Runs a program with more environment variables. It must end with ``code``."""
 
-    def run(text: str, code: int = 0, **environment: str) -> "subprocess.CompletedProcess[str]":
+    def run(text: str, code: int = 0, **environment: str) -> subprocess.CompletedProcess[str]:
         (tmp_path / "program.py").write_text(text)
         done = subprocess.run(
             [sys.executable, "program.py"],

@@ -259,7 +259,7 @@ def test_tls_clients_accept_the_certificate_only_for_its_host(trust, tmp_path):
         def serve(end=theirs):
             try:
                 server.wrap_socket(end, server_side=True).close()
-            except (ssl.SSLError, OSError):
+            except ssl.SSLError, OSError:
                 end.close()
 
         thread = threading.Thread(target=serve)

@@ -92,13 +92,13 @@ class Cluster:
         """The ticket with which a mount connects to server ``number``."""
         return self.ticket("read", servers=(number,), **claims)
 
-    async def client(self, number: int, token: str | None = None) -> "Client":
+    async def client(self, number: int, token: str | None = None) -> Client:
         """A mount's connection to server ``number``."""
         hello = Hello(PROTOCOL_VERSION, self.entry(number) if token is None else token, CLUSTER)
         raw = await FrameClient.connect("127.0.0.1", self.servers[number].port, lambda: hello)
         return self.client_on(raw)
 
-    def client_on(self, raw: FrameClient) -> "Client":
+    def client_on(self, raw: FrameClient) -> Client:
         """A client that uses an existing connection."""
         self._clients.append(raw)
         return Client(self, raw)

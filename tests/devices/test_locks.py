@@ -51,7 +51,7 @@ def start():
     """Start a Python program, which is killed after the test."""
     programs: list[subprocess.Popen[bytes]] = []
 
-    def run(code: str, *arguments: object) -> "subprocess.Popen[bytes]":
+    def run(code: str, *arguments: object) -> subprocess.Popen[bytes]:
         words = [sys.executable, "-c", code, *map(str, arguments)]
         programs.append(subprocess.Popen(words, stdout=subprocess.PIPE, stderr=subprocess.PIPE))
         return programs[-1]
@@ -62,7 +62,7 @@ def start():
         program.communicate()
 
 
-def has_lock(program: "subprocess.Popen[bytes]") -> bool:
+def has_lock(program: subprocess.Popen[bytes]) -> bool:
     """Wait until the program has its lock."""
     assert program.stdout is not None
     return program.stdout.readline() == b"has it\n"

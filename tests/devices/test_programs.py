@@ -33,7 +33,7 @@ def at_once(*tasks: Callable[[], None]) -> None:
         raise errors[0]
 
 
-def git(folder: Path, *words: str) -> "subprocess.CompletedProcess[str]":
+def git(folder: Path, *words: str) -> subprocess.CompletedProcess[str]:
     identity = ("-c", "user.name=ann", "-c", "user.email=ann@example.org", "-c", "gc.auto=0")
     return subprocess.run(
         ["git", *identity, "-C", str(folder), *words], capture_output=True, text=True, timeout=60, check=False
@@ -132,7 +132,7 @@ def test_folders_moved_into_each_other_from_two_devices_stay_a_tree(pair):
                     began = time.monotonic()
                     source.rename(target / source.name)
                     assert time.monotonic() < began + 20, "the devices have waited for each other"
-            except (OSError, ValueError):
+            except OSError, ValueError:
                 pass  # into itself, or moved by the other device meanwhile
 
     at_once(lambda: move(pair.ann.path, 1), lambda: move(pair.bob.path, 2))

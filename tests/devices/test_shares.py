@@ -312,7 +312,7 @@ def test_a_user_other_than_root_gets_shares_with_odd_names(family):
 
     try:
         run(python, "-c", "import cloudverge_mount, msgspec")
-    except (AssertionError, OSError):
+    except AssertionError, OSError:
         pytest.skip("other users cannot run this clone")
     _, odd = family.give(ODD)
     cloud, sibling = home / "cloud", home / "cloud.shared"

@@ -43,7 +43,7 @@ class Cv:
         self.root = root
         self.environment = {**os.environ, "PYTHONPATH": str(stand_ins), "CLOUDVERGE_DSN": dsn}
 
-    def start(self, verb: str, *options: str) -> "subprocess.Popen[str]":
+    def start(self, verb: str, *options: str) -> subprocess.Popen[str]:
         return subprocess.Popen(
             [Path(sys.executable).with_name("cv"), verb, "--dir", str(self.root), *options],
             env=self.environment,
@@ -52,7 +52,7 @@ class Cv:
             text=True,
         )
 
-    def run(self, verb: str, *options: str) -> "subprocess.CompletedProcess[str]":
+    def run(self, verb: str, *options: str) -> subprocess.CompletedProcess[str]:
         process = self.start(verb, *options)
         out, err = process.communicate(timeout=90)
         return subprocess.CompletedProcess([], process.returncode, out, err)

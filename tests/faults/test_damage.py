@@ -224,7 +224,7 @@ def test_doctor_shows_the_copies_of_a_file_and_names_files_that_cannot_be_read(s
     assert _doctor(mount / "small-1").returncode in (0, 3)
 
 
-def _doctor(path: Path) -> "subprocess.CompletedProcess[str]":
+def _doctor(path: Path) -> subprocess.CompletedProcess[str]:
     return try_program("cv", "doctor", path)
 
 

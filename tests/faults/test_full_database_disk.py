@@ -65,7 +65,7 @@ def delete_films(mount: Mount) -> None:
         path.unlink()
 
 
-def cv(cluster: Cluster, *arguments: object) -> "subprocess.CompletedProcess[str]":
+def cv(cluster: Cluster, *arguments: object) -> subprocess.CompletedProcess[str]:
     return try_program("cv", *arguments, "--dir", cluster.home)
 
 

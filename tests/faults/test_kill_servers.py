@@ -39,7 +39,7 @@ class Watch:
         self.missed: list[str] = []
         self._thread = threading.Thread(target=self._look, daemon=True)
 
-    def __enter__(self) -> "Watch":
+    def __enter__(self) -> Watch:
         self._thread.start()
         return self
 

@@ -140,7 +140,7 @@ def space(cluster: Cluster, ann: Person) -> Space:
 
 
 @contextlib.contextmanager
-def downloading(url: str) -> Iterator["Download"]:
+def downloading(url: str) -> Iterator[Download]:
     """A download that has begun."""
     with httpx.stream("GET", f"{url}/file", timeout=20) as answer:
         assert answer.status_code == 200

@@ -88,7 +88,7 @@ class Greedy:
             try:
                 with contextlib.ExitStack() as calls:
                     self._read_on(cache_id, calls)
-            except (Refused, httpx.HTTPError, KeyError):
+            except Refused, httpx.HTTPError, KeyError:
                 time.sleep(PAUSE_S)
 
     def _identity(self) -> tuple[str, int]:

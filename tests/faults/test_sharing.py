@@ -46,7 +46,7 @@ class Someone:
     def json(self, *words: object):
         return json.loads(self.cv(*words, "--json"))
 
-    def enter(self, verb: str = "signup") -> "Someone":
+    def enter(self, verb: str = "signup") -> Someone:
         url = self.cluster.report["auth_url"]
         words = ("--server", url, "--user", self.name, "--device", self.home.name, "--password-stdin")
         self.cv(verb, *words, stdin=f"{PASSWORD}\n")

@@ -82,7 +82,7 @@ class Changer:
         for _ in range(CHANGES):
             try:
                 self.random.choice(kinds)()
-            except (OSError, shutil.Error):
+            except OSError, shutil.Error:
                 pass
 
 

@@ -102,7 +102,7 @@ class Life:
         self._check_the_app()
         try:
             self._check_the_past(device := self.device())
-        except (AssertionError, FileNotFoundError):
+        except AssertionError, FileNotFoundError:
             time.sleep(MOMENTS_CACHED_S)
             self._check_the_past(device)
         if self._world.backups:

@@ -67,7 +67,7 @@ def meta_database(postgres) -> Iterator[str]:
         yield dsn
 
 
-async def keep_history(world: "World", space: int = 1) -> None:
+async def keep_history(world: World, space: int = 1) -> None:
     """Let this space keep its history from now on, with a moment before every batch."""
     await world.sql(
         "update meta.spaces set moment_seq = 0, moment_every_s = 0, moment_due = now(), revision = revision + 1 "
@@ -96,7 +96,7 @@ def identity(space: int = 1, user: int = 1, device: int = 1, role: str = "owner"
 class Mount:
     """A session as a mount would hold it: it numbers its entries and takes ids out of its range."""
 
-    world: "World"
+    world: World
     who: Identity
     opened: SessionReply
     cache_id: bytes

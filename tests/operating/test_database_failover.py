@@ -89,7 +89,7 @@ class Databases:
         self.start(2)
         self.wait_for_standby()
 
-    def _start(self, *command: str) -> "subprocess.Popen[bytes]":
+    def _start(self, *command: str) -> subprocess.Popen[bytes]:
         with (self.work / f"{command[0]}.log").open("ab") as log:
             return subprocess.Popen(
                 command, cwd=self.work, stdout=log, stderr=log, user="postgres", group="postgres"

@@ -48,7 +48,7 @@ def test_the_page_for_operators_explains_every_alert():
     assert [alert for alert in alerts if f"| `{alert}` |" not in page] == []
 
 
-def prometheus(cluster, folder: Path) -> "subprocess.Popen[bytes]":
+def prometheus(cluster, folder: Path) -> subprocess.Popen[bytes]:
     """Prometheus with our rules, which do not wait."""
     rules = re.sub(r"for: \w+", "for: 1s", (FILES / "alerts.yml").read_text())
     (folder / "alerts.yml").write_text(rules)

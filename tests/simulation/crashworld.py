@@ -215,7 +215,7 @@ class World:
             now = await self.content(ino)
             for entry, (waited, had) in self.had.items():
                 if waited == ino:  # bytes added later do not belong to the rename
-                    self.had[entry] = ino, bytes(map(min, had, now))
+                    self.had[entry] = ino, bytes(map(min, had, now, strict=False))
 
     async def check_after_kill(self) -> None:
         await self.check_view()

@@ -30,7 +30,7 @@ class Mount:
         self.server = server
         self.disk = disk
 
-    async def start(self) -> "Mount":
+    async def start(self) -> Mount:
         self.meta = FakeMeta(self.server)
         self.vfs = await open_vfs(
             self.folder,

@@ -68,7 +68,7 @@ class Visitor(httpx.Client):
         self.name = name or f"visitor-{secrets.token_hex(4)}"
         self.home = ""  # the address of the first space, such as /files/7
 
-    def sign_up(self) -> "Visitor":
+    def sign_up(self) -> Visitor:
         """Create an account."""
         answer = self.post("/sign-up", data={"user": self.name, "password": PASSWORD, "next": "/"})
         assert answer.status_code == 200, answer.text
@@ -102,7 +102,7 @@ class Visitor(httpx.Client):
         """The address of a new public link."""
         return re.search(r'<a href="([^"]*/[ls]/[^"]*)"', self.do("link", path, **fields).text)[1]
 
-    def enter(self, name: str) -> "Visitor":
+    def enter(self, name: str) -> Visitor:
         """Go on in the space or shared folder with this name in the sidebar."""
         name = "My files" if name == self.name else name
         wanted = re.compile(rf'href="(/files/g?\d+)"[^>]*><svg[^>]*><use[^>]*></svg><span>{re.escape(name)}<')

@@ -124,7 +124,7 @@ async def test_a_user_on_the_page_does_not_wait_for_the_files_of_all_who_have_le
         indexer.note("ann", ann)
         await trio.sleep(5)
     after = [each.people.store_facts.await_count for each in devices.values()]
-    assert all(map(operator.lt, before, after)), "those who have left still get their turns"
+    assert all(map(operator.lt, before, after, strict=False)), "those who have left still get their turns"
 
 
 def busy_device(spaces, read):

@@ -48,7 +48,7 @@ async def test_only_a_recent_preface_with_the_join_token_names_the_client(tmp_pa
                 with trusting.wrap_socket(plain, server_hostname=HOST) as wire, wire.makefile() as answer:
                     wire.sendall(b"GET / HTTP/1.0\r\n\r\n")
                     return answer.read().splitlines()[-1]
-        except (ConnectionError, ssl.SSLError):
+        except ConnectionError, ssl.SSLError:
             return None
 
     found = await asyncio.to_thread(ask)

@@ -88,7 +88,7 @@ class Connection(TCPServer):
             with trio.move_on_after(UNREAD_S):
                 try:
                     return await self.stream.send_all(event.data)
-                except (trio.BrokenResourceError, trio.ClosedResourceError):
+                except trio.BrokenResourceError, trio.ClosedResourceError:
                     pass
         await trio.aclose_forcefully(self.stream)
         await self.protocol.handle(Closed())

@@ -55,7 +55,7 @@ class Place(NamedTuple):
         return f"g{self.grant}" if self.grant else str(self.space)
 
     @classmethod
-    def of(cls, found: Space | Grant) -> "Place":
+    def of(cls, found: Space | Grant) -> Place:
         """The place of a member or of a guest."""
         return cls(found.id) if isinstance(found, Space) else cls(0, found.id)
 

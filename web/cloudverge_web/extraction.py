@@ -77,7 +77,7 @@ class Extraction:
         answer = await self._ask(worker, files, name, inode, "", within_s or WITHIN_S)
         try:
             found = msgspec.json.decode(answer, type=Facts)
-        except (msgspec.DecodeError, UnicodeError):
+        except msgspec.DecodeError, UnicodeError:
             return None
         return found._replace(
             words=bounded_words(found.words, WORDS_BYTES_MAX),
@@ -91,7 +91,7 @@ class Extraction:
             with trio.move_on_after(2 * WITHIN_S):  # with the wait for its turn
                 answer = await self._ask(self._urgent, files, name, inode, query, WITHIN_S)
             parts = msgspec.json.decode(answer, type=list[str])
-        except (msgspec.DecodeError, UnicodeError, NoSandbox, CloudVergeError):
+        except msgspec.DecodeError, UnicodeError, NoSandbox, CloudVergeError:
             return []
         return parts if len(" ".join(parts)) <= 3 * CONTEXT_CHARS else []
 

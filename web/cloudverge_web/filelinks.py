@@ -41,7 +41,7 @@ class FileLinks:
     ) -> None:
         self._metaserver, self._way, self._join_token = metaserver, way, join_token
 
-    async def open(self, visitor: Visitor) -> "LinkedFile":
+    async def open(self, visitor: Visitor) -> LinkedFile:
         """The file as it is now."""
         try:
             facts = msgspec.json.decode(await self.fetch(visitor, "?facts", {}), type=FileFacts)
@@ -104,7 +104,7 @@ class LinkedFile:
         )
 
     @property
-    def fs(self) -> "LinkedFile":
+    def fs(self) -> LinkedFile:
         """See ``Readable``."""
         return self
 

@@ -15,7 +15,7 @@ class Locked(Refused):
     """Another user has a lock. Its HTTP status is 423."""
 
     @classmethod
-    def by(cls, lock: "Lock", name: str) -> "Locked":
+    def by(cls, lock: Lock, name: str) -> Locked:
         """The error for a change of this name."""
         return cls(
             Code.FENCED, f"{lock.user} has locked {name or 'this folder'}: try again when it is closed there"

@@ -1,17 +1,14 @@
 """Small files in the data folder that must survive a crash."""
 
 from pathlib import Path
-from typing import TypeVar
 
 import msgspec
 
 from cloudverge_host.files import make_folder, write_atomically
 from cloudverge_protocol.errors import Code, Unavailable
 
-T = TypeVar("T")
 
-
-def load(path: Path, kind: type[T]) -> T | None:
+def load[T](path: Path, kind: type[T]) -> T | None:
     """The stored value; None if there is no such file. Raises Unavailable."""
     try:
         return msgspec.json.decode(path.read_bytes(), type=kind)

@@ -65,7 +65,7 @@ class Target:
     base: str = ""
     may_replace: bool = True
     address: bytes = b""
-    at: "Callable[[bytes], Target] | None" = None
+    at: Callable[[bytes], Target] | None = None
     check: Callable[[Files, Path], Awaitable[None]] = _allow
     done: Callable[[], Awaitable[None]] | None = None
     of_sender: Callable[[bytes], Path] | None = None
@@ -249,7 +249,7 @@ class Uploads:
                 raise WrongOffset(upload.file.size)
             try:
                 await self._take(request, upload)
-            except (Refused, NoRoom):  # trying again does not help
+            except Refused, NoRoom:  # trying again does not help
                 await self.end(key, upload)
                 raise
             except trio.Cancelled:

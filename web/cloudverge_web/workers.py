@@ -158,7 +158,7 @@ class _Process:
         try:
             with trio.move_on_after(within_s):
                 made = await self._ask(request, read)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, EOFError, OverLimit):
+        except trio.BrokenResourceError, trio.ClosedResourceError, EOFError, OverLimit:
             _log.info("a program for previews has ended", module=self._module)
         finally:
             self._used_s = trio.current_time()

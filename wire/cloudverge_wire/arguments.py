@@ -11,7 +11,7 @@ import sys
 from collections.abc import Sequence
 from importlib.metadata import version
 from pathlib import Path
-from typing import Self, TypeVar, get_args
+from typing import Self, get_args
 
 from pydantic import Field, ValidationError, model_validator
 from pydantic.fields import FieldInfo
@@ -78,10 +78,7 @@ class DatabaseSettings(ServerSettings):
         return self
 
 
-Settings = TypeVar("Settings", bound=BaseSettings)
-
-
-def parse(kind: type[Settings], argv: Sequence[str] | None = None) -> Settings:
+def parse[Settings: BaseSettings](kind: type[Settings], argv: Sequence[str] | None = None) -> Settings:
     """The settings from ``argv`` (default: those of the process) and environment. Prints errors and exits with 2."""
     wait_if_held()
     parser = parser_of(kind)

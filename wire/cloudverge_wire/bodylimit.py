@@ -5,13 +5,11 @@ check comes first, so the bodies of unauthorized callers are not read at all.
 """
 
 import asyncio
-from typing import TYPE_CHECKING
+
+lazy from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_wire.httperrors import send_error
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 LIMIT_BYTES = 1024 * 1024
 WITHIN_S = 30.0
@@ -20,10 +18,10 @@ WITHIN_S = 30.0
 class LimitBody:
     """Answers 413 to a body over the limit, and 504 to one that does not arrive in time."""
 
-    def __init__(self, app: "ASGIApp", *, limit_bytes: int = LIMIT_BYTES, within_s: float = WITHIN_S) -> None:
+    def __init__(self, app: ASGIApp, *, limit_bytes: int = LIMIT_BYTES, within_s: float = WITHIN_S) -> None:
         self._app, self._limit_bytes, self._within_s = app, limit_bytes, within_s
 
-    async def __call__(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http" or not _has_body(scope):
             await self._app(scope, receive, send)
             return
@@ -38,7 +36,7 @@ class LimitBody:
             return
         await self._app(scope, _replay(first, receive), send)
 
-    async def _read(self, scope: "Scope", receive: "Receive") -> "Message":
+    async def _read(self, scope: Scope, receive: Receive) -> Message:
         if _announced(scope) > self._limit_bytes:
             raise self._too_large()
         parts, size = [], 0
@@ -57,22 +55,22 @@ class LimitBody:
         return Refused(Code.TOO_BIG, f"the request's body is over {self._limit_bytes} bytes")
 
 
-def _has_body(scope: "Scope") -> bool:
+def _has_body(scope: Scope) -> bool:
     return any(name in (b"content-length", b"transfer-encoding") for name, _ in scope["headers"])
 
 
-def _announced(scope: "Scope") -> int:
+def _announced(scope: Scope) -> int:
     for name, value in scope["headers"]:
         if name == b"content-length" and value.isdigit():
             return int(value)
     return 0
 
 
-def _replay(first: "Message", receive: "Receive") -> "Receive":
+def _replay(first: Message, receive: Receive) -> Receive:
     """A ``receive`` that returns ``first``, then the following messages."""
     waiting = [first]
 
-    async def replay() -> "Message":
+    async def replay() -> Message:
         return waiting.pop() if waiting else await receive()
 
     return replay

@@ -17,10 +17,11 @@ longer then, and schedules are late.
 import asyncio
 import math
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import structlog
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_host.processes import boot_id
 from cloudverge_wire.clockleaps import (
@@ -32,9 +33,6 @@ from cloudverge_wire.clockleaps import (
     snapped,
     true_time,
 )
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 _log = structlog.get_logger("cloudverge.wire")
 
@@ -120,7 +118,7 @@ class ClockKeeper:
         return has_leapt or now_s >= self._checked_s + CHECK_EVERY_S or (self._is_resting and not may_rest)
 
     async def check(
-        self, connection: "asyncpg.Connection | PoolConnectionProxy", *, may_rest: bool = False
+        self, connection: asyncpg.Connection | PoolConnectionProxy, *, may_rest: bool = False
     ) -> None:
         """Bring the clock up to date. It reads once a second, and writes three times a minute.
 
@@ -159,7 +157,7 @@ class ClockKeeper:
 
     async def _move(
         self,
-        connection: "asyncpg.Connection | PoolConnectionProxy",
+        connection: asyncpg.Connection | PoolConnectionProxy,
         row: asyncpg.Record,
         now_s: float,
         *,

@@ -143,13 +143,13 @@ async def enter_history(database: Database, schema: str, ids: ClusterIds, raise_
     return replace(ids, history=history)
 
 
-async def present_ids(connection: "asyncpg.Connection", schema: str) -> ClusterIds | None:
+async def present_ids(connection: asyncpg.Connection, schema: str) -> ClusterIds | None:
     """The ids, if ``enter_history`` has nothing to do for ``schema``. It changes nothing."""
     assert schema.isidentifier()
     try:
         place = await connection.fetchval(_PLACE, f"{schema}.histories")
         row = await connection.fetchrow(_ENTERED.format(schema=schema), place)
-    except (asyncpg.UndefinedTableError, asyncpg.InvalidSchemaNameError):
+    except asyncpg.UndefinedTableError, asyncpg.InvalidSchemaNameError:
         return None
     return ClusterIds(row["cluster"], row["history"]) if row else None
 

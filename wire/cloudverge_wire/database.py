@@ -15,19 +15,17 @@ import asyncio
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator
 from contextlib import asynccontextmanager, contextmanager
 from pathlib import Path
-from typing import TYPE_CHECKING, Any
+from typing import Any
 from urllib.parse import urlsplit, urlunsplit
 
 import asyncpg
 import structlog
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
 from cloudverge_protocol.typed import text_of
 from cloudverge_wire.arraytypes import register_array_types
 from cloudverge_wire.dsn import for_asyncpg
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 ACQUIRE_WITHIN_S = 5.0
 COMMAND_WITHIN_S = 25.0
@@ -123,7 +121,7 @@ async def open_pool(
     wait_s: float = START_WITHIN_S,
     application: str = "cloudverge",
     on_connect: Callable[[asyncpg.Connection], Awaitable[None]] | None = None,
-) -> "asyncpg.Pool":
+) -> asyncpg.Pool:
     """A pool whose connections have ``schema`` first in search_path. Waits until the database answers.
 
     Raises Unavailable if it does not answer within ``wait_s``.
@@ -156,7 +154,7 @@ async def open_pool(
 
 
 @asynccontextmanager
-async def connection(pool: "asyncpg.Pool") -> AsyncIterator["PoolConnectionProxy"]:
+async def connection(pool: asyncpg.Pool) -> AsyncIterator[PoolConnectionProxy]:
     """A connection. Errors about an unavailable database become Unavailable."""
     with database_errors():
         async with pool.acquire(timeout=ACQUIRE_WITHIN_S) as acquired:
@@ -164,13 +162,13 @@ async def connection(pool: "asyncpg.Pool") -> AsyncIterator["PoolConnectionProxy
 
 
 @asynccontextmanager
-async def transaction(pool: "asyncpg.Pool") -> AsyncIterator["PoolConnectionProxy"]:
+async def transaction(pool: asyncpg.Pool) -> AsyncIterator[PoolConnectionProxy]:
     """A connection with a transaction: committed at the end, rolled back after any exception."""
     async with connection(pool) as acquired, acquired.transaction():
         yield acquired
 
 
-async def close_pool(pool: "asyncpg.Pool", grace_s: float = 5.0) -> None:
+async def close_pool(pool: asyncpg.Pool, grace_s: float = 5.0) -> None:
     """Close the pool when its connections are idle, or after ``grace_s``."""
     try:
         async with asyncio.timeout(grace_s):

@@ -14,7 +14,7 @@ import socket
 import ssl
 import time
 from datetime import UTC, datetime, timedelta
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import urlsplit
 
 import httpx
@@ -31,8 +31,6 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFa
 from cloudverge_protocol.refusals import read_answer
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.listen import TlsFiles
-
-T = TypeVar("T")
 
 TIMEOUT_S: Final = 20.0
 RENEW_WITHIN: Final = timedelta(days=30)
@@ -104,7 +102,7 @@ def check_certificate(certificate: str, authority: str, key: Key, host: str) -> 
     ours, by = _load(certificate, "the certificate"), _load(authority, "the CA certificate")
     try:
         ours.verify_directly_issued_by(by)
-    except (ValueError, TypeError, InvalidSignature):
+    except ValueError, TypeError, InvalidSignature:
         raise ProtocolFault(Code.WRONG_CLUSTER, "the certificate is not from this cluster's CA") from None
     if ours.public_key() != key.public_key():
         raise ProtocolFault(Code.BAD_REQUEST, "the certificate is for another key than this machine's")
@@ -112,7 +110,7 @@ def check_certificate(certificate: str, authority: str, key: Key, host: str) -> 
         raise ProtocolFault(Code.BAD_REQUEST, f"the certificate does not name this machine's address {host}")
 
 
-def ask(
+def ask[T](
     tls: ssl.SSLContext, url: str, reply: type[T], body: dict[str, Any] | None = None, token: str = ""
 ) -> T:
     """A node's request to its cluster: a POST if it has a body. It has no ``token`` before its enrolment."""

@@ -37,7 +37,7 @@ UNACKNOWLEDGED_MS = 15_000
 class _Call:
     __slots__ = ("deadline", "future", "kind")
 
-    def __init__(self, kind: FrameType, future: "asyncio.Future[Reply]", deadline: float) -> None:
+    def __init__(self, kind: FrameType, future: asyncio.Future[Reply], deadline: float) -> None:
         self.kind, self.future, self.deadline = kind, future, deadline
 
 
@@ -72,7 +72,7 @@ class FrameClient(asyncio.BufferedProtocol):
         *,
         ssl: tls.SSLContext | None = None,
         timeout_s: float = CONNECT_TIMEOUT_S,
-    ) -> "FrameClient":
+    ) -> FrameClient:
         """Connect and send HELLO; raises Unavailable, or the server's refusal."""
         address, loop = f"{host}:{port}", asyncio.get_running_loop()
         try:
@@ -89,7 +89,7 @@ class FrameClient(asyncio.BufferedProtocol):
             raise
         return client
 
-    async def prefer_local(self, timeout_s: float = CONNECT_TIMEOUT_S) -> "FrameClient":
+    async def prefer_local(self, timeout_s: float = CONNECT_TIMEOUT_S) -> FrameClient:
         """A connection through the server's ``localsocket``, which replaces this unused one. In any doubt, this one."""
         if self.server is None or not self.server.local_socket:
             return self
@@ -104,7 +104,7 @@ class FrameClient(asyncio.BufferedProtocol):
             await local._greet(timeout_s)
             if local.server is not None and _is_same_server(local.server, self.server):
                 chosen = local
-        except (OSError, CloudVergeError):
+        except OSError, CloudVergeError:
             pass
         finally:
             (local if chosen is self else self).close()
@@ -129,7 +129,7 @@ class FrameClient(asyncio.BufferedProtocol):
         body: Sequence[Buffer] = (),
         *,
         timeout_s: float = CALL_TIMEOUT_S,
-    ) -> "asyncio.Future[Reply]":
+    ) -> asyncio.Future[Reply]:
         """Send a request now. The future gets the reply or an error. Cancelling it only ends the waiting.
 
         Never raises: errors are in the future. ``body`` is not copied and must not change.
@@ -188,7 +188,7 @@ class FrameClient(asyncio.BufferedProtocol):
         kind: FrameType,
         message: Message,
         body: Sequence[Buffer],
-        future: "asyncio.Future[Reply]",
+        future: asyncio.Future[Reply],
         timeout_s: float,
     ) -> None:
         self._last_id = self._last_id % 0xFFFFFFFF + 1

@@ -115,7 +115,7 @@ def _own_top(top: int, uid: int, gid: int) -> None:
 
 def _below(
     folder: int, names: Sequence[str], *, has_all_links: bool = False
-) -> Iterator[tuple[int, "os.DirEntry[str]"]]:
+) -> Iterator[tuple[int, os.DirEntry[str]]]:
     """Yield the entries that match ``names`` and all below them, each with the descriptor of its folder.
 
     ``has_all_links``: also yield the symlinks directly in ``folder`` that do not match.

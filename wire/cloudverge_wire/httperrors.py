@@ -6,21 +6,21 @@ answer never repeats data of the caller, which could be a password, and never co
 
 import json
 import math
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import structlog
 from starlette.exceptions import HTTPException
 from starlette.requests import Request
 from starlette.responses import Response
 
+# Chunkservers use this module without FastAPI.
+lazy from fastapi import FastAPI
+lazy from fastapi.exceptions import RequestValidationError
+lazy from starlette.applications import Starlette
+lazy from starlette.types import Send
+
 from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.refusals import plain_complaint
-
-if TYPE_CHECKING:
-    from fastapi import FastAPI
-    from fastapi.exceptions import RequestValidationError
-    from starlette.applications import Starlette
-    from starlette.types import Send
 
 log = structlog.get_logger("cloudverge.http")
 
@@ -72,14 +72,14 @@ def response_of(error: CloudVergeError) -> Response:
     )
 
 
-async def send_json(send: "Send", status: int, body: bytes, headers: list[tuple[bytes, bytes]]) -> None:
+async def send_json(send: Send, status: int, body: bytes, headers: list[tuple[bytes, bytes]]) -> None:
     """Send an answer from middleware."""
     fixed = [(b"content-type", b"application/json"), (b"content-length", str(len(body)).encode())]
     await send({"type": "http.response.start", "status": status, "headers": fixed + headers})
     await send({"type": "http.response.body", "body": body})
 
 
-async def send_error(send: "Send", error: CloudVergeError) -> None:
+async def send_error(send: Send, error: CloudVergeError) -> None:
     """Send an error from middleware."""
     headers = [(name.encode(), value.encode()) for name, value in _extra_headers(error).items()]
     await send_json(send, status_of(error.code), body_of(error), headers)
@@ -91,7 +91,7 @@ def _of_http(error: HTTPException) -> CloudVergeError:
     return ProtocolFault(Code.BAD_REQUEST, str(error.detail))
 
 
-def _of_validation(error: "RequestValidationError") -> CloudVergeError:
+def _of_validation(error: RequestValidationError) -> CloudVergeError:
     first = error.errors()[0]
     place = ".".join(str(part) for part in first["loc"][1:]) or str(first["loc"][0])
     return ProtocolFault(Code.BAD_REQUEST, f"{place} {plain_complaint(first['msg'])}")
@@ -102,9 +102,8 @@ def _route_of(request: Request) -> str:
     return str(getattr(request.scope.get("route"), "path", "none"))
 
 
-def answer_errors(app: "FastAPI") -> None:
+def answer_errors(app: FastAPI) -> None:
     """Make ``app`` answer all errors in this way."""
-    from fastapi.exceptions import RequestValidationError  # chunkservers use this module without FastAPI
 
     async def validation(request: Request, error: Exception) -> Response:
         assert isinstance(error, RequestValidationError)
@@ -114,7 +113,7 @@ def answer_errors(app: "FastAPI") -> None:
     app.add_exception_handler(RequestValidationError, validation)
 
 
-def answer_plain_errors(app: "Starlette") -> None:
+def answer_plain_errors(app: Starlette) -> None:
     """The same for an application without FastAPI, which validates no parameters."""
 
     async def ours(request: Request, error: Exception) -> Response:

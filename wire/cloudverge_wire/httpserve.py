@@ -8,17 +8,14 @@ import contextlib
 import socket
 import ssl
 from collections.abc import Iterator
-from typing import TYPE_CHECKING
 
 import uvicorn
+lazy from starlette.types import ASGIApp
 
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_wire.accept import Acceptor, Leave
 from cloudverge_wire.boundedhttp import BoundedHttpProtocol
 from cloudverge_wire.listen import TlsFiles, bracketed, open_listener, server_tls
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp
 
 START_WITHIN_S = 30.0
 KEEP_ALIVE_S = 7  # httpx closes idle connections after 5 s, and must be the first
@@ -61,7 +58,7 @@ class _Uvicorn(uvicorn.Server):
 class HttpServer:
     """A running HTTP listener at ``url``."""
 
-    def __init__(self, server: _Uvicorn, task: "asyncio.Task[None]", url: str, port: int) -> None:
+    def __init__(self, server: _Uvicorn, task: asyncio.Task[None], url: str, port: int) -> None:
         self._server, self._task = server, task
         self.url, self.port = url, port
 
@@ -71,7 +68,7 @@ class HttpServer:
         await self._task
 
 
-def _configure(app: "ASGIApp", is_behind_proxy: bool) -> uvicorn.Config:
+def _configure(app: ASGIApp, is_behind_proxy: bool) -> uvicorn.Config:
     return uvicorn.Config(
         app,
         loop="none",
@@ -88,7 +85,7 @@ def _configure(app: "ASGIApp", is_behind_proxy: bool) -> uvicorn.Config:
 
 
 async def serve_http(
-    app: "ASGIApp",
+    app: ASGIApp,
     host: str,
     port: int,
     *,
@@ -108,7 +105,7 @@ async def serve_http(
 
 
 async def serve_on(
-    app: "ASGIApp",
+    app: ASGIApp,
     listener: socket.socket,
     host: str,
     *,

@@ -42,6 +42,6 @@ class LinkCookies:
             sealed = base64.urlsafe_b64decode(cookie + "=" * (-len(cookie) % 4))
             inside = self._sealer.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], secret.encode())
             (expires_s,) = _EXPIRY.unpack_from(inside)
-        except (InvalidTag, ValueError, binascii.Error, struct.error):
+        except InvalidTag, ValueError, binascii.Error, struct.error:
             return ""
         return inside[_EXPIRY.size :].decode() if now_s < expires_s else ""

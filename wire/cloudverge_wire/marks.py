@@ -41,7 +41,7 @@ class Mark:
         return f"{self.history}.{self.run}.{self.number}"
 
     @classmethod
-    def parse(cls, text: str) -> "Mark | None":
+    def parse(cls, text: str) -> Mark | None:
         """The reverse of ``str``; None for any other text."""
         found = _TEXT.fullmatch(text)
         return cls(found[1], found[2], int(found[3])) if found else None
@@ -54,7 +54,7 @@ class Seen:
     mark: Mark | None = None
     ended: tuple[str, ...] = ()
 
-    def after(self, mark: Mark) -> "Seen":
+    def after(self, mark: Mark) -> Seen:
         """A copy with a newer database mark.
 
         If that is of another database history, the present one counts as ended.
@@ -72,7 +72,7 @@ class MarkFile:
         self._saving = threading.Lock()
         try:
             self.seen = msgspec.json.decode(path.read_bytes(), type=Seen)
-        except (FileNotFoundError, msgspec.DecodeError):
+        except FileNotFoundError, msgspec.DecodeError:
             self.seen = Seen()
         self._saved = self.seen
 

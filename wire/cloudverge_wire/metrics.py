@@ -8,20 +8,16 @@ together, so callers cannot create new kinds.
 import time
 from collections.abc import Awaitable
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 from cryptography import x509
 from prometheus_client import CollectorRegistry, Counter, Gauge, Histogram, generate_latest
+lazy from starlette.types import ASGIApp, Message, Receive, Scope, Send
 
 from cloudverge_protocol.errors import CloudVergeError, Unavailable
 
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Message, Receive, Scope, Send
-
 BUCKETS: Final = (0.001, 0.003, 0.01, 0.03, 0.1, 0.3, 1, 3, 10, 30)
 SERVER_FAILED: Final = 500
-
-T = TypeVar("T")
 
 
 class RequestMeter:
@@ -58,7 +54,7 @@ class RequestMeter:
         series[0].observe(time.monotonic() - began_s)
         series[1].inc()
 
-    async def measured(self, kind: str, answer: Awaitable[T]) -> T:
+    async def measured[T](self, kind: str, answer: Awaitable[T]) -> T:
         """The answer, which is counted."""
         began_s, outcome = time.monotonic(), "failed"
         try:
@@ -80,23 +76,23 @@ class RequestMeter:
 def _end_of(certificate: Path) -> float:
     try:
         return x509.load_pem_x509_certificate(certificate.read_bytes()).not_valid_after_utc.timestamp()
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0.0
 
 
 class MeasureHttp:
     """Counts the requests of an HTTP application."""
 
-    def __init__(self, app: "ASGIApp", meter: RequestMeter) -> None:
+    def __init__(self, app: ASGIApp, meter: RequestMeter) -> None:
         self._app, self._meter = app, meter
 
-    async def __call__(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] != "http":
             await self._app(scope, receive, send)
             return
         began_s, status = time.monotonic(), SERVER_FAILED
 
-        async def note_status(message: "Message") -> None:
+        async def note_status(message: Message) -> None:
             nonlocal status
             status = message.get("status", status)
             await send(message)

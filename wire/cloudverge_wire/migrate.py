@@ -65,7 +65,7 @@ def check_applied(known: Sequence[Migration], applied: Sequence[tuple[int, str]]
 
 
 @asynccontextmanager
-async def locked(database: Database) -> AsyncIterator["asyncpg.Connection"]:
+async def locked(database: Database) -> AsyncIterator[asyncpg.Connection]:
     """A transaction during which no other migration runs."""
     async with _connection(database) as connection, connection.transaction():
         await connection.execute(f"set local lock_timeout = '{LOCK_WITHIN_S}s'")
@@ -133,7 +133,7 @@ async def _make_schema(connection: asyncpg.Connection, schema: str) -> None:
 
 
 @asynccontextmanager
-async def _connection(database: Database) -> AsyncIterator["asyncpg.Connection"]:
+async def _connection(database: Database) -> AsyncIterator[asyncpg.Connection]:
     if isinstance(database, asyncpg.Pool):
         async with database.acquire(timeout=LOCK_WITHIN_S) as connection:
             yield cast("asyncpg.Connection", connection)  # the pool's proxy has all of its methods

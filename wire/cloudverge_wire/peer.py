@@ -19,7 +19,7 @@ import asyncio
 import time
 from collections.abc import Awaitable, Callable, Hashable, Sequence
 from functools import partial
-from typing import TYPE_CHECKING, Final, cast
+from typing import Final, cast
 
 import structlog
 
@@ -48,8 +48,7 @@ LINGER_S: Final = 1.0
 log = structlog.get_logger("cloudverge.wire")
 
 
-if TYPE_CHECKING:
-    Handle = Callable[["Peer", FrameType, Message, memoryview], Answer | Awaitable[Answer] | None]
+type Handle = Callable[[Peer, FrameType, Message, memoryview], Answer | Awaitable[Answer] | None]
 
 
 class Peer(asyncio.BufferedProtocol):
@@ -59,8 +58,8 @@ class Peer(asyncio.BufferedProtocol):
         self,
         authenticate: Authenticate,
         introduce: Introduce,
-        handle: "Handle",
-        peers: "set[Peer]",
+        handle: Handle,
+        peers: set[Peer],
         shares: Shares | None = None,
         callers: Callers | None = None,
         frame_bytes: int = MAX_FRAME_BYTES,
@@ -222,7 +221,7 @@ class Peer(asyncio.BufferedProtocol):
         request_id: int,
         cost: Cost,
         in_flight: InFlight,
-        task: "asyncio.Future[Answer]",
+        task: asyncio.Future[Answer],
     ) -> None:
         self._tasks.discard(task)
         if task.cancelled():

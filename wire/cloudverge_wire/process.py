@@ -16,7 +16,7 @@ from collections.abc import Callable
 from contextlib import AbstractAsyncContextManager, suppress
 from dataclasses import dataclass
 from pathlib import Path
-from typing import TYPE_CHECKING, Final, TypeVar
+from typing import Final
 
 import structlog
 import uvloop
@@ -24,9 +24,7 @@ import uvloop
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.errors import CloudVergeError, file_error
 from cloudverge_wire.logging import set_up_logging
-
-if TYPE_CHECKING:
-    from cloudverge_wire.arguments import ServerSettings
+lazy from cloudverge_wire.arguments import ServerSettings
 
 M_TRIM_THRESHOLD: Final = -1
 M_MMAP_THRESHOLD: Final = -3
@@ -42,9 +40,6 @@ class Endpoints:
 
     http: str
     frames: str | None = None  # "host:port"
-
-
-S = TypeVar("S", bound="ServerSettings")
 
 
 def write_ready_file(path: Path, endpoints: Endpoints) -> None:
@@ -79,7 +74,9 @@ class _Stop:
         await self._asked.wait()
 
 
-async def _serve(settings: S, start: Callable[[S], AbstractAsyncContextManager[Endpoints]]) -> None:
+async def _serve[S: ServerSettings](
+    settings: S, start: Callable[[S], AbstractAsyncContextManager[Endpoints]]
+) -> None:
     stop = _Stop()
     async with start(settings) as endpoints:
         if settings.ready_file is not None:
@@ -107,7 +104,9 @@ def keep_buffers() -> None:
         mallopt(M_MMAP_THRESHOLD, FRAME_BYTES)
 
 
-def run(name: str, settings: S, start: Callable[[S], AbstractAsyncContextManager[Endpoints]]) -> int:
+def run[S: ServerSettings](
+    name: str, settings: S, start: Callable[[S], AbstractAsyncContextManager[Endpoints]]
+) -> int:
     """Serve until told to stop; returns the exit status (1: could not start, the reason is on stderr)."""
     set_up_logging(name)
     raise_file_limit()

@@ -58,7 +58,7 @@ def try_as(
     binds_low_ports: bool = False,
     typed: bytes = b"",
     environment: Mapping[str, str] | None = None,
-) -> "subprocess.CompletedProcess[bytes]":
+) -> subprocess.CompletedProcess[bytes]:
     """Run a module with its arguments as a user, or as ourselves. Raises like ``able_user``, or OSError."""
     try:
         done = subprocess.run(
@@ -85,7 +85,7 @@ def try_as(
     return done
 
 
-def last_words(done: "subprocess.CompletedProcess[bytes]") -> str:
+def last_words(done: subprocess.CompletedProcess[bytes]) -> str:
     """The last line of a trial's errors."""
     return done.stderr.decode(errors="replace").strip().rpartition("\n")[2]
 

@@ -2,15 +2,13 @@
 
 import re
 from collections.abc import Callable, Collection, Iterable
-from typing import TYPE_CHECKING
+
+lazy from starlette.applications import Starlette
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_protocol.errors import Denied
 from cloudverge_wire.httperrors import send_error
 from cloudverge_wire.rights import Role, Routes, Rule
-
-if TYPE_CHECKING:
-    from starlette.applications import Starlette
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 
 def check_declared(offered: Iterable[object], table: Collection[object]) -> None:
@@ -19,7 +17,7 @@ def check_declared(offered: Iterable[object], table: Collection[object]) -> None
         raise LookupError(f"no right is declared for {missing}: add rows to cloudverge_wire.rights")
 
 
-def routes_of(api: "Starlette") -> set[tuple[str, str]]:
+def routes_of(api: Starlette) -> set[tuple[str, str]]:
     """The methods and paths of an application, as the tables write them."""
     from fastapi import routing  # chunkservers use this module without FastAPI
 
@@ -69,11 +67,11 @@ class RequireRight:
     """Middleware behind ``RequireToken``. ``refusal`` judges the caller's claims (None: no token) by a rule."""
 
     def __init__(
-        self, app: "ASGIApp", rules: RouteRules, refusal: Callable[[Rule, object], Denied | None]
+        self, app: ASGIApp, rules: RouteRules, refusal: Callable[[Rule, object], Denied | None]
     ) -> None:
         self._app, self._rules, self._refusal = app, rules, refusal
 
-    async def __call__(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "http":
             claims = scope.get("state", {}).get("claims")
             for rule in self._rules.of(scope["method"], scope["path"]):

@@ -104,7 +104,7 @@ def is_low(port: int) -> bool:
     """Whether listening on this port needs a capability."""
     try:
         return 0 < port < int(_FIRST_OPEN_PORT.read_text())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return 0 < port < 1024
 
 

@@ -8,14 +8,13 @@ body, and the body is not read. Exceptions are the exact paths in ``public``, an
 
 from collections.abc import Awaitable, Callable, Collection, Hashable
 from contextlib import nullcontext
-from typing import TYPE_CHECKING, Any
+from typing import Any
+
+lazy from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY, send_error, send_json
 from cloudverge_wire.limits import Turns
-
-if TYPE_CHECKING:
-    from starlette.types import ASGIApp, Receive, Scope, Send
 
 AT_ONCE = 2
 MAX_HEADER_BYTES = 4096 + len("Bearer ")
@@ -41,7 +40,7 @@ class RequireToken:
 
     def __init__(
         self,
-        app: "ASGIApp",
+        app: ASGIApp,
         *,
         public: Collection[str],
         verify: Verify,
@@ -52,7 +51,7 @@ class RequireToken:
         self._public_below, self._caller_of = public_below, caller_of
         self._turns = Turns(AT_ONCE)
 
-    async def __call__(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         if scope["type"] == "lifespan" or (scope["type"] == "http" and self._is_public(scope["path"])):
             await self._app(scope, receive, send)
         elif scope["type"] != "http":
@@ -63,7 +62,7 @@ class RequireToken:
     def _is_public(self, path: str) -> bool:
         return path in self._public or path.startswith(self._public_below)
 
-    async def _check(self, scope: "Scope", receive: "Receive", send: "Send") -> None:
+    async def _check(self, scope: Scope, receive: Receive, send: Send) -> None:
         try:
             claims = await self._claims(scope)
         except CloudVergeError as error:
@@ -77,7 +76,7 @@ class RequireToken:
         async with self._turns.of(caller) if caller is not None else nullcontext():
             await self._app({**scope, "state": state}, receive, send)
 
-    async def _claims(self, scope: "Scope") -> object:
+    async def _claims(self, scope: Scope) -> object:
         token = bearer_of(scope["headers"])
         if not token:
             raise Denied(Code.UNAUTHORIZED)

@@ -74,7 +74,7 @@ class NewGrant(Body):
     replaces: Id | None = None
 
     @model_validator(mode="after")
-    def _is_for_one(self) -> "NewGrant":
+    def _is_for_one(self) -> NewGrant:
         if sum(each is not None for each in (self.to, self.team, self.label)) != 1:
             raise ValueError("give either 'to' (a user), 'team' or 'label' (a machine)")
         if self.is_file and (self.rw or self.to is None):
@@ -116,7 +116,7 @@ class GrantChange(Body):
     restored: Id | None = None
 
     @model_validator(mode="after")
-    def _names_one_file(self) -> "GrantChange":
+    def _names_one_file(self) -> GrantChange:
         if self.ino and self.restored:
             raise ValueError("give either 'ino' or 'restored'")
         return self

@@ -6,10 +6,11 @@ address stays until the new one is confirmed.
 """
 
 import secrets
-from typing import TYPE_CHECKING, Literal
+from typing import Literal
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, notices, signins
 from cloudverge_auth.audit import ACCOUNTS
@@ -21,9 +22,6 @@ from cloudverge_auth.signins import Caller
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 
 class Email(msgspec.Struct, frozen=True):
@@ -43,7 +41,7 @@ async def of_user(pool: asyncpg.Pool, user: UserId) -> Email:
 
 
 async def keep_link(
-    connected: "PoolConnectionProxy",
+    connected: PoolConnectionProxy,
     user: UserId,
     kind: Literal["confirmation", "reset"],
     address: str,
@@ -120,13 +118,13 @@ async def forget(pool: asyncpg.Pool, caller: Caller) -> str:
     return before
 
 
-async def clear(connected: "PoolConnectionProxy", user: UserId) -> str:
+async def clear(connected: PoolConnectionProxy, user: UserId) -> str:
     """Delete a user's address and mailed links; returns the address, or "". The user's row must be locked."""
     await connected.execute("delete from mail_links where user_id = $1", user)
     return await connected.fetchval("delete from emails where user_id = $1 returning address", user) or ""
 
 
-async def distrust(connected: "PoolConnectionProxy", caller: Caller) -> str:
+async def distrust(connected: PoolConnectionProxy, caller: Caller) -> str:
     """At a change of the password, remove the address if another sign-in has confirmed it; returns it, or "".
 
     That sign-in may have been a thief's, who could reset the new password by mail. Sign-ins are compared instead of

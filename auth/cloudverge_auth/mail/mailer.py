@@ -5,7 +5,7 @@ Each kind of message has its own limits. So a flood of notices delays no reset l
 
 from collections.abc import Callable
 from contextlib import suppress
-from typing import Final, TypeVarTuple
+from typing import Final
 
 import asyncpg
 import msgspec
@@ -28,7 +28,6 @@ TESTS_PER_RECIPIENT: Final = Rate(burst=30, interval_s=60.0)
 IN_ALL: Final = Rate(burst=500, interval_s=5.0)
 _LANGUAGE: Final = "select coalesce(nullif(language, ''), browser_language) from users where id = $1"
 
-Details = TypeVarTuple("Details")
 log = structlog.get_logger("cloudverge.auth")
 
 
@@ -61,7 +60,7 @@ class Mailer:
         async with connection(self.pool) as connected:
             return await connected.fetchval("select trouble from mail_server") or ""
 
-    async def write(
+    async def write[*Details](
         self, user: UserId, text: Callable[[str, *Details], Message], *details: *Details
     ) -> Message:
         """Make a message with ``text``, a function of the module ``texts``, in the language of this user."""

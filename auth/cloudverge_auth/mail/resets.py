@@ -9,10 +9,11 @@ change of the password, the address or the account's state.
 import asyncio
 import secrets
 import time
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, epochs, factors, loginrate, signins
 from cloudverge_auth.audit import ACCOUNTS, Actor
@@ -23,9 +24,6 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_protocol.typed import user_of
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
 
 MAX_WAITING: Final = 200
 
@@ -97,7 +95,7 @@ async def look(pool: asyncpg.Pool, secret: str) -> Reset:
         return await _find(connected, secret)
 
 
-async def _find(connected: "PoolConnectionProxy", secret: str) -> Reset:
+async def _find(connected: PoolConnectionProxy, secret: str) -> Reset:
     row = await connected.fetchrow(_FIND, hash_of(secret))
     if row is None:
         raise Refused(Code.NOT_FOUND, "this link was used, replaced, or has expired: ask for a new one")

@@ -115,7 +115,7 @@ async def deliver(
         raise Refused(Code.INVALID, f"{server} {_explained(error)}") from None
 
 
-async def _client(settings: Settings, url: str, limit_s: float) -> "aiosmtplib.SMTP":
+async def _client(settings: Settings, url: str, limit_s: float) -> aiosmtplib.SMTP:
     import aiosmtplib
 
     return aiosmtplib.SMTP(

@@ -13,7 +13,7 @@ import time
 from collections import OrderedDict
 from collections.abc import Callable, Coroutine
 from itertools import groupby
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.gateway.bucket import Bucket
@@ -30,7 +30,6 @@ HEAD_KEPT_S: Final = 60.0
 REQUESTS_AT_ONCE: Final = 8
 WAITING_MAX: Final = 256
 
-T = TypeVar("T")
 _Run = asyncio.Task[dict[int, Blocks]]
 
 
@@ -113,7 +112,7 @@ class Reader:
         task.add_done_callback(keep)
         self._windows.update(((stored.version, index), task) for index in run)
 
-    def _start(self, work: Callable[[], Coroutine[None, None, T]]) -> asyncio.Task[T]:
+    def _start[T](self, work: Callable[[], Coroutine[None, None, T]]) -> asyncio.Task[T]:
         if len(self._tasks) >= WAITING_MAX:
             raise Unavailable(Code.UNAVAILABLE, "this gateway has too many requests to its bucket: try again")
 

@@ -114,7 +114,7 @@ def open_store(access: BucketFile) -> Store:
     for name in [name for name in os.environ if name.startswith("AWS_")]:
         del os.environ[name]  # they could choose another endpoint
 
-    def objects(config: "S3Config") -> S3Store:
+    def objects(config: S3Config) -> S3Store:
         return S3Store(
             bucket,
             prefix=f"{prefix}/{access.cluster}".strip("/"),

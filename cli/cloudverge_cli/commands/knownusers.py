@@ -3,7 +3,7 @@
 import contextlib
 from collections.abc import Awaitable, Callable, Sequence
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 import typer
@@ -30,10 +30,8 @@ from cloudverge_protocol.typed import is_user, one_user_of, user_of
 
 TAB_WITHIN_S: Final = 1.5
 
-T = TypeVar("T")
 
-
-async def give_to_typed(
+async def give_to_typed[T](
     people: People, text: str, spaces: Sequence[Space], give: Callable[[Receiver], Awaitable[T]]
 ) -> tuple[T, Receiver]:
     """Call ``give`` for the user or team that the text names; raises Refused if it can mean several.

@@ -56,6 +56,6 @@ def _in_fstab(device: str, mountpoint: str, fstab: str | None) -> str:
     ]
     try:
         done = subprocess.run(command, capture_output=True, timeout=FINDMNT_WITHIN_S, check=False)
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return ""
     return os.fsdecode(done.stdout).strip()

@@ -12,7 +12,7 @@ import time
 from collections.abc import Callable, Iterator
 from contextlib import closing, suppress
 from pathlib import Path
-from typing import Any, Final, NamedTuple, TypeVar, cast
+from typing import Any, Final, NamedTuple, cast
 from urllib.parse import urlsplit
 
 from cloudverge_cli.commands.verdict import problems_of
@@ -34,8 +34,6 @@ TIMEOUT_S: Final = 4.0
 JOIN_TOKEN: Final = "secrets/join-token"  # noqa: S105  # a path
 DAILY_BACKUP: Final = "run/daily-backup.json"  # written by ``cloudverge_embedded.backup.make``
 
-T = TypeVar("T")
-
 
 class LocalCluster(NamedTuple):
     """``state``: "running" or "stopped". ``problems``: the most important first. ``backup``: in words.
@@ -55,9 +53,9 @@ def look_at(folder: Path) -> LocalCluster | None:
     try:
         (folder / SUPERVISOR_LOCK).open("rb").close()  # a copy of the addresses alone is no cluster
         report = json.loads((folder / REPORT).read_bytes())
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return None
-    except (OSError, ValueError):
+    except OSError, ValueError:
         report = {}  # ``load_cluster`` says what is wrong
     if not supervisor_runs(folder):
         option = "" if folder == default_cluster_folder() else f" --dir {shlex.quote(str(folder))}"
@@ -129,7 +127,7 @@ def _told_by_another(folder: Path, endpoints: Endpoints) -> dict[str, Any]:
     return {}
 
 
-def _get(endpoints: Endpoints, url: str, path: str, kind: Callable[[Any], T], token: str = "") -> T:
+def _get[T](endpoints: Endpoints, url: str, path: str, kind: Callable[[Any], T], token: str = "") -> T:
     """The JSON object or list that a server answers. Raises Unavailable."""
     address, tls = urlsplit(url).netloc, endpoints.tls()
     try:
@@ -151,7 +149,7 @@ def _get(endpoints: Endpoints, url: str, path: str, kind: Callable[[Any], T], to
 def _daily_backup(folder: Path) -> Iterator[str]:
     try:
         result = json.loads((folder / DAILY_BACKUP).read_bytes())
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return  # none has been tried yet
     if trouble := result["trouble"]:
         reason = " ".join(trouble.split())

@@ -123,7 +123,7 @@ def _say_if_missing(path: Path) -> None:
     absolute = resolve(path)
     try:
         absolute.lstat()
-    except (FileNotFoundError, NotADirectoryError):
+    except FileNotFoundError, NotADirectoryError:
         above = quoted(str(next(filter(os.path.isdir, absolute.parents))))
         say(f"{path} does not exist: check the spelling. cv trash {above} lists what was deleted there")
     except OSError:

@@ -10,7 +10,7 @@ for that reason, ``proved`` asks for the password, signs in again, and repeats t
 import io
 import sys
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import segno
 import trio
@@ -34,8 +34,6 @@ from cloudverge_protocol.refusals import SignInStep, has_only_passkeys, step_aft
 
 POLL_S: Final = 1.0
 TRIES: Final = 3
-
-T = TypeVar("T")
 
 
 async def by_password(
@@ -73,7 +71,7 @@ async def by_password(
     return tokens
 
 
-async def asking(what: str, use: Callable[[str], Awaitable[T]], *, from_stdin: bool) -> T:
+async def asking[T](what: str, use: Callable[[str], Awaitable[T]], *, from_stdin: bool) -> T:
     """Ask the user for a code, and return the result of ``use(code)``.
 
     At a terminal, a wrong code may be typed again.
@@ -130,7 +128,7 @@ async def by_browser(entrance: Entrance, device: str, *, as_json: bool = False) 
     raise Refused(Code.NOT_FOUND, "nobody has confirmed the code in time: run cv login --browser again")
 
 
-async def proved(people: People, action: Callable[[], Awaitable[T]], *, from_stdin: bool) -> T:
+async def proved[T](people: People, action: Callable[[], Awaitable[T]], *, from_stdin: bool) -> T:
     """Run ``action`` and return its result. If auth wants a recent sign-in first, sign in again and repeat it."""
     try:
         return await action()

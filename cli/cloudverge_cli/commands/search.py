@@ -72,7 +72,9 @@ async def _search(people: People, text: str, *, contents: bool, as_json: bool) -
         rows += [row | {"match": "contents"} for row in with_words if row not in by_name]
         matching = _documents_among(rows, with_words, dict(zip(names, places, strict=True)))
         wanted = list(matching.values()) if is_terminal else []
-        visit = await visit_page(people, text, wanted, indexes=any(map(_may_index, places, documents)))
+        visit = await visit_page(
+            people, text, wanted, indexes=any(map(_may_index, places, documents, strict=False))
+        )
     columns = _columns(contents=contents)
     if is_terminal and matching:
         _show_with_contexts(rows, columns, dict(zip(matching, visit.contexts, strict=False)))

@@ -59,7 +59,7 @@ async def visit_page(people: People, text: str, documents: Sequence[Document], *
                     page.cookies.clear()  # or the end of this block would sign the indexer's device out
         except CloudVergeError as error:
             visit.trouble = error.message
-        except (ValueError, LookupError):  # such as the page of a proxy, in the place of our JSON
+        except ValueError, LookupError:  # such as the page of a proxy, in the place of our JSON
             visit.trouble = "another server answers at the address of the web page"
     if patience.cancelled_caught:
         visit.trouble = "the web page does not answer"

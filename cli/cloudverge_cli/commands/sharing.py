@@ -467,7 +467,7 @@ class _SecretFile:
         self._path = path
         self._fd = -1
 
-    def __enter__(self) -> "_SecretFile":
+    def __enter__(self) -> _SecretFile:
         if self._path is not None:
             try:
                 self._fd = os.open(self._path, os.O_WRONLY | os.O_CREAT | os.O_EXCL | os.O_CLOEXEC, 0o600)

@@ -272,7 +272,7 @@ def _enter(
 
     try:
         trio.run(enter)
-    except (UnconfirmedCa, OtherCa):
+    except UnconfirmedCa, OtherCa:
         if as_json:
             prompts.announce("fingerprint")
         raise

@@ -4,7 +4,7 @@ Names, paths and labels come from other users, so each cell passes through ``cle
 """
 
 from collections.abc import Callable, Mapping, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import typer
 
@@ -13,10 +13,8 @@ from cloudverge_protocol import jsontext
 
 GAP: Final = "  "
 
-T = TypeVar("T")
 
-
-def show(
+def show[T](
     rows: Sequence[T], columns: Mapping[str, Callable[[T], object]], *, as_json: bool, none: str
 ) -> None:
     """Print rows as a table, or as a JSON array with all their fields. ``none`` is the text for no rows."""

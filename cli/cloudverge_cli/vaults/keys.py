@@ -56,7 +56,7 @@ def has_our_settings(config: bytes) -> bool:
             and set(scrypt) == {"Salt", "N", "R", "P", "KeyLen"}
             and 0 < 128 * float(scrypt["N"]) * float(scrypt["R"]) * float(scrypt["P"]) <= SCRYPT_BYTES_MAX
         )
-    except (ValueError, TypeError, KeyError, OverflowError, RecursionError):
+    except ValueError, TypeError, KeyError, OverflowError, RecursionError:
         return False
 
 

@@ -97,7 +97,7 @@ class Ticket(msgspec.Struct, frozen=True):
         """Whether this is a copy without the signature, as ``spent`` makes it."""
         return not self.expires_s
 
-    def spent(self) -> "Ticket":
+    def spent(self) -> Ticket:
         """A copy with the claims but without the signature. It gives no access, so it may be stored on disk."""
         claims = [*self.ticket.split("."), ""][1]
         return msgspec.structs.replace(self, ticket=f".{claims}.", expires_s=0.0)
@@ -105,7 +105,7 @@ class Ticket(msgspec.Struct, frozen=True):
     def _claim(self, name: str) -> str:
         try:
             return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1] + "=="))[name])
-        except (ValueError, LookupError, TypeError):
+        except ValueError, LookupError, TypeError:
             return ""
 
     def __repr__(self) -> str:

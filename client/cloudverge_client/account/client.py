@@ -3,7 +3,6 @@
 import socket
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager
-from typing import TypeVar
 
 import trio
 
@@ -22,8 +21,6 @@ from cloudverge_client.account.profiles import Profiles
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Refused, Unavailable
-
-T = TypeVar("T")
 
 
 def chosen(wish: Wish, profiles: Profiles) -> Choice:
@@ -85,7 +82,7 @@ async def _check_cluster(auth: AuthClient, cluster: str, endpoints: Endpoints) -
         )
 
 
-def run(wish: Wish, action: Callable[[People], Awaitable[T]]) -> T:
+def run[T](wish: Wish, action: Callable[[People], Awaitable[T]]) -> T:
     """Run ``action`` with the client of the selected account."""
 
     async def do() -> T:

@@ -130,7 +130,7 @@ def _stores_on_disk_of(folder: Path, path: Path) -> list[Path]:
         stores = [Path(server["data_dir"]) for server in servers if server["name"].startswith("chunkserver")]
         existing = next(each for each in (path, *path.parents) if strictpath.exists(each))
         return stores if {store.stat().st_dev for store in stores} == {existing.stat().st_dev} else []
-    except (OSError, ValueError, KeyError, TypeError):
+    except OSError, ValueError, KeyError, TypeError:
         return []
 
 

@@ -64,7 +64,7 @@ class Credentials(msgspec.Struct, frozen=True):
         """Whether a secret is stored. Signing out removes only the secrets, and keeps the rest for the next sign-in."""
         return bool(self.refresh_token or self.password or self.in_keyring)
 
-    def without_secrets(self) -> "Credentials":
+    def without_secrets(self) -> Credentials:
         """A copy without the password and the tokens."""
         return replace(self, refresh_token="", next_token="", spare_token="", password="", in_keyring=False)
 
@@ -178,6 +178,6 @@ def user_name() -> str:
     """The name of this user on this machine, in the form that auth accepts: the default for a new account."""
     try:
         name = getpass.getuser()
-    except (KeyError, OSError):
+    except KeyError, OSError:
         name = f"user{os.geteuid()}"
     return re.sub(r"[^a-z0-9._-]", "-", name.lower())[:64].strip("-._") or f"user{os.geteuid()}"

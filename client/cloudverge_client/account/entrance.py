@@ -1,6 +1,6 @@
 """The routes of auth that need no sign-in, because they lead to one: second factors, passkeys, single sign-on."""
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -8,8 +8,6 @@ from cloudverge_client.account import answers as a
 from cloudverge_client.account.authserver import AuthClient, Tokens
 
 PROVIDER_WITHIN_S: Final = 30.0  # auth may wait for several answers of the provider of single sign-on
-
-T = TypeVar("T")
 
 
 class _Polled(msgspec.Struct, frozen=True):
@@ -39,7 +37,7 @@ class Entrance:
     def __init__(self, auth: AuthClient, headers: dict[str, str] | None = None) -> None:
         self._auth, self._headers = auth, headers
 
-    async def _post(self, path: str, reply: type[T], **body: object) -> T:
+    async def _post[T](self, path: str, reply: type[T], **body: object) -> T:
         return await self._auth.ask(
             "POST",
             f"/v1/{path}",

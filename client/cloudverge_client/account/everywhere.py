@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -13,9 +13,6 @@ from cloudverge_protocol.errors import CloudVergeError
 
 AT_ONCE: Final = 4
 
-P = TypeVar("P")
-T = TypeVar("T")
-
 
 async def places_of(people: People) -> list[Space | Grant]:
     """The user's spaces, then the folders that others have shared, the oldest first."""
@@ -23,7 +20,7 @@ async def places_of(people: People) -> list[Space | Grant]:
     return [*await people.spaces(), *sorted(grants, key=lambda each: each.id)]
 
 
-async def ask_everywhere(
+async def ask_everywhere[T](
     people: People, places: Sequence[Space | Grant], ask: Callable[[Ticket], Awaitable[T]]
 ) -> list[T | None]:
     """Call ``ask`` with a ticket for each space or grant. The answer is None where that has failed."""
@@ -35,7 +32,7 @@ async def ask_everywhere(
     return await ask_each(places, with_ticket)
 
 
-async def ask_each(places: Sequence[P], ask: Callable[[P], Awaitable[T]]) -> list[T | None]:
+async def ask_each[P, T](places: Sequence[P], ask: Callable[[P], Awaitable[T]]) -> list[T | None]:
     """Call ``ask`` for each place, a few at a time. The answer is None where that has failed."""
     answers: list[T | None] = [None] * len(places)
     waiting = iter(enumerate(places))

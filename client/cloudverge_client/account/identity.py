@@ -211,7 +211,7 @@ class Identity(TicketKeeper):
                 spaces = []
         return next((each.name for each in spaces if each.id == ticket.space), str(ticket.space))
 
-    def people(self, endpoints: "Endpoints") -> "People":
+    def people(self, endpoints: Endpoints) -> People:
         """A client for grants and links, with the same sign-in."""
         from cloudverge_client.account.serverapi import People  # most mounts never need it
 

@@ -6,7 +6,7 @@ user's input. So the error is Refused, not ProtocolFault.
 
 import ssl
 from types import TracebackType
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 from urllib.parse import urlencode
 
 import httpx
@@ -17,8 +17,6 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailab
 from cloudverge_protocol.refusals import read_answer
 
 TIMEOUT_S: Final = 10.0
-
-T = TypeVar("T")
 
 
 class JsonHttp:
@@ -55,7 +53,7 @@ class JsonHttp:
         """Close the connections."""
         await self._http.aclose()
 
-    async def ask(
+    async def ask[T](
         self,
         method: str,
         path: str,

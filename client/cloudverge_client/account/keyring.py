@@ -7,13 +7,11 @@ keyring.
 
 import threading
 from collections.abc import Callable
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 
 SERVICE: Final = "cloudverge"
 WAIT_S: Final = 3.0
 USABLE_PRIORITY: Final = 1  # backends below this store nothing, or store it in a plain file
-
-T = TypeVar("T")
 
 
 class Keyring:
@@ -40,7 +38,7 @@ class Keyring:
         """Delete the secret."""
         self._asked(lambda ring: ring.delete_password(SERVICE, name))
 
-    def _asked(self, action: Callable[[Any], T]) -> T | None:
+    def _asked[T](self, action: Callable[[Any], T]) -> T | None:
         """The result of ``action`` with the backend; None if it fails or takes too long."""
         if self._waiting is not None and self._waiting.is_alive():
             return None

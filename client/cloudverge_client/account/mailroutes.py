@@ -1,6 +1,6 @@
 """The routes of auth for mail and notices, with their answers. ``entrance`` has those that need no sign-in."""
 
-from typing import Final, TypeVar
+from typing import Final
 
 import msgspec
 
@@ -9,8 +9,6 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.tokens import SignIn
 
 WITHIN_S: Final = 30.0  # auth may wait for the mail server
-
-T = TypeVar("T")
 
 
 class MailServer(msgspec.Struct, frozen=True):
@@ -62,7 +60,7 @@ class MailRoutes:
     def __init__(self, auth: AuthClient, sign_in: SignIn) -> None:
         self._auth, self._sign_in = auth, sign_in
 
-    async def _ask(self, method: str, path: str, reply: type[T], /, **body: object) -> T:
+    async def _ask[T](self, method: str, path: str, reply: type[T], /, **body: object) -> T:
         return await self._sign_in.asked(
             lambda access: self._auth.ask(
                 method, path, reply, body=body or None, token=access, timeout_s=WITHIN_S

@@ -2,7 +2,7 @@
 
 from collections.abc import Sequence
 from types import TracebackType
-from typing import Any, Final, Self, TypeVar
+from typing import Any, Final, Self
 
 from msgspec.structs import asdict
 
@@ -17,8 +17,6 @@ from cloudverge_protocol.ids import ROOT_INODE
 
 PLACES_AT_ONCE: Final = cap(500, tiny=3)
 HEALTH_WITHIN_S: Final = 300.0  # long, because the servers read damaged copies completely
-
-T = TypeVar("T")
 
 
 class MetaRoutes:
@@ -190,7 +188,7 @@ class MetaRoutes:
         given = {name: str(value) for name, value in asked.items() if value is not None}
         return await self._ask_meta(ticket, "/v1/log", a.Log, given | ({"brief": "true"} if brief else {}))
 
-    async def _ask_meta(
+    async def _ask_meta[T](
         self,
         ticket: Ticket,
         path: str,

@@ -42,5 +42,5 @@ async def introduction_of(
         raise Unavailable(Code.UNAVAILABLE, f"{url} answered {answer.status_code}: its cluster may be down")
     try:
         return msgspec.json.decode(answer.content, type=Introduction)
-    except (msgspec.DecodeError, UnicodeError, RecursionError):
+    except msgspec.DecodeError, UnicodeError, RecursionError:
         return None

@@ -1,7 +1,7 @@
 """Finds whom the text in a share dialog, or after ``--to``, means: a user, or one of the caller's teams."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from cloudverge_client.account.answers import Grant, Person, Space
 from cloudverge_protocol.errors import Code, Refused
@@ -9,8 +9,6 @@ from cloudverge_protocol.typed import folded, is_user, one_user_of, user_of
 
 USER: Final = "user:"
 TEAM: Final = "team:"
-
-T = TypeVar("T")
 
 
 class Receiver(NamedTuple):
@@ -45,7 +43,7 @@ class Receiver(NamedTuple):
         return {"rw": rw, "to": self.name, "is_file": True} if is_file else {"rw": rw, "to": self.name}
 
 
-async def give_to_named(
+async def give_to_named[T](
     text: str, spaces: Sequence[Space], give: Callable[[Receiver], Awaitable[T]], known: Sequence[Person] = ()
 ) -> tuple[T, Receiver]:
     """Call ``give`` with the user or team that the text names. Raises Refused.

@@ -4,7 +4,7 @@
 """
 
 import ssl
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import quote
 
 from cloudverge_client.account import answers as a
@@ -24,7 +24,6 @@ from cloudverge_protocol.typed import folded, user_of
 
 GRANTS_AT_ONCE: Final = cap(5000, tiny=2)  # the page size, for given and for received grants each
 
-T = TypeVar("T")
 Body = dict[str, object]
 # A member with this prefix is a group. No user name has a colon.
 GROUP = "group:"
@@ -64,7 +63,7 @@ class People(MetaRoutes):
         """Whether the cluster has single sign-on."""
         return bool((await Entrance(self._auth).methods()).sso)
 
-    async def _ask(
+    async def _ask[T](
         self, method: str, path: str, reply: type[T], body: Body | None = None, **params: object
     ) -> T:
         given = {name: str(value) for name, value in params.items() if value is not None}
@@ -72,7 +71,7 @@ class People(MetaRoutes):
             lambda access: self._auth.ask(method, path, reply, body=body, params=given or None, token=access)
         )
 
-    async def _ask_patiently(self, method: str, path: str, reply: type[T], body: Body | None = None) -> T:
+    async def _ask_patiently[T](self, method: str, path: str, reply: type[T], body: Body | None = None) -> T:
         return await self.sign_in.asked(
             lambda access: self._auth.ask(
                 method, path, reply, body=body, token=access, timeout_s=PROVIDER_WITHIN_S

@@ -15,7 +15,7 @@ import secrets
 import time
 from collections.abc import AsyncIterator, Awaitable, Callable
 from contextlib import asynccontextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from msgspec.structs import replace
@@ -49,8 +49,6 @@ LOCK_WAIT_S: Final = 30.0
 LOCK_RETRY: Final = RetryPolicy(0.05)
 PASSWORD_BYTES: Final = 32
 TOKEN_BYTES: Final = 32
-
-T = TypeVar("T")
 
 
 class SignIn:
@@ -128,7 +126,7 @@ class SignIn:
         async with self._file_lock():
             await self._keep(self._new, tokens)
 
-    async def asked(self, action: Callable[[str], Awaitable[T]]) -> T:
+    async def asked[T](self, action: Callable[[str], Awaitable[T]]) -> T:
         """The result of ``action`` with an access token. If auth refuses the token, it is renewed once."""
         try:
             return await action(await self.access_token())

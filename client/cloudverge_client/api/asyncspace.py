@@ -9,7 +9,7 @@ import os
 import stat
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass
-from typing import Final, Literal, TypeVar, overload
+from typing import Final, Literal, overload
 
 from cloudverge_client.api.calls import Calls
 from cloudverge_client.api.paths import AnyPath, Found, for_creating, resolve, split
@@ -19,8 +19,6 @@ from cloudverge_protocol.inodes import Inode
 
 READ_TRIES: Final = 5  # how often ``read_bytes`` tries a file that others keep replacing
 MISSING: Final = (errno.ENOENT, errno.ENOTDIR, errno.ELOOP)
-
-T = TypeVar("T")
 
 
 @dataclass(frozen=True)
@@ -69,7 +67,9 @@ class Space:
         """Whether the program has any file of this space open."""
         return bool(self._opened)
 
-    async def _at(self, path: AnyPath, action: Callable[[Found], Awaitable[T]], *, follows: bool = True) -> T:
+    async def _at[T](
+        self, path: AnyPath, action: Callable[[Found], Awaitable[T]], *, follows: bool = True
+    ) -> T:
         async def call() -> T:
             await self._calls.catch_up()
             return await action(await resolve(self._files, path, follows=follows))

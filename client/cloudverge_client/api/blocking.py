@@ -2,7 +2,7 @@
 
 from collections.abc import Awaitable, Callable
 from functools import partial
-from typing import IO, Any, Self, TypeVar, Unpack, cast
+from typing import IO, Any, Self, Unpack, cast
 
 from cloudverge_client.api.asyncspace import Space, Stat
 from cloudverge_client.api.blockingfiles import ReadFile, WrittenFile, binary_mode, wrap
@@ -11,10 +11,8 @@ from cloudverge_client.api.opening import DEFAULT, Options, address_of, names_of
 from cloudverge_client.api.paths import AnyPath
 from cloudverge_client.api.processspaces import this_process
 
-T = TypeVar("T")
 
-
-def connect(name: str | int = DEFAULT, **options: Unpack[Options]) -> "BlockingSpace":
+def connect(name: str | int = DEFAULT, **options: Unpack[Options]) -> BlockingSpace:
     """Open a space, or a folder that was shared with the user or the token. Raises OSError."""
     space = BlockingSpace(name, **options)
     space.stat("")
@@ -53,7 +51,7 @@ class BlockingSpace:
         """End the session now, unless it is in use. The next call begins another one."""
         this_process.spaces().close(self._address)
 
-    def _run(self, action: Callable[[Space], Awaitable[T]]) -> T:
+    def _run[T](self, action: Callable[[Space], Awaitable[T]]) -> T:
         with os_errors(self._address.name):
             return this_process.spaces().run(self._address, action)
 

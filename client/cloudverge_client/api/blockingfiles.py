@@ -14,7 +14,7 @@ import warnings
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from functools import partial
-from typing import IO, TYPE_CHECKING, Final, TypeVar, cast
+from typing import IO, TYPE_CHECKING, Final, cast
 
 from cloudverge_client.api.calls import os_errors
 from cloudverge_client.api.loopthread import LoopThread
@@ -30,10 +30,8 @@ READ_BUFFER_BYTES: Final = 256 * 1024
 # The most bytes of one ``readinto``, because they pass through a temporary copy.
 READ_BYTES_MAX: Final = 16 * 1024 * 1024
 
-T = TypeVar("T")
 
-
-def _run(loop: LoopThread, stream: Stream, action: Callable[[], Awaitable[T]]) -> T:
+def _run[T](loop: LoopThread, stream: Stream, action: Callable[[], Awaitable[T]]) -> T:
     with os_errors(stream.name):
         return loop.run(action)
 
@@ -66,7 +64,7 @@ class _RawReader(io.RawIOBase):
     def readall(self) -> bytes:
         return self._read(-1)
 
-    def readinto(self, buffer: "WriteableBuffer") -> int:
+    def readinto(self, buffer: WriteableBuffer) -> int:
         view = memoryview(buffer).cast("B")
         data = self._read(min(len(view), READ_BYTES_MAX))
         view[: len(data)] = data
@@ -116,7 +114,7 @@ class WrittenFile(io.BufferedIOBase):
         _check_open(self)
         return self._size
 
-    def write(self, data: "ReadableBuffer") -> int:
+    def write(self, data: ReadableBuffer) -> int:
         view = memoryview(data)
         view = view.cast("B") if view.c_contiguous and view.nbytes else memoryview(view.tobytes())
         with self._lock:
@@ -191,7 +189,7 @@ class CompressedFile(io.BufferedIOBase):
     def writable(self) -> bool:
         return True
 
-    def write(self, data: "ReadableBuffer") -> int:
+    def write(self, data: ReadableBuffer) -> int:
         self._compressor.write(data)
         return memoryview(data).nbytes
 

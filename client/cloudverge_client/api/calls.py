@@ -6,7 +6,7 @@ be stored. So its calls wait for the servers, and then fail.
 
 from collections.abc import Awaitable, Callable, Iterator
 from contextlib import contextmanager, suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -15,8 +15,6 @@ from cloudverge_client.api.librarylog import engine_log
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, errno_of
 
 AWAY_PATIENCE_S: Final = 15.0
-
-T = TypeVar("T")
 
 
 @contextmanager
@@ -40,7 +38,7 @@ class Calls:
         self._rests = rests
         self._running = 0
 
-    async def run(self, path: str, action: Callable[[], Awaitable[T]]) -> T:
+    async def run[T](self, path: str, action: Callable[[], Awaitable[T]]) -> T:
         """Run ``action`` when the servers can be reached, and return its result. Raises OSError, which names
         ``path``.
         """

@@ -11,7 +11,7 @@ import os
 import stat
 from collections.abc import AsyncIterator, Awaitable, Callable, Iterator, Sequence
 from contextlib import asynccontextmanager, contextmanager
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -36,7 +36,6 @@ from cloudverge_protocol.ids import NAME_MAX, ROOT_INODE
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.operations import RENAME_NOREPLACE
 
-T = TypeVar("T")
 Path = tuple[bytes, ...]  # the names from the root of the space
 # A precondition, which raises to prevent a change; it runs in the same attempt as the change.
 Check = Callable[[], None]

@@ -5,7 +5,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from concurrent.futures import Future
 from contextlib import suppress
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -14,8 +14,6 @@ from cloudverge_protocol.errors import Code, Refused
 PAUSE_WITHIN_S: Final = 2.0
 PAUSED_MAX_S: Final = 30.0
 LOOK_EVERY_S: Final = 0.002
-
-T = TypeVar("T")
 
 
 class LoopThread:
@@ -51,7 +49,7 @@ class LoopThread:
         """Whether this is a copy in a forked process."""
         return self._pid != os.getpid()
 
-    def run(self, action: Callable[[], Awaitable[T]]) -> T:
+    def run[T](self, action: Callable[[], Awaitable[T]]) -> T:
         """Run ``action`` on the loop, and return its result. An interrupt of the caller, such as Ctrl-C, cancels it."""
         if self.is_inherited:
             raise Refused(
@@ -76,7 +74,7 @@ class LoopThread:
             with suppress(trio.RunFinishedError):
                 self._submit(action, trio.CancelScope())
 
-    def _submit(self, action: Callable[[], Awaitable[T]], scope: trio.CancelScope) -> Future[T]:
+    def _submit[T](self, action: Callable[[], Awaitable[T]], scope: trio.CancelScope) -> Future[T]:
         future: Future[T] = Future()
         self._token.run_sync_soon(self.nursery.start_soon, _call, action, scope, future)
         return future
@@ -104,7 +102,7 @@ class LoopThread:
         self._resumed.set()
 
 
-async def _call(action: Callable[[], Awaitable[T]], scope: trio.CancelScope, future: Future[T]) -> None:
+async def _call[T](action: Callable[[], Awaitable[T]], scope: trio.CancelScope, future: Future[T]) -> None:
     with scope:
         try:
             future.set_result(await action())

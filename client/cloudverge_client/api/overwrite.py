@@ -54,5 +54,5 @@ def _slice_bytes(ledger: Ledger, old: Inode, new: Inode) -> int:
 
     try:
         return checked(new.size)
-    except (Spent, NoRoom):
+    except Spent, NoRoom:
         return checked(min(-(-new.size // SLICES), REGION_BYTES))

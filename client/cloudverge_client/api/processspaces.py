@@ -13,7 +13,7 @@ import threading
 from collections.abc import Awaitable, Callable
 from dataclasses import dataclass, field
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from cachetools import LRUCache
@@ -27,8 +27,6 @@ LOOK_EVERY_S: Final = 1.0
 IDLE_MAX: Final = 8  # the most spaces that stay open without a call or an open file
 EXIT_WITHIN_S: Final = 20.0
 REMEMBERED_MAX: Final = 1000  # the most spaces of which we remember that they were open once
-
-T = TypeVar("T")
 
 
 @dataclass
@@ -61,7 +59,7 @@ class ProcessSpaces:
         self._slots: dict[Address, _Slot] = {}
         self._was_open: LRUCache[Address, None] = LRUCache(REMEMBERED_MAX)
 
-    def run(self, address: Address, action: Callable[[Space], Awaitable[T]]) -> T:
+    def run[T](self, address: Address, action: Callable[[Space], Awaitable[T]]) -> T:
         """Run ``action`` with this space, which is opened if necessary, and return its result. Raises OSError."""
         return self.loop.run(partial(self._use, address, action))
 
@@ -97,7 +95,7 @@ class ProcessSpaces:
         if not self.loop.is_inherited:
             self.loop.run(close)
 
-    async def _use(self, address: Address, action: Callable[[Space], Awaitable[T]]) -> T:
+    async def _use[T](self, address: Address, action: Callable[[Space], Awaitable[T]]) -> T:
         while (slot := self._slots.get(address)) is not None:
             if slot.space is not None and not slot.space.is_usable:
                 slot.end.set()

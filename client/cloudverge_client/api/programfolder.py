@@ -49,7 +49,7 @@ def program_folder(home: Home, cache_dir: Path | None) -> Iterator[CacheFolder]:
     else:
         try:
             folder = _take(platformdirs.user_cache_path("cloudverge") / "programs", name)
-        except (CloudVergeError, RuntimeError):  # RuntimeError means that the user has no home
+        except CloudVergeError, RuntimeError:  # RuntimeError means that the user has no home
             folder = _take(_temporary_root(), name)
     _taken.add(folder)
     try:

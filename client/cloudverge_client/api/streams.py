@@ -27,7 +27,7 @@ def incomplete() -> Refused:
 class Stream(ABC):
     """An open file, for one task at a time. It is in ``opened`` until it is closed."""
 
-    def __init__(self, calls: Calls, opened: set["Stream"], name: str) -> None:
+    def __init__(self, calls: Calls, opened: set[Stream], name: str) -> None:
         self._calls, self._opened, self.name = calls, opened, name
         opened.add(self)
 

@@ -6,7 +6,7 @@ copy are looked at again.
 
 import os
 from collections.abc import Awaitable, Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cloudverge_client.api.largefolders import PAGE, ChangedNames
 from cloudverge_client.pacing import Pace
@@ -15,7 +15,6 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 
 ROUNDS_MAX: Final = 5  # a program that keeps making files must not keep the copy from ending
-T = TypeVar("T")
 # Copies one inode into the given folder, under the given name.
 CopyOne = Callable[[Inode, Inode, bytes], Awaitable[Inode]]
 
@@ -102,7 +101,7 @@ class TreeCopy:
         await _unless_gone(self._vfs.names.unlink(self._copies[folder].ino, name, trashed=True))
 
 
-async def _unless_gone(call: Awaitable[T]) -> T | None:
+async def _unless_gone[T](call: Awaitable[T]) -> T | None:
     try:
         return await call
     except Refused as error:

@@ -56,7 +56,7 @@ class NewFile:
         self._held_bytes = 0
 
     @classmethod
-    async def begin(cls, files: Files, folder: Inode) -> "NewFile":
+    async def begin(cls, files: Files, folder: Inode) -> NewFile:
         """An empty file that will belong to ``folder``."""
         fh, inode = await files.fs.tmpfile(folder.ino, FILE_MODE, os.O_RDWR, caller_in(folder))
         return cls(files, folder, fh, inode)
@@ -91,7 +91,7 @@ class NewFile:
             await self._files.fs.write(self.fh, self.size, data)
             self.size += len(data)
 
-    async def append(self, part: "NewFile") -> None:
+    async def append(self, part: NewFile) -> None:
         """Append another new file. In the same space, no bytes are moved."""
         await self.settle()
         if part._files is self._files:

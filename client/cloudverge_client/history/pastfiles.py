@@ -3,7 +3,7 @@
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
-from typing import NamedTuple, Protocol, TypeVar
+from typing import NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
@@ -49,8 +49,6 @@ TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brough
 SAVING_S = 60
 RENEW_HOLD_S = 60.0  # the servers pause thinning for five minutes after each request of ``holding``
 
-T = TypeVar("T")
-
 
 class VersionSource(PastSource, Protocol):
     """The part of the metaserver's client that is needed here."""
@@ -86,7 +84,7 @@ class PastFiles:
         self._names, self._meta = names, meta
         self._space = self._ledger.rights.space
 
-    async def holding(self, action: Callable[[], Awaitable[T]]) -> T:
+    async def holding[T](self, action: Callable[[], Awaitable[T]]) -> T:
         """Run ``action`` and return its result, while asking the servers to pause thinning in this space.
 
         Thinning waits only for a limited time, and a purge does not wait at all.

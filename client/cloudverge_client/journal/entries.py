@@ -59,7 +59,7 @@ class Proposal:
     entry: Entry
     before: Inode
     segment: int  # the journal segment with the proposal's record
-    on_withdrawal: "Callable[[Proposal], None]"
+    on_withdrawal: Callable[[Proposal], None]
     decided: trio.Event = field(default_factory=trio.Event)
     is_entered: bool = False
 

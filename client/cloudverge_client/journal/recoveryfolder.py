@@ -104,7 +104,7 @@ def incomplete_in(path: Path) -> list[int]:
     try:
         with path.open("rb") as file:
             return [int(ino) for ino in json.loads(file.readline())["refused"]["incomplete"]]
-    except (OSError, ValueError, LookupError, TypeError):
+    except OSError, ValueError, LookupError, TypeError:
         return []
 
 

@@ -309,7 +309,7 @@ class Aside:
         try:
             yield
             self._ledger.journal.append(ASIDE, encode(record))
-        except (Exception, trio.Cancelled):  # remove the partial copies; the next attempt makes new ones
+        except Exception, trio.Cancelled:  # remove the partial copies; the next attempt makes new ones
             self._folder.discard(path)
             raise
         # If a power cut lost this record, the next start could take these entries for committed.
@@ -378,7 +378,7 @@ class Aside:
         files = {InodeId(ino) for op in ops for ino in (*content_changed(op), made(op)) if ino}
         try:
             await self._save_files(files, folder, error)
-        except (OSError, Unavailable):
+        except OSError, Unavailable:
             if not (deleted := files & self._deleted_by(ops)):
                 raise
             await self._save_files(files - deleted, self._folder.begin(), error)

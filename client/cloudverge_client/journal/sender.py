@@ -394,7 +394,7 @@ class Shipper:
             )
             try:
                 await self._meta.close_incarnation(request)
-            except (Unavailable, Denied):
+            except Unavailable, Denied:
                 raise
             except CloudVergeError as error:
                 _log.warning("an old incarnation cannot be closed", incarnation=old, reason=error.message)

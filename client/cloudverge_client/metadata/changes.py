@@ -74,7 +74,7 @@ class Changes:
             }
         return self
 
-    def add_older(self, old: "Changes") -> None:
+    def add_older(self, old: Changes) -> None:
         """Add older changes, where there are no newer ones."""
         self.nodes = {**old.nodes, **self.nodes}
         for parent, names in old.names.items():

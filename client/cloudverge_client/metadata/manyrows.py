@@ -1,7 +1,7 @@
 """Loads many rows from the metaserver, divided into as many LOAD requests as necessary."""
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -10,12 +10,10 @@ from cloudverge_protocol.errors import ProtocolFault
 from cloudverge_protocol.ids import InodeId, region_of
 from cloudverge_protocol.messages import Load, LoadReply
 
-K = TypeVar("K")
-
 LOAD_MAX: Final = cap(2000, tiny=5)  # keys of one LOAD
 
 
-async def load_all(
+async def load_all[K](
     load: Callable[[Load], Awaitable[LoadReply]],
     keys: Sequence[K],
     request: Callable[[Sequence[K]], Load],

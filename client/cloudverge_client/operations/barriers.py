@@ -7,7 +7,7 @@ durable on the local disk instead, and a sync of the whole mount fails.
 
 from collections.abc import Awaitable, Callable, Collection, Iterable, Sequence
 from functools import partial
-from typing import Final, TypeVar
+from typing import Final
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
@@ -20,8 +20,6 @@ from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
-
-T = TypeVar("T")
 
 LEASE_WITHIN_S: Final = 25.0
 ROUNDS_MAX: Final = 20
@@ -72,7 +70,7 @@ class Barriers:
             await self._keep_here({ino, *awaited})
         self._raise_failure(ino)
 
-    async def _through_merges(self, store: Callable[[T], Awaitable[None]], what: T) -> None:
+    async def _through_merges[T](self, store: Callable[[T], Awaitable[None]], what: T) -> None:
         """Run ``store(what)``, and repeat it if reconciling has meanwhile added operations.
 
         The changes that ``store`` waits for may have been replaced by these operations, which must be stored, too.

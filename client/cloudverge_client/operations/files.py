@@ -354,7 +354,7 @@ class Files:
             except Spent:
                 with suppress(_Forked):
                     await self._runner.change(check)
-            except (NotHeld, _Forked):
+            except NotHeld, _Forked:
                 pass
             except BaseException:  # includes the cancellation of a wait for buffer space
                 # A failed write must leave no unsent attributes behind.

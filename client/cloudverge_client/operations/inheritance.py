@@ -24,7 +24,7 @@ class Traits(NamedTuple):
     gid: int
     xattrs: Mapping[bytes, bytes]
 
-    def unprivileged(self) -> "Traits":
+    def unprivileged(self) -> Traits:
         """These traits without setuid, setgid and capabilities, which a write removes from a file."""
         cleared = stat.S_ISUID | (stat.S_ISGID if self.mode & stat.S_IXGRP else 0)
         xattrs = {name: value for name, value in self.xattrs.items() if name != CAPABILITY}

@@ -149,7 +149,7 @@ class LeaseGuard:
         """Whether another mount must recall something before it can change this inode."""
         try:
             return self._leases.is_free() or all(map(self._leases.may_read, self.units_to_read(ino)))
-        except (NotLoaded, Refused):
+        except NotLoaded, Refused:
             return True
 
     def holds(self, *inos: int) -> bool:
@@ -189,7 +189,7 @@ class LeaseGuard:
         """The units of one inode, or none if its row is unknown. A mount has no uncommitted changes of unknown rows."""
         try:
             return self.units_of((ino,))
-        except (NotLoaded, Refused):
+        except NotLoaded, Refused:
             return set()
 
     def units_uncommitted(self) -> set[int]:

@@ -21,7 +21,7 @@ next one succeeds.
 
 from collections.abc import Awaitable, Callable
 from contextlib import nullcontext
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -40,8 +40,6 @@ from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_client.waiting import IDLE_TICK_S, RetryPolicy
 from cloudverge_protocol.errors import Code, NoRoom, Unavailable
 from cloudverge_protocol.ids import InodeId
-
-T = TypeVar("T")
 
 # How long requests are retried while the metaserver restarts. A session lease that is not renewed ends sooner.
 RESTART_S: Final = 12.0
@@ -101,7 +99,7 @@ class Runner:
             and len(self._ledger.holding.held) < HELD_MAX
         )
 
-    async def change(self, attempt: Callable[..., T], *arguments: object) -> T:
+    async def change[T](self, attempt: Callable[..., T], *arguments: object) -> T:
         """Like ``retry``, for an attempt that changes something. It first waits until the buffers are not full."""
         if not self.is_calm():
             await self.room()
@@ -111,7 +109,7 @@ class Runner:
         except _MISSING as missing:
             return await self._again(missing, attempt, arguments)
 
-    async def retry(self, attempt: Callable[..., T], *arguments: object) -> T:
+    async def retry[T](self, attempt: Callable[..., T], *arguments: object) -> T:
         """Run ``attempt(*arguments)``, and again after it was missing something. Suspends only in that case."""
         if self._gate.closed is not None:
             await self._gate.passed()
@@ -120,7 +118,9 @@ class Runner:
         except _MISSING as missing:
             return await self._again(missing, attempt, arguments)
 
-    async def _again(self, first: Exception, attempt: Callable[..., T], arguments: tuple[object, ...]) -> T:
+    async def _again[T](
+        self, first: Exception, attempt: Callable[..., T], arguments: tuple[object, ...]
+    ) -> T:
         """Continue after the first attempt has failed. This is separate, so that most calls need no ``_Progress``."""
         progress = _Progress()
         await self._supply(first, progress)
@@ -182,7 +182,7 @@ class Runner:
                 return
         await done.wait()
 
-    async def _ask(self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
+    async def _ask[T](self, ask: Callable[..., Awaitable[T]], *arguments: object) -> T | None:
         """Ask the metaserver, and retry while it or its database restarts.
 
         Returns None if the servers go away meanwhile. The next attempt then shows whether it can do without them.
@@ -204,7 +204,7 @@ class Runner:
                     raise
                 await RETRY.pause(at_least_s=error.retry_after_s)
 
-    def _reading(self, committed: set[int], attempt: Callable[..., T], *arguments: object) -> T:
+    def _reading[T](self, committed: set[int], attempt: Callable[..., T], *arguments: object) -> T:
         self._leases.committed = committed
         try:
             return attempt(*arguments)

@@ -388,7 +388,7 @@ class ForeignChanges(Subscriber):
             return self._view.shown(self._view.fresh_row(inode.ino))
         except NotFresh:
             return None
-        except (NotLoaded, Refused):  # no program uses it, or it is gone
+        except NotLoaded, Refused:  # no program uses it, or it is gone
             return inode
 
     # --- places ------------------------------------------------------------------------------------------

@@ -5,16 +5,13 @@ number (see ``successors``).
 """
 
 from collections.abc import Awaitable, Callable, Coroutine, Sequence
-from typing import Any, ParamSpec, TypeVar, cast
+from typing import Any, cast
 
 from cloudverge_client.metadata.virtualfolders import is_of_file_manager, is_snapshots
 from cloudverge_client.operations.filesystem import Caller, FileSystem, Layer, SetattrRequest
 from cloudverge_client.otherdevices.successors import Successors
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
-
-P = ParamSpec("P")
-T = TypeVar("T")
 
 
 class KernelFiles(Layer):
@@ -58,13 +55,13 @@ class KernelFiles(Layer):
         self.removexattr = self._either(files.removexattr, self._removexattr)
         self.access = self._either(files.access, self._access)
 
-    def _either(self, plain: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
+    def _either[**P, T](self, plain: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
         def call(*arguments: P.args, **options: P.kwargs) -> T:
             return (translated if self._successors.has_any else plain)(*arguments, **options)
 
         return call
 
-    def _by_age(self, present: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
+    def _by_age[**P, T](self, present: Callable[P, T], translated: Callable[P, T]) -> Callable[P, T]:
         """Build a call that goes to ``present`` if possible, and otherwise to ``translated``.
 
         It is possible if no folder has a successor, and the first argument is an inode of the present: not a virtual
@@ -78,7 +75,7 @@ class KernelFiles(Layer):
 
         return call
 
-    def _writing(
+    def _writing[**P, T](
         self,
         present: Callable[P, Coroutine[Any, Any, T]],
         translated: Callable[P, Coroutine[Any, Any, T]],

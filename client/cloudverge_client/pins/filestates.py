@@ -94,7 +94,7 @@ class FileStates:
         is_pinned = is_pinned or bool(states)
         try:
             row, extents = self._walker.stored_state(ino)
-        except (NotLoaded, Refused):
+        except NotLoaded, Refused:
             return FETCHING if is_pinned else ONLINE
         if states and states.get(walking.digest_of(row, extents)) == WHOLE:
             return PINNED

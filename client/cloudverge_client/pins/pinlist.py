@@ -82,7 +82,7 @@ class PinList:
         try:
             with self._path.with_name(FOLLOWED).open("rb") as file:
                 return abs(int(file.read(20)))
-        except (OSError, ValueError):
+        except OSError, ValueError:
             return None
 
     def note_followed(self, seq: int) -> None:

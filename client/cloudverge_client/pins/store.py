@@ -9,7 +9,7 @@ import shutil
 import sqlite3
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 import trio
@@ -28,7 +28,6 @@ RESERVE_BYTES: Final = 2 << 30
 # The least such reserve: enough to save a document, and to delete from this database.
 RESERVE_MIN_BYTES: Final = 64 << 20
 
-T = TypeVar("T")
 _log = structlog.get_logger()
 
 
@@ -78,15 +77,15 @@ class KeptStore:
             return None
         return None if data is None else [data]
 
-    async def read(self, work: Callable[[Tables], T]) -> T:
+    async def read[T](self, work: Callable[[Tables], T]) -> T:
         """Run ``work``, which must change nothing, and return its result. Raises CloudVergeError."""
         return await self._run(self._reading, work)
 
-    async def write(self, work: Callable[[Tables], T]) -> T:
+    async def write[T](self, work: Callable[[Tables], T]) -> T:
         """Run ``work``, which may change the database, and return its result. Raises CloudVergeError."""
         return await self._run(self._writing, work)
 
-    async def _run(self, turns: _Turns, work: Callable[[Tables], T]) -> T:
+    async def _run[T](self, turns: _Turns, work: Callable[[Tables], T]) -> T:
         try:
             async with turns.lock:
                 if turns.tables is None:

@@ -4,7 +4,7 @@ Only a harmless probe goes to several of them. The request itself goes to one, s
 """
 
 from collections.abc import Awaitable, Callable, Sequence
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 
@@ -13,10 +13,8 @@ from cloudverge_protocol.errors import CloudVergeError
 HEAD_START_S: Final = 0.25
 CHOOSE_WITHIN_S: Final = 5.0
 
-T = TypeVar("T")
 
-
-async def first_answering(
+async def first_answering[T](
     servers: Sequence[T], probe: Callable[[T], Awaitable[object]], first_s: float = HEAD_START_S
 ) -> T:
     """Return the server whose probe succeeds first. Each has a head start over the next, unless it fails sooner.

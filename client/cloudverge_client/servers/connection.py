@@ -106,7 +106,7 @@ class Connection:
         timeout_s: float = 5.0,
         congestion: Congestion | None = None,
         ahead: bool = False,
-    ) -> "Connection":
+    ) -> Connection:
         """Connect and ``greet``, or ``greet_ahead``. Raises Unavailable, or the error that the server answers.
 
         Raises Untrusted if the server cannot prove its identity, or if only one side uses TLS.

@@ -5,15 +5,12 @@ grant chunks or numbers twice, which is harmless but wasteful. SNAPSHOT is not r
 idempotent by the rules of the protocol.
 """
 
-from typing import TypeVar
-
 from msgspec.structs import replace
 
 from cloudverge_client.servers.reconnect import Link
 from cloudverge_protocol import messages as m
 from cloudverge_protocol.messages import FrameType, Message
 
-T = TypeVar("T", bound=Message)
 # A step of a purge has hundreds of transactions, which take turns with the commits of all devices.
 PURGE_STEP_S = 300.0
 WAIT_SPARE_S = 5.0  # added to the waiting time of a long poll, to get its timeout
@@ -29,7 +26,7 @@ class MetaClient:
         """See ``Link``."""
         return self.link.round_trip_s
 
-    async def _ask(
+    async def _ask[T: Message](
         self,
         kind: FrameType,
         request: Message,

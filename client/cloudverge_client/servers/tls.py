@@ -89,7 +89,7 @@ class TlsTransport:
                 filled += count
         except ssl.SSLWantReadError:
             pass
-        except (ssl.SSLZeroReturnError, ssl.SSLEOFError):
+        except ssl.SSLZeroReturnError, ssl.SSLEOFError:
             self._has_ended = True
         except _LOST as error:
             raise ConnectionResetError(str(error)) from error

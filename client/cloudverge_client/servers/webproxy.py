@@ -37,7 +37,7 @@ def proxy_for(server: Address, environment: Mapping[str, str]) -> WebProxy | Non
     try:
         parts = urlsplit(url if "://" in url else f"http://{url}")
         address = parts.hostname or "", parts.port or _PORTS[parts.scheme]
-    except (ValueError, KeyError):
+    except ValueError, KeyError:
         address = "", 0
     if not address[0] or parts.scheme not in _PORTS:
         raise Unavailable(

@@ -49,7 +49,7 @@ class Place(msgspec.Struct, frozen=True):
 def _read(path: Path) -> bytes:
     try:
         return path.read_bytes()
-    except (FileNotFoundError, NotADirectoryError, PermissionError):
+    except FileNotFoundError, NotADirectoryError, PermissionError:
         return b""
 
 

@@ -193,7 +193,7 @@ class HeldFiles:
         dirty = () if file.version else self._dirty(file.row)
         return Ranges((*((each.offset, each.end) for each in extents), *dirty))
 
-    async def pieces(self, file: HeldFile) -> AsyncGenerator[tuple[int, Buffer], None]:
+    async def pieces(self, file: HeldFile) -> AsyncGenerator[tuple[int, Buffer]]:
         """The verified bytes that are here, with their offsets."""
         extents: Iterable[Extent] = (stored := await self.extents(file) or ())
         if not file.version:

@@ -77,7 +77,7 @@ def load(folder: Path) -> LastSession | None:
     """Read the file. None if it is missing or damaged."""
     try:
         return jsontext.decode((folder / LAST_SESSION).read_bytes(), LastSession)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return None
 
 

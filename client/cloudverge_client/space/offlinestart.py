@@ -136,7 +136,7 @@ def _apply(ledger: Ledger, op: Operation, wrong: Collection[int]) -> bool:
     ledger.local.begin(made(op))
     try:
         apply(op, ledger.local)
-    except (NotLoaded, Refused):
+    except NotLoaded, Refused:
         ledger.local.begin()
         return not met
     ledger.local.commit()

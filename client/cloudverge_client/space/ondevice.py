@@ -340,7 +340,7 @@ class OnDevice:
                     await file.seek(start)
                     await file.write(b"".join(views))
                 await file.truncate(version.size)
-            except (OSError, CloudVergeError):
+            except OSError, CloudVergeError:
                 await trio.to_thread.run_sync(os.unlink, to)
                 raise
 
@@ -372,7 +372,7 @@ class OnDevice:
     def _stored_limits(self) -> dict[str, int]:
         try:
             stored = jsontext.decode((self._folder / LIMITS).read_bytes(), dict[str, int])
-        except (OSError, msgspec.DecodeError):
+        except OSError, msgspec.DecodeError:
             return {}
         return {name: size for name, size in stored.items() if name in LEAST and size >= LEAST[name]}
 

@@ -13,7 +13,7 @@ from contextlib import suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 import trio
@@ -69,7 +69,6 @@ FOLLOW_S: Final = (
 PROBED: Final = 3  # the most servers of each kind that ``_probes`` pings
 COPIED: Final = "a copy of its folder is used by another mount: unmount and mount again"
 
-T = TypeVar("T")
 _log = structlog.get_logger()
 
 
@@ -81,7 +80,7 @@ def software(program: str) -> str:
         return program
 
 
-async def briefly(action: Callable[[], Awaitable[T]]) -> T:
+async def briefly[T](action: Callable[[], Awaitable[T]]) -> T:
     """Do ``action`` for a mount that can start offline. Raises Unavailable soon."""
     with trio.move_on_after(SILENT_S):
         return await STARTING.within(REFUSED_S).call(action)

@@ -31,7 +31,7 @@ from contextlib import suppress
 from functools import wraps
 from heapq import nsmallest
 from itertools import chain, islice
-from typing import Final, TypeVar
+from typing import Final
 
 import trio
 from msgspec.structs import asdict, replace
@@ -66,8 +66,8 @@ from cloudverge_client.space.requests import (
     HistoryAnswer,
     HistoryRequest,
     ListedStateRequest,
+    PathRequest,
     PurgeRequest,
-    R,
     RestoreRequest,
     RetentionRequest,
     SnapshotRequest,
@@ -104,16 +104,14 @@ LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 FOR_GUESTS: Final = ("history", "restore", "trash")
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
 
-T = TypeVar("T")
 
-
-def _explained(
-    method: Callable[["PastRequests", R], Awaitable[T]],
-) -> Callable[["PastRequests", R], Awaitable[T]]:
+def _explained[R: PathRequest, T](
+    method: Callable[[PastRequests, R], Awaitable[T]],
+) -> Callable[[PastRequests, R], Awaitable[T]]:
     """Decorates a request, so that a guest who may not use it gets the reason. The servers only say NOT_FOUND."""
 
     @wraps(method)
-    async def explained(self: "PastRequests", request: R) -> T:
+    async def explained(self: PastRequests, request: R) -> T:
         try:
             return await method(self, request)
         except Refused as error:
@@ -156,7 +154,7 @@ class PastRequests:
     def _restoring(self, manner: Manner = PLAIN) -> Restoring:
         return self._vfs.restoring(manner, check_still_wanted)
 
-    async def _holding(
+    async def _holding[T](
         self, action: Callable[..., Awaitable[T]], *arguments: object, but: Collection[int] = ()
     ) -> T:
         """Run a restore or an undo, one at a time, while thinning is paused.

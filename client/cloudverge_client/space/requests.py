@@ -4,7 +4,7 @@ Paths are relative to the mountpoint. Bytes that are not UTF-8 are escaped as in
 """
 
 from collections.abc import Awaitable, Callable, Mapping
-from typing import TypedDict, TypeVar
+from typing import TypedDict
 
 import msgspec
 
@@ -171,10 +171,7 @@ class TrashAnswer(TypedDict):
     seq: int
 
 
-R = TypeVar("R", bound=PathRequest)
-
-
-def handler(kind: type[R], method: Callable[[R], Awaitable[Answer]]) -> Handler:
+def handler[R: PathRequest](kind: type[R], method: Callable[[R], Awaitable[Answer]]) -> Handler:
     """Adapts a method to the control socket."""
 
     async def handle(request: Request) -> Answer:

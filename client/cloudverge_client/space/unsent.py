@@ -25,7 +25,7 @@ def has_unsent(folder: Path) -> bool:
             if (folder / "sent").read_bytes() == end:
                 return False
         return bool(end) and _finds_unsent(folder)
-    except (OSError, CloudVergeError):
+    except OSError, CloudVergeError:
         return True
 
 

@@ -44,7 +44,7 @@ def show_when(told: float | str | None, never: str = "") -> str:
         return never if told is None else str(told)
     try:
         moment = datetime.fromtimestamp(seconds).astimezone()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return str(told)
     offset = f"{moment:%z}" if is_repeated(seconds) else ""
     return (f"{moment:%Y-%m-%d %H:%M}" if not moment.second else f"{moment:%Y-%m-%d %H:%M:%S}") + offset

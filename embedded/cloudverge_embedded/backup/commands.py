@@ -206,7 +206,7 @@ def _paused(cluster: Folder) -> Iterator[None]:
     try:
         with stopped(cluster):
             yield
-    except (CloudVergeError, OSError):
+    except CloudVergeError, OSError:
         if was_running:
             os.environ.pop(EXTERNAL_DSN_VARIABLE, None)  # start it with its former database
             try:

@@ -56,7 +56,7 @@ def load_info(backup: Path) -> Info:
         content = read_optional(backup / INFO)
         if content is not None:
             return msgspec.json.decode(content, type=Info)
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         pass
     inside = max(strictpath.glob(backup, f"[0-9]*/{INFO}"), default=None)
     advice = f": name one of the backups in it, such as {inside.parent}" if inside else ""

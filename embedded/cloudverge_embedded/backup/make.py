@@ -264,7 +264,7 @@ def run_client(
             raise Unavailable(Code.UNAVAILABLE, f"{program} failed:\n{said}")
 
 
-def _slow_down(process: "subprocess.Popen[bytes]") -> None:
+def _slow_down(process: subprocess.Popen[bytes]) -> None:
     """Pause a process again and again until it ends. PostgreSQL then waits for it, and has time to serve mounts."""
     while True:
         try:

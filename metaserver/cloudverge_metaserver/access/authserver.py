@@ -9,7 +9,7 @@ and no log.
 import asyncio
 from collections.abc import Callable
 from pathlib import Path
-from typing import Final, TypeVar
+from typing import Final
 from urllib.parse import urlencode
 
 import httpx
@@ -24,8 +24,6 @@ ASK_WITHIN_S: Final = 5.0
 # The time that auth may take to answer a long poll; short, because a dead connection looks like a waiting one.
 WAIT_S: Final = 5.0
 LATE_S: Final = 1.0
-
-T = TypeVar("T")
 
 
 class AuthKeys(msgspec.Struct, frozen=True):
@@ -143,7 +141,7 @@ class Authority:
             body["resume"] = True
         return await self._ask(self._for_visitors, "POST", "/v1/links/open", body, OpenedLink)
 
-    async def _ask(
+    async def _ask[T](
         self,
         client: httpx.AsyncClient,
         method: str,
@@ -155,7 +153,7 @@ class Authority:
         try:
             async with asyncio.timeout(within_s):
                 answer = await client.request(method, path, json=body, timeout=within_s)
-        except (TimeoutError, httpx.TimeoutException):
+        except TimeoutError, httpx.TimeoutException:
             raise Unavailable(Code.TIMEOUT, f"auth at {self._url} did not answer in time") from None
         except httpx.HTTPError as error:
             raise Unavailable(Code.UNREACHABLE, f"auth at {self._url} cannot be reached: {error}") from None

@@ -9,7 +9,7 @@ This only hides numbers, it does not protect data: ``subtree`` asks the database
 
 import re
 from collections.abc import Iterable
-from typing import Final, TypeVar
+from typing import Final
 
 from msgspec.structs import replace
 
@@ -22,8 +22,6 @@ NOTHING: Final = InodeId(ID_MAX)
 # Matches numbers, and also whole quoted names, so that ``words`` leaves the digits in names alone.
 _NUMBERS: Final = re.compile(r"""(?<!\w)(?:'(?:[^'\\]|\\.)*'|"(?:[^"\\]|\\.)*")|\d+""")
 _FIELDS: Final = ("parent", "ino", "new_parent", "src", "dst")
-
-Op = TypeVar("Op", bound=Operation)
 
 
 def inodes_named(op: Operation) -> list[InodeId]:
@@ -60,7 +58,7 @@ class Scope:
         said = {str(self.root): str(ROOT_INODE), str(NOTHING): str(self.root)}
         return _NUMBERS.sub(lambda found: said.get(found[0], found[0]), text)
 
-    def inward_op(self, op: Op) -> Op:
+    def inward_op[Op: Operation](self, op: Op) -> Op:
         """An operation with real numbers."""
         if self._is_whole:
             return op
@@ -69,7 +67,7 @@ class Scope:
             changes["target"] = self.inward(op.target)
         return replace(op, **changes)
 
-    def outward_op(self, op: Op) -> Op:
+    def outward_op[Op: Operation](self, op: Op) -> Op:
         """An operation with the session's numbers."""
         if self._is_whole:
             return op

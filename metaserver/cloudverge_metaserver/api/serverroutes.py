@@ -139,5 +139,5 @@ def _key_of(text: str) -> bytes:
     padded = text + "=" * (-len(text) % 4)
     try:
         return b64decode(padded.replace("-", "+").replace("_", "/"), validate=True)
-    except (binascii.Error, ValueError):
+    except binascii.Error, ValueError:
         raise ProtocolFault(Code.BAD_REQUEST, "the receipt key is not base64") from None

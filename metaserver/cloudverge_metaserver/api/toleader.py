@@ -70,7 +70,7 @@ class Leader:
             answer = await self._client.request(
                 request.method, url, content=body, headers=[*headers, (_PASSED.encode(), b"1")]
             )
-        except (httpx.HTTPError, httpx.InvalidURL, UnicodeError):
+        except httpx.HTTPError, httpx.InvalidURL, UnicodeError:
             return _no_leader()
         kept = {name: answer.headers[name] for name in _OF_ANSWER if name in answer.headers}
         return Response(answer.content, answer.status_code, kept)

@@ -236,7 +236,7 @@ class _Reading:
                 line.device = authors.label(line.user, line.device)
         return LogOut(entries=lines, intact=await self._intact(rows), next=self.reached)
 
-    async def _back(self, ino: InodeId, asked: Asked) -> AsyncGenerator[tuple[asyncpg.Record, LogLine], None]:
+    async def _back(self, ino: InodeId, asked: Asked) -> AsyncGenerator[tuple[asyncpg.Record, LogLine]]:
         before, run = asked.before or ID_MAX, list[asyncpg.Record]()
         for _ in range(0, SCANNED_MAX, PAGE):
             some = await self._some(ino, asked.below, before)
@@ -262,7 +262,7 @@ class _Reading:
 
     async def _visible(
         self, rows: Sequence[asyncpg.Record]
-    ) -> AsyncGenerator[tuple[asyncpg.Record, LogLine], None]:
+    ) -> AsyncGenerator[tuple[asyncpg.Record, LogLine]]:
         for at in range(0, len(rows), AT_ONCE):
             for told in await self._lines(rows[at : at + AT_ONCE]):
                 yield told

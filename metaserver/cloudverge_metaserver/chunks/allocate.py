@@ -177,7 +177,7 @@ class _Held(NamedTuple):
         """Whether the session is at most halfway to ``PINNED_MAX``, and the quotas allow a chunk of full size."""
         return self.pinned <= PINNED_MAX // 2 and self.largest_chunk(admitted) == CHUNK_BYTES
 
-    def with_pin(self, unreferenced_bytes: int) -> "_Held":
+    def with_pin(self, unreferenced_bytes: int) -> _Held:
         """These numbers after a sealed chunk was pinned again."""
         return self._replace(
             pinned=self.pinned + 1,
@@ -185,7 +185,7 @@ class _Held(NamedTuple):
             unreferenced_of_owner_bytes=self.unreferenced_of_owner_bytes + unreferenced_bytes,
         )
 
-    def with_another(self, limit_bytes: int) -> "_Held":
+    def with_another(self, limit_bytes: int) -> _Held:
         """These numbers after another chunk of this maximum size was allocated."""
         small_bytes = limit_bytes if limit_bytes <= SMALL_CHUNK_BYTES else 0
         return self._replace(

@@ -8,7 +8,7 @@ import asyncio
 import ssl as tls
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Final, TypeVar
+from typing import Final
 
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import ServerId
@@ -20,7 +20,6 @@ CALL_S: Final = 10.0
 LINKS_MAX: Final = 1024
 _DELETING: Final = (FrameType.REPLICA_DELETE, FrameType.REPLICA_CLEAN)
 
-Reply = TypeVar("Reply", bound=Message)
 Address = tuple[str, int]
 
 
@@ -42,7 +41,7 @@ class Links:
         self._clients: OrderedDict[Address, FrameClient] = OrderedDict()
         self._connecting: dict[Address, asyncio.Lock] = {}
 
-    async def call(
+    async def call[Reply: Message](
         self,
         place: Place,
         kind: FrameType,

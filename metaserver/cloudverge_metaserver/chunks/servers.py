@@ -187,7 +187,7 @@ class Heartbeat:
     freed_bytes: int = 0
     available_bytes: int | None = None
 
-    def is_like(self, other: "Heartbeat") -> bool:
+    def is_like(self, other: Heartbeat) -> bool:
         """Whether two heartbeats are equal, except for a small change of the free space."""
         free = ("free_bytes", "disk_free_bytes", "available_bytes")
         theirs = {name: getattr(other, name) for name in free}

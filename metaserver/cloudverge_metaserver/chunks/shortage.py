@@ -140,7 +140,7 @@ class Shortage:
         alone = {(each.server,) for disk in self.refusing for each in disk.servers if each.over_limit_bytes}
         return alone | {disk.ids for disk in self.refusing}
 
-    def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> "Shortage | None":
+    def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> Shortage | None:
         """The shortage without the disks and servers that would take no chunk even after all their history is gone.
 
         Spaces that need more servers than are left do not count, because no deletion lets them write.

@@ -18,7 +18,7 @@ Invariant: a moment is the seq between two transactions. So the history needs no
 """
 
 from collections.abc import Callable, Collection, Mapping
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from cloudverge_metaserver.access.admission import LastMoment
 from cloudverge_metaserver.commit.workingset import Attribute, BatchSet, Region
@@ -32,8 +32,9 @@ LONG: Final = 64  # a list of at most this many extents does not postpone the ne
 # This many copied extents postpone the next moment by a second, which limits the copies to about one MiB a minute.
 PIECES_PER_S: Final = 800
 
-Key = TypeVar("Key", InodeId, Name, Region, Attribute)
-Ended = dict[Key, tuple[Seq, bool]]  # the seq that ends a row, and whether its file was deleted
+type Ended[Key: (InodeId, Name, Region, Attribute)] = dict[
+    Key, tuple[Seq, bool]
+]  # the seq that ends a row, and whether its file was deleted
 
 _INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, deleted, ended_at)
     select i.*, k.until, k.deleted, (select now())
@@ -135,7 +136,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
     )
 
 
-def _kept(
+def _kept[Key: (InodeId, Name, Region, Attribute)](
     changed: Mapping[Key, Seq], versions: Mapping[Key, Seq], moment: int, is_deleted: Callable[[Key], bool]
 ) -> Ended[Key]:
     kept: Ended[Key] = {}

@@ -75,7 +75,7 @@ class Proposals:
             async with asyncio.timeout(WITHIN_S):
                 request = ReplicaStat(ticket, (chunk,), awaited_length=end)
                 reply = await self._links.call(place, FrameType.REPLICA_STAT, request, ReplicaStates)
-        except (CloudVergeError, TimeoutError):
+        except CloudVergeError, TimeoutError:
             return None
         state = reply.states[0]
         return state.receipt if state.state == "OPEN" and state.length >= end else None

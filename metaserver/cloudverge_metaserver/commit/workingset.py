@@ -358,7 +358,7 @@ class Usage:
     live: dict[ChunkId, int]  # per chunk, by how much
     past: dict[ChunkId, int] = field(default_factory=dict)
 
-    def add(self, more: "Usage") -> None:
+    def add(self, more: Usage) -> None:
         """Include the changes of other regions."""
         self.used_bytes += more.used_bytes
         for total, part in ((self.live, more.live), (self.past, more.past)):

@@ -23,7 +23,7 @@ class Item(NamedTuple):
     moved_seq: int | None = None
     is_shared: bool | None = None
 
-    def detached(self, inode: Inode) -> "Item":
+    def detached(self, inode: Inode) -> Item:
         """The item of ``inode`` in a form that another inode can take."""
         return Item(self.number or inode.ino, self.generation, self.birth_ns(inode), None, self.is_shared)
 

@@ -51,7 +51,7 @@ class Grouping:
         self._newest: dict[str, asyncio.Task[None]] = {}
         self._tasks: set[asyncio.Task[None]] = set()  # the loop keeps only weak references
 
-    def execute(self, text: str, arguments: Sequence[Any]) -> "asyncio.Future[bool]":
+    def execute(self, text: str, arguments: Sequence[Any]) -> asyncio.Future[bool]:
         """Commit a statement; the result is that of ``attempt``. Cancelling the future only ends the waiting."""
         group = self._forming.get(text)
         if group is None or len(group) >= GROUP_MAX:
@@ -62,7 +62,7 @@ class Grouping:
         group.append((arguments, done))
         return done
 
-    async def _lead(self, text: str, group: list[_Member], before: "asyncio.Task[None] | None") -> None:
+    async def _lead(self, text: str, group: list[_Member], before: asyncio.Task[None] | None) -> None:
         try:
             if before is not None:
                 await asyncio.wait((before,), timeout=PATIENCE_S)

@@ -33,7 +33,7 @@ DENTRY: Final = ", ".join(f"d.{field}" for field in DENTRY_FIELDS)
 _FORMAT: Final = b"\x01"
 _encoder: Final = msgspec.msgpack.Encoder()
 _extents: Final = msgspec.msgpack.Decoder(Extents)
-_operation: Final["msgspec.msgpack.Decoder[Operation]"] = msgspec.msgpack.Decoder(Operation)
+_operation: Final[msgspec.msgpack.Decoder[Operation]] = msgspec.msgpack.Decoder(Operation)
 pack_operation = _encoder.encode
 
 

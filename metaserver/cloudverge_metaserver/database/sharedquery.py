@@ -3,15 +3,13 @@
 import asyncio
 import time
 from collections.abc import Awaitable, Callable
-from typing import Final, Generic, TypeVar
+from typing import Final
 
 REST: Final = 20  # a result is reused for this many times as long as its query took
 PATIENCE_S: Final = 1.0
 
-T = TypeVar("T")
 
-
-class SharedQuery(Generic[T]):
+class SharedQuery[T]:
     """Caches the result of ``read``, so that the query runs for at most about 5 % of the time.
 
     So a small cluster always has a fresh result, and a large one an older result instead of a higher load.

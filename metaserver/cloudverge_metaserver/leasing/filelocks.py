@@ -28,7 +28,7 @@ REST: Final = 10  # a factor
 class FileLocking:
     """The handlers of LOCK and LOCKS."""
 
-    def __init__(self, leasing: "Leasing") -> None:
+    def __init__(self, leasing: Leasing) -> None:
         self._leasing = leasing
 
     async def lock(self, identity: Identity, message: Lock) -> LockReply:

@@ -158,7 +158,7 @@ class Page(NamedTuple):
     rows: list[asyncpg.Record]
     next: int
 
-    def first(self, count: int) -> "Page":
+    def first(self, count: int) -> Page:
         """The page cut to ``count`` entries, or to a few more if those share the last seq."""
         rows = next(_parts(self.rows, count), [])
         return self if len(rows) == len(self.rows) else Page(rows, rows[-1]["seq"])

@@ -133,7 +133,7 @@ class Contents:
             raise Unavailable(Code.UNAVAILABLE, "this file is still being uploaded: try again later")
         return inode
 
-    async def read(self, space: SpaceId, inode: Inode, start: int, end: int) -> AsyncGenerator[Buffer, None]:
+    async def read(self, space: SpaceId, inode: Inode, start: int, end: int) -> AsyncGenerator[Buffer]:
         """The bytes [start, end) of a file from ``find``; raises Refused(STALE) if it has changed since."""
         reading = _Reading(space, inode)
         fetching: deque[asyncio.Task[Buffer]] = deque()

@@ -69,7 +69,7 @@ class Download(Response):
         self,
         status: int,
         headers: Mapping[str, str],
-        pieces: AsyncGenerator[Buffer, None],
+        pieces: AsyncGenerator[Buffer],
         ended: Callable[[], bool],
         done: Callable[[], None],
     ) -> None:

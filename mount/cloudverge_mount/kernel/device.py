@@ -144,7 +144,7 @@ def _ask_helper(mountpoint: Path, words: list[str]) -> int:
         try:
             fd = _received(ours)
             _, said = helper.communicate(timeout=HELPER_WAIT_S)
-        except (TimeoutError, subprocess.TimeoutExpired):
+        except TimeoutError, subprocess.TimeoutExpired:
             helper.kill()
             raise Cannot(f"{HELPER} did not answer within {HELPER_WAIT_S:.0f} s") from None
     if fd < 0:

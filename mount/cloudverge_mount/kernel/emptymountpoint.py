@@ -53,5 +53,5 @@ def set_immutable(mountpoint: Path, immutable: bool) -> bool:
         return (
             subprocess.run(command, capture_output=True, timeout=CHANGE_WITHIN_S, check=False).returncode == 0
         )
-    except (OSError, subprocess.TimeoutExpired):
+    except OSError, subprocess.TimeoutExpired:
         return False

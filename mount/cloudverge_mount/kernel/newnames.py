@@ -66,7 +66,7 @@ def _creates(thread: int, name: bytes) -> bool | None:
             return False
         with open(f"/proc/{thread}/mem", "rb", buffering=0) as memory:
             path = os.pread(memory.fileno(), PATH_MAX, arguments[call.path]).partition(b"\0")[0]
-    except (OSError, ValueError, OverflowError):
+    except OSError, ValueError, OverflowError:
         return None
     return path.rstrip(b"/").rpartition(b"/")[2] == name
 

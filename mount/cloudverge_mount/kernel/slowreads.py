@@ -6,14 +6,12 @@ fails only if this fails, too. Without this module, the program would wait for t
 
 from collections.abc import Awaitable, Callable
 from time import monotonic
-from typing import Final, NamedTuple, TypeVar
+from typing import Final, NamedTuple
 
 from cloudverge_protocol.errors import CloudVergeError, Code, make_error
 
 REPEATED_WITHIN_S: Final = 2.0
 SLOW_S: Final = 0.5  # a read that fails sooner may be repeated
-
-T = TypeVar("T")
 
 
 class _Failure(NamedTuple):
@@ -29,7 +27,9 @@ class SlowReads:
     def __init__(self) -> None:
         self._failures: dict[int, _Failure] = {}
 
-    async def give(self, read: Callable[[int, int, int], Awaitable[T]], fh: int, offset: int, size: int) -> T:
+    async def give[T](
+        self, read: Callable[[int, int, int], Awaitable[T]], fh: int, offset: int, size: int
+    ) -> T:
         """Call ``read(fh, offset, size)``, unless it repeats a read that has just failed slowly."""
         began = monotonic()
         if self._failures:

@@ -87,7 +87,7 @@ class ControlServer:
             if _peer_uid(stream) in (0, os.geteuid()):
                 async with stream:
                     await self._answer(stream)
-        except (trio.BrokenResourceError, trio.ClosedResourceError, OSError):
+        except trio.BrokenResourceError, trio.ClosedResourceError, OSError:
             pass  # the client has closed the connection
         except Exception as error:
             _log.error("a control request failed unexpectedly", exc_info=error)

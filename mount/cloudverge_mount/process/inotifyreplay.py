@@ -115,7 +115,7 @@ class InotifyReplay:
             await process.wait()  # until then, its requests must not change anything
             answers.end()
 
-    async def _use(self, caller: "Caller") -> None:
+    async def _use(self, caller: Caller) -> None:
         watched, looked_at, next_look_at = set[int](), -math.inf, -math.inf
         while True:
             with trio.move_on_after(IDLE_S) as patience:
@@ -136,14 +136,14 @@ class InotifyReplay:
                 await self._repeat(event, caller)
                 await trio.sleep(1 / PER_SECOND_MAX)
 
-    async def _repeat(self, event: Event, caller: "Caller") -> None:
+    async def _repeat(self, event: Event, caller: Caller) -> None:
         for _ in range(ATTEMPTS):
             if (failed := await self._attempt(event, caller)) not in _RACES:
                 break
         if failed:
             _log.debug("an event was not repeated", kind=event.kind, reason=os.strerror(failed))
 
-    async def _attempt(self, event: Event, caller: "Caller") -> int:
+    async def _attempt(self, event: Event, caller: Caller) -> int:
         """Returns an errno, or 0 if the event is repeated or outdated."""
         changes = self._changes
         way = await changes.way_to(event.place.folder)

@@ -84,7 +84,7 @@ def _default_names(folder: Path) -> list[str]:
         return folder_names(
             Home(cluster, int(space), user, None if grant == "whole" else int(grant)), owned=True
         )
-    except (OSError, ValueError):
+    except OSError, ValueError:
         return []
 
 

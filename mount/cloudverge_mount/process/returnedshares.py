@@ -6,7 +6,7 @@ selection file by file, and one list of grants then serves many files.
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
-from typing import TYPE_CHECKING, Final, NamedTuple
+from typing import Final, NamedTuple
 
 import structlog
 import trio
@@ -18,11 +18,9 @@ from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.waiting import RetryPolicy
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, ProtocolFault, Refused
 from cloudverge_protocol.moments import present
-
-if TYPE_CHECKING:
-    from cloudverge_client.account.answers import Grant
-    from cloudverge_client.account.serverapi import People
-    from cloudverge_client.space.openspace import OpenSpace
+lazy from cloudverge_client.account.answers import Grant
+lazy from cloudverge_client.account.serverapi import People
+lazy from cloudverge_client.space.openspace import OpenSpace
 
 TOLD_S: Final = 3600.0  # for so long, cv status names a right that has ended
 TOLD_MAX: Final = 100
@@ -43,9 +41,7 @@ class Heir(NamedTuple):
 class ReturnedShares:
     """For a member of the space. ``people`` makes a client that is signed in as the user of the mount."""
 
-    def __init__(
-        self, space: "OpenSpace", people: Callable[[], AbstractAsyncContextManager["People"]]
-    ) -> None:
+    def __init__(self, space: OpenSpace, people: Callable[[], AbstractAsyncContextManager[People]]) -> None:
         self._space, self._people = space, people
         self._heirs: dict[int, Heir] = {}  # by the root of the grants, until these are dealt with
         self._ended: TTLCache[int, str] = TTLCache(TOLD_MAX, TOLD_S, trio.current_time)
@@ -85,7 +81,7 @@ class ReturnedShares:
         self._heirs, self._trouble = {}, ""
         self._ended[UNCHECKED] = _unchecked()
 
-    async def _settle(self, people: "People", returns: TrashReturns) -> None:
+    async def _settle(self, people: People, returns: TrashReturns) -> None:
         restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
         if any(each.undone and each.undone.may_lack_names and each.undone.has_spared for each in restores):
             self._ended[PARTIAL] = _partial()
@@ -111,7 +107,7 @@ class ReturnedShares:
             self._heirs = later
         del returns.waiting[: len(restores)]
 
-    async def _paths_of_heirs(self, people: "People", returns: TrashReturns) -> dict[int, str]:
+    async def _paths_of_heirs(self, people: People, returns: TrashReturns) -> dict[int, str]:
         """As the metaserver has them. This waits for uploads only if a restore may be queued behind one."""
         vfs, inos = self._space.vfs, [heir.ino for heir in self._heirs.values()]
         for commit in (vfs.shipper.barrier, vfs.sync):
@@ -132,7 +128,7 @@ class ReturnedShares:
                     heirs[root], root_of[ino] = Heir(ino, heirs[root].is_undo and is_undo), root
         self._heirs = {root: heir for root, heir in heirs.items() if heir.ino != root}
 
-    async def _hand_over(self, people: "People", grant: "Grant", heir: Heir, path: str | None) -> bool:
+    async def _hand_over(self, people: People, grant: Grant, heir: Heir, path: str | None) -> bool:
         """Returns whether the right works again."""
         from cloudverge_client.api.resuming import resume  # most mounts never need the client for people
         from cloudverge_client.words.loglines import shared_path
@@ -148,7 +144,7 @@ class ReturnedShares:
                 raise
         return False
 
-    def _tell(self, grant: "Grant", path: str) -> None:
+    def _tell(self, grant: Grant, path: str) -> None:
         text = _ended(grant, f"/{path.strip('/')}", self._space.identity.user)
         is_full = len(self._ended) >= TOLD_MAX
         self._ended[grant.id] = text
@@ -157,7 +153,7 @@ class ReturnedShares:
         _log.warning("a right has ended in the trash", grant=grant.id, reason=text)
 
 
-def _ended(grant: "Grant", path: str, user: str) -> str:
+def _ended(grant: Grant, path: str, user: str) -> str:
     what = f"its share with {grant.to}" if grant.to else "its link"
     what = f'its token "{grant.label}"' if grant.kind == "token" else what
     advice = "share it again" if grant.by == user else f"ask {grant.by} to share it again"

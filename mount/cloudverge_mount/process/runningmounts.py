@@ -49,7 +49,7 @@ class MountRecord(NamedTuple):
     machine: bool = False  # mounted with a machine token, without an account
     arguments: tuple[str, ...] = ()  # of cvmount, to make the same mount later
     cache_root: str = ""  # the user's cache, as this mount sees it
-    shares: tuple["MountRecord", ...] = ()
+    shares: tuple[MountRecord, ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
     device: str = ""  # MAJOR:MINOR in the mount table; earlier versions leave it empty
@@ -68,7 +68,7 @@ def read_record(file: Path) -> MountRecord | None:
     """None if the file is missing or damaged. Fields that only a later version knows are ignored."""
     try:
         return _record_of(json.loads(file.read_bytes()))
-    except (OSError, ValueError, TypeError, RecursionError):
+    except OSError, ValueError, TypeError, RecursionError:
         return None
 
 
@@ -95,7 +95,7 @@ def is_listening(record: MountRecord) -> bool:
         with socket.socket(socket.AF_UNIX) as client:
             client.setblocking(False)
             client.connect(record.socket)
-    except (ConnectionRefusedError, FileNotFoundError):
+    except ConnectionRefusedError, FileNotFoundError:
         return False
     except OSError:  # for example, the process is frozen and its queue of connections is full
         pass

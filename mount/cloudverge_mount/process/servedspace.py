@@ -4,7 +4,7 @@ from collections.abc import Awaitable, Callable, Iterator, Mapping
 from contextlib import contextmanager, suppress
 from functools import partial
 from pathlib import Path
-from typing import Final, Self, TypeVar
+from typing import Final, Self
 
 import trio
 
@@ -44,7 +44,6 @@ from cloudverge_mount.process.takefolder import take_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.ids import InodeId, ServerId
 
-T = TypeVar("T")
 INNER_MOUNTS_MAX: Final = 10  # that the status names
 OF_THE_SERVERS: Final = (ProblemKind.OFFLINE, ProblemKind.SIGN_IN, ProblemKind.UPLOAD)
 
@@ -177,7 +176,7 @@ class ServedSpace:
             replay.end()
             cache_of_kernel.end()
 
-    async def while_open(self, action: Callable[[], Awaitable[T]]) -> T:
+    async def while_open[T](self, action: Callable[[], Awaitable[T]]) -> T:
         """For callers that outlive the space: ``action`` ends before its files are closed. Raises Unavailable then."""
         is_done, results, errors = trio.Event(), list[T](), list[Exception]()
 
@@ -221,7 +220,7 @@ class ServedSpace:
         """Send all that is pending. Raises CloudVergeError."""
         await self._and_show(self.space.sync)
 
-    async def _and_show(self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def _and_show[T](self, action: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """The next command of a script must find a restored file, although the kernel knew its name as missing."""
         result = await action(*arguments)
         if self._kernel_cache is not None:

@@ -129,7 +129,7 @@ class ServerList:
             for key in ("backup", "is_on_one_disk", "problems", "notices"):
                 if key in told:
                     self.health[key] = told[key]
-        except (httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError):
+        except httpx.HTTPError, trio.TooSlowError, CloudVergeError, ValueError, KeyError, TypeError:
             self._known, self.health = [], {"unknown": "the metaserver did not answer"}
         if not self.health["unknown"]:
             self._asked_at = trio.current_time()

@@ -65,7 +65,7 @@ class FrameServer:
                         self.served.append((kind, message))
                         answer = self._try(kind, message, frame.body)
                         nursery.start_soon(self._answer, stream, lock, frame, answer)
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 pass
             nursery.cancel_scope.cancel()
 
@@ -90,7 +90,7 @@ class FrameServer:
         async with lock:
             try:
                 await stream.send_all(head + bytes(body))
-            except (trio.BrokenResourceError, trio.ClosedResourceError):
+            except trio.BrokenResourceError, trio.ClosedResourceError:
                 pass
 
 

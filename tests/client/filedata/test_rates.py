@@ -286,7 +286,7 @@ async def test_uploads_keep_to_the_lowest_rate_until_it_is_lifted(clock, open_mo
         assert trio.current_time() - began >= 63
         assert mount.names.durable_bytes(INO) == data
         offsets = sorted(each.offset for each in mount.cluster.appends())
-        assert max(map(int.__sub__, offsets[1:], offsets)) <= 16 * KIB
+        assert max(map(int.__sub__, offsets[1:], offsets, strict=False)) <= 16 * KIB
         mount.content.set_limits(Limits())
         before = len(offsets)
         await copy(mount, data, INO + 1)

@@ -84,10 +84,12 @@ async def test_a_group_whose_connection_is_lost_is_applied_once_when_it_is_sent_
     batches = [mount.entries([mount.create(1, b"new")]) for mount in mounts]
     async with world.database.transaction() as other:
         await other.execute("select 1 from meta.inodes where space = $1 and ino = 1 for update", SPACES)
-        sent = asyncio.gather(*map(lambda m, b: m.send(b), mounts, batches), return_exceptions=True)
+        sent = asyncio.gather(
+            *map(lambda m, b: m.send(b), mounts, batches, strict=False), return_exceptions=True
+        )
         end = "select pg_terminate_backend(pid) from pg_locks where pg_backend_pid() = any(pg_blocking_pids(pid))"
         while not await other.fetch(end):  # noqa: ASYNC110
             await asyncio.sleep(0.01)
         assert all(isinstance(result, Unavailable) for result in await sent)
-    replies = await asyncio.gather(*map(lambda m, b: m.send(b), mounts, batches))
+    replies = await asyncio.gather(*map(lambda m, b: m.send(b), mounts, batches, strict=False))
     assert [reply.seqs for reply in replies] == [(3,)] * SPACES

@@ -11,7 +11,7 @@ from contextlib import suppress
 from email.utils import formatdate
 from functools import partial
 from itertools import chain, starmap
-from typing import Any, Final, TypeVar
+from typing import Any, Final
 from urllib.parse import quote, unquote
 from xml.etree.ElementTree import register_namespace
 
@@ -53,7 +53,6 @@ from cloudverge_web.favourites import set_favourite
 from cloudverge_web.views import shown, shown_in_xml
 from cloudverge_web.wholefolders import holding
 
-T = TypeVar("T")
 Environ = dict[str, Any]
 
 TREE: Final = "cloudverge.tree"
@@ -94,7 +93,7 @@ def plain_names(path: str) -> Path:
     return names_in(unquote(path, errors="surrogateescape"))
 
 
-def call(action: Callable[..., Awaitable[T]], *arguments: object) -> T:
+def call[T](action: Callable[..., Awaitable[T]], *arguments: object) -> T:
     """Run ``action`` in the loop of trio, from the thread of a request. Raises DAVError."""
     try:
         return trio.from_thread.run(action, *arguments)
@@ -303,7 +302,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
     # --- members -----------------------------------------------------------------------------------------
 
-    def get_member_list(self) -> list["Resource"]:
+    def get_member_list(self) -> list[Resource]:
         """All that is in this folder."""
 
         async def members() -> list[Resource]:
@@ -312,7 +311,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         return call(members)[1:]
 
-    async def with_members(self) -> Iterator["Resource"]:
+    async def with_members(self) -> Iterator[Resource]:
         """This one and the same. Each is made when it is due, because they are large."""
         found = []
         below = await self._tree.children(self.files, self.inode, self._names) if self.is_collection else ()
@@ -369,7 +368,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
         checked_name(inner[-1])
         return inner
 
-    def create_empty_resource(self, name: str) -> "Resource":
+    def create_empty_resource(self, name: str) -> Resource:
         """Make a file. That of a PUT gets its name only when it is complete."""
         path, inner = util.join_uri(self.path, name), call(self._below, name)
         if NEW_FILE in self.environ:
@@ -384,7 +383,7 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         return Resource(path, self.environ, self.files, inner, call(make))
 
-    def begin_write(self, *, content_type: str | None = None) -> "Resource":
+    def begin_write(self, *, content_type: str | None = None) -> Resource:
         """The bytes of a PUT have arrived already: ``close`` gives them their name."""
         return self
 

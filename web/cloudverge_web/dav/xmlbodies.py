@@ -50,6 +50,6 @@ def xml_in(body: bytes, nodes_max: int = NODES_MAX) -> Element:
     try:
         parser.Parse(body, True)
         found: Element = etree.fromstring(body)
-    except (expat.ExpatError, SyntaxError, ValueError, LookupError):
+    except expat.ExpatError, SyntaxError, ValueError, LookupError:
         raise Refused(Code.INVALID, "the body of this request is not XML") from None
     return found

@@ -44,7 +44,7 @@ def spellings(value: str, code: str, *, is_from_1904: bool = False) -> Sequence[
         languages = _languages(code) if re.search("(?i)mmm|ddd", codes[0]) else LANGUAGES[:1]
         shown = [_moment(number, _section(number, each), first, one) for each in codes for one in languages]
         return [*shown, on_page]
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return [on_page]
 
 

@@ -47,7 +47,7 @@ def shown_number(value: str, code: str, *, is_from_1904: bool = False) -> str:
         step = Decimal(10) ** -len(digits["decimals"] or "")
         rounded = (number * 100 if unit == "%" else number).quantize(step, ROUND_HALF_UP)
         return f"{rounded:f}".zfill(digits["whole"].count("0")) + unit
-    except (ValueError, ArithmeticError):
+    except ValueError, ArithmeticError:
         return value
 
 

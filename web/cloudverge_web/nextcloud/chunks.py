@@ -128,7 +128,7 @@ class Chunks:
         if key not in self._uploads and not is_unchecked and (copy := self._copy_of(key)):
             try:
                 await self._revive(request, key, copy)
-            except (Refused, Denied, NoRoom):  # the app begins again, instead of failing for a day
+            except Refused, Denied, NoRoom:  # the app begins again, instead of failing for a day
                 await copy.drop()
         return self._uploads.get(key)
 

@@ -29,7 +29,7 @@ async def fields_of(request: Request) -> dict[str, str]:
         given = (
             json.loads(body) if is_json else dict(parse_qsl(body, keep_blank_values=True, max_num_fields=100))
         )
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         raise Refused(Code.INVALID, "the body of this request cannot be read") from None
     fields = {
         key: value if isinstance(value, str) else json.dumps(value)

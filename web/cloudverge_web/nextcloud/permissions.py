@@ -59,7 +59,7 @@ def refuse_others(fields: Mapping[str, str], *, is_link: bool) -> None:
 def _check_attributes(text: str) -> None:
     try:
         attributes = json.loads(text or "null") or []
-    except (ValueError, RecursionError):
+    except ValueError, RecursionError:
         attributes = None
     if not isinstance(attributes, list) or not all(isinstance(each, dict) for each in attributes):
         raise Refused(Code.INVALID, "the attributes of a share must be a JSON list of objects")

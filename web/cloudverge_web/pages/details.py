@@ -50,5 +50,5 @@ def _clock_time(taken_s: int) -> str:
     """In ISO format without a time zone, because a camera's clock has none."""
     try:
         return datetime.fromtimestamp(taken_s, UTC).replace(tzinfo=None).isoformat()
-    except (ValueError, OverflowError, OSError):
+    except ValueError, OverflowError, OSError:
         return ""

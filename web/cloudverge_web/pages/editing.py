@@ -49,7 +49,7 @@ class Draft(NamedTuple):
     status: int = 200
     found: str = ""  # the version that the user is asked about
 
-    def failed(self, state: str, problem: str, status: int) -> "Draft":
+    def failed(self, state: str, problem: str, status: int) -> Draft:
         """The same text with a problem."""
         return self._replace(state=state, problem=translated(problem), status=status)
 

@@ -73,7 +73,7 @@ class LinkDoor:
         try:
             with trio.fail_after(BODY_WITHIN_S):
                 form = await body_of(request) if request.method == "POST" else b""
-        except (ClientDisconnect, trio.TooSlowError, Refused):
+        except ClientDisconnect, trio.TooSlowError, Refused:
             return await PlainTextResponse("this request is too large or too slow", 413)(scope, receive, send)
         async with self._turns.of(address_of(request)), AsyncExitStack() as stack:
             try:

@@ -30,11 +30,11 @@ class Selection(NamedTuple):
     deletion: Deletion | None = None  # the names that were deleted in them
     moved: tuple[Path, ...] = ()  # where each item went, in the same place
     folder_ino: int = ROOT_INODE
-    others: tuple["Selection", ...] = ()
+    others: tuple[Selection, ...] = ()
     origin: str = ""  # the address of its page, if that is not the one of its folder
 
     @property
-    def parts(self) -> list["Selection"]:
+    def parts(self) -> list[Selection]:
         """One selection for each folder."""
         return [self._replace(others=()), *self.others]
 

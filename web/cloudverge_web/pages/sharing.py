@@ -228,5 +228,5 @@ def end_of(day: str, offset: str = "") -> dict[str, int]:
         last = datetime.fromisoformat(day[:10]).replace(tzinfo=UTC)
         behind = timedelta(minutes=max(-OFFSET_MAX, min(int(offset or 0), OFFSET_MAX)))
         return {"until": int((last + timedelta(days=1) + behind).timestamp())}
-    except (ValueError, OverflowError):
+    except ValueError, OverflowError:
         raise Refused(Code.INVALID, f"{day} is not a date") from None

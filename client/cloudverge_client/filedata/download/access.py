@@ -12,7 +12,7 @@ nothing is fetched in advance. A *miss* is a read whose bytes are not cached.
 
 from collections import OrderedDict
 from collections.abc import Awaitable, Callable
-from typing import Final, NamedTuple, Protocol, TypeVar
+from typing import Final, NamedTuple, Protocol
 
 from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import Run
@@ -43,8 +43,6 @@ SLOW_BYTES_PER_S: Final = 4 * RANDOM_BYTES
 GUEST_PATIENCE_S: Final = 10.0
 MAY_PASS: Final = (Code.MOVED, Code.UNAUTHORIZED, Code.NO_CHUNK)
 
-T = TypeVar("T")
-
 
 class Wanted(NamedTuple):
     """The bytes [start, end) of the chunk of ``extent``, which belongs to ``ino``."""
@@ -74,7 +72,7 @@ class Access(Protocol):
     async def read(self, wanted: Wanted, start: int, end: int, purpose: str) -> Run:
         """Fetch and verify [start, end) from a server. The result contains at least the bytes of ``wanted``."""
 
-    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def retrying[T](self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Call ``read``, and repeat it after errors that may pass, such as those from outdated extents or tickets."""
 
 
@@ -142,7 +140,7 @@ class MemberAccess(_Pieces):
         """See ``Access``."""
         return await self._sources.read(wanted.extent.chunk, start, end, wanted.end, purpose)
 
-    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def retrying[T](self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """Retry only after the error MOVED, which says that the file's extents are outdated.
 
         Other errors need no retry here, because ``Sources`` itself waits for servers and renews tickets.
@@ -217,6 +215,6 @@ class GuestAccess(_Pieces):
             raise ChunkFault(Code.MOVED, f"no right to these bytes of chunk {chunk} yet")
         return right
 
-    async def retrying(self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
+    async def retrying[T](self, read: Callable[..., Awaitable[T]], *arguments: object) -> T:
         """See ``Access``."""
         return await self._retry.call(read, *arguments)

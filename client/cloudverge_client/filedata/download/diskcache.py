@@ -533,7 +533,7 @@ class DiskCache:
             self.queue.done(len(batch))
 
 
-def _page_crcs(data: memoryview) -> "array[int]":
+def _page_crcs(data: memoryview) -> array[int]:
     return array("I", [crc32c(data[at : at + PAGE_BYTES]) for at in range(0, len(data), PAGE_BYTES)])
 
 

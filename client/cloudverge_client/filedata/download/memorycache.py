@@ -8,7 +8,6 @@ Invariant: all bytes have passed their checksum on this machine, and all runs to
 
 from collections import OrderedDict
 from collections.abc import Callable
-from typing import Generic, TypeVar
 
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES
 from cloudverge_protocol.messages import ReadReply
@@ -39,10 +38,7 @@ class ChunkRange:
         return range(key_of(self.chunk, self.start), key_of(self.chunk, self.end - 1) + 1)
 
 
-R = TypeVar("R", bound=ChunkRange)
-
-
-class RangeIndex(Generic[R]):
+class RangeIndex[R: ChunkRange]:
     """Finds ranges by one of their bytes."""
 
     def __init__(self) -> None:

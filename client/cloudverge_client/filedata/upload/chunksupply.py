@@ -100,7 +100,7 @@ class ChunkYard:
         avoid = self._avoided()
         try:
             return await self._ask(avoid)
-        except (NoRoom, Unavailable):
+        except NoRoom, Unavailable:
             if not avoid:
                 raise
         return await self._ask(())  # a server that has just failed is better than none

@@ -38,7 +38,7 @@ class Piece:
             return data
         return memoryview(data)[start - base : end - base]
 
-    def part(self, start: int, end: int, weight: int) -> "Piece":
+    def part(self, start: int, end: int, weight: int) -> Piece:
         """A piece of the same state for [start, end) of this one, sharing its data."""
         part = Piece(start, end, self.data, self.base, self.seq, weight)
         part.flight, part.chunk, part.floor, part.record = self.flight, self.chunk, self.floor, self.record
@@ -47,7 +47,7 @@ class Piece:
             part.at = self.at + start - self.start
         return part
 
-    def trimmed(self, start: int, end: int) -> "Piece":
+    def trimmed(self, start: int, end: int) -> Piece:
         """The part of this piece that stays after a cut. It is copied if most of the buffer would be unused."""
         if self.data is None or (end - start) * 2 >= self.weight:
             return self.part(start, end, self.weight)

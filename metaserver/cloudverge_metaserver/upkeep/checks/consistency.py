@@ -368,7 +368,7 @@ class _Snapshot:
 def _note_extents(
     rows: Iterable[asyncpg.Record],
     lengths: dict[int, int],
-    live: "Counter[ChunkId]",
+    live: Counter[ChunkId],
     lost: set[int],
     mixed: set[int],
 ) -> None:

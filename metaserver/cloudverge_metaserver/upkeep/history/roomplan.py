@@ -89,7 +89,7 @@ class Wait(NamedTuple):
     freed_s: float = -math.inf
     report_s: float = REPORTED_AFTER_S
 
-    def after_seeing(self, released_bytes: int, wanted_bytes: int, now_s: float) -> "Wait":
+    def after_seeing(self, released_bytes: int, wanted_bytes: int, now_s: float) -> Wait:
         """Return this wait, updated for the news that the jobs have yet to free ``released_bytes``.
 
         Only a noticeable part of ``wanted_bytes`` is worth waiting for.

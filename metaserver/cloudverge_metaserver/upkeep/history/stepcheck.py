@@ -119,7 +119,7 @@ class Step(NamedTuple):
     def allows_next(self) -> bool:
         return self.state in (State.GAINED, State.ALLOWS_NEXT) or not self.is_measurable
 
-    def need_in(self, shortage: Shortage | None) -> "Need":
+    def need_in(self, shortage: Shortage | None) -> Need:
         """How full the pool of this step is. A step blocks others only while its own pool lacks space."""
         if shortage is None:
             return Need.NONE

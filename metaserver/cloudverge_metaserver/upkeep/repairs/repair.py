@@ -20,7 +20,7 @@ from collections import Counter, defaultdict, deque
 from collections.abc import Awaitable, Callable, Collection, Mapping, Sequence
 from contextlib import suppress
 from datetime import datetime
-from typing import Final, TypeVar
+from typing import Final
 
 import structlog
 
@@ -59,7 +59,6 @@ from cloudverge_protocol.messages import (
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
-R = TypeVar("R", bound=Message)
 
 AT_ONCE: Final = 200
 COPY_WITHIN_S: Final = 120.0
@@ -303,7 +302,7 @@ class Repairer:
             _log.info("repair put off", chunk=plan.chunk.chunk, reason=error.message)
             return False
 
-    async def _work(
+    async def _work[R: Message](
         self, server: ServerState, kind: FrameType, message: Callable[[], Awaitable[Message]], reply: type[R]
     ) -> R:
         """Let a chunkserver copy or verify a replica, once it has finished its earlier work.

@@ -10,15 +10,13 @@ Newer kernels may send more. So bytes after the arguments and names of a request
 
 from collections.abc import Callable, Iterable
 from struct import Struct
-from typing import Any, Final, NamedTuple, Protocol, TypeVar, cast
+from typing import Any, Final, NamedTuple, Protocol, cast
 
 from cloudverge_mount.kernel.protocol import arguments, layouts
 from cloudverge_mount.kernel.protocol.abi import FSYNC_FDATASYNC, GETATTR_FH, Opcode
 from cloudverge_mount.kernel.protocol.abi import Init as InitFlag
 from cloudverge_mount.kernel.protocol.arguments import Body
 from cloudverge_mount.kernel.protocol.layouts import IN_BODY
-
-T = TypeVar("T")
 
 Buffer = bytes | bytearray | memoryview  # a memoryview of single bytes
 
@@ -52,7 +50,7 @@ class Request(NamedTuple):
 
 
 class _New(Protocol):
-    def __call__(self, kind: type[T], fields: Iterable[Any], /) -> T: ...
+    def __call__[T](self, kind: type[T], fields: Iterable[Any], /) -> T: ...
 
 
 _new: Final = cast("_New", tuple.__new__)  # twice as fast as the constructor of a NamedTuple

@@ -9,7 +9,7 @@ import os
 import stat
 import time
 from collections.abc import Callable, Coroutine, Mapping, Sequence
-from typing import Any, Final, NoReturn, ParamSpec, TypeVar
+from typing import Any, Final, NoReturn
 
 from msgspec.structs import replace
 
@@ -26,8 +26,6 @@ LAST: Final = (1 << 63) - 1  # the cookie after ``Shared``, which ends the listi
 _ROOT: Final = int(ROOT_INODE)
 _OWN: Final = range(START, 1 << 64)
 
-P = ParamSpec("P")
-T = TypeVar("T")
 Names = Sequence[tuple[bytes, Inode, int]]
 
 
@@ -157,14 +155,14 @@ class LinkFolder:
         await self._files.rename(parent, name, new_parent, new_name, flags)
 
 
-def _by_number(other: Callable[P, T], own: Callable[..., T]) -> Callable[P, T]:
+def _by_number[**P, T](other: Callable[P, T], own: Callable[..., T]) -> Callable[P, T]:
     def call(*arguments: P.args, **options: P.kwargs) -> T:
         return (own if arguments[0] in _OWN else other)(*arguments, **options)
 
     return call
 
 
-def _by_name(other: Callable[P, T], own: Callable[P, T]) -> Callable[P, T]:
+def _by_name[**P, T](other: Callable[P, T], own: Callable[P, T]) -> Callable[P, T]:
     def call(*arguments: P.args, **options: P.kwargs) -> T:
         is_own = arguments[0] in _OWN or arguments[:2] == (_ROOT, NAME)
         return (own if is_own else other)(*arguments, **options)

@@ -91,7 +91,7 @@ def load(folder: Path) -> list[Named]:
     """Empty if the file is missing or damaged."""
     try:
         return jsontext.decode((folder / SHARES).read_bytes(), list[Named])
-    except (OSError, msgspec.DecodeError):
+    except OSError, msgspec.DecodeError:
         return []
 
 
