@@ -13,13 +13,13 @@ requires the cluster as issuer, the right audience, both times, and a life that 
 error is the same Denied(UNAUTHORIZED), because the reason would help an attacker.
 """
 
-from collections import OrderedDict
 from collections.abc import Callable
 from functools import lru_cache
 from typing import Any, Final, Literal, Protocol
 
 import jwt
 import msgspec
+from cachetools import LRUCache
 
 from cloudverge_auth.keys import KeyRing, SigningKey
 from cloudverge_protocol.errors import Code, Denied
@@ -309,21 +309,17 @@ class VerifiedTokens[Held: _Expiring]:
     """
 
     def __init__(self, verify: Callable[[str, float], Held], entries: int = 4096) -> None:
-        self._verify, self._entries = verify, entries
-        self._known: OrderedDict[str, Held] = OrderedDict()
+        self._verify = verify
+        self._known: LRUCache[str, Held] = LRUCache(entries)
 
     def verify(self, token: str, now_s: float) -> Held:
         """The token's claims; raises Denied(UNAUTHORIZED)."""
         claims = self._known.get(token)
         if claims is None:
             claims = self._known[token] = self._verify(token, now_s)
-            if len(self._known) > self._entries:
-                self._known.popitem(last=False)
         elif now_s >= claims.exp + LEEWAY_S:
             del self._known[token]
             raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
-        else:
-            self._known.move_to_end(token)
         return claims
 
     def clear(self) -> None:

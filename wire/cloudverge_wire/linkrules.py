@@ -15,12 +15,13 @@ Previews do not count as downloads, so a link with a limit has none.
 
 import base64
 import re
-from collections import OrderedDict
 from collections.abc import Mapping
 from dataclasses import dataclass
 from hashlib import blake2b
 from typing import Final, NamedTuple, Protocol
 from urllib.parse import parse_qs
+
+from cachetools import FIFOCache
 
 from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import Code, Refused
@@ -160,7 +161,7 @@ class Downloads:
     """The counted downloads that can be resumed. ``path``: of the file inside its link. ``now_s``: monotonic."""
 
     def __init__(self) -> None:
-        self._begun: OrderedDict[bytes, _Begun] = OrderedDict()
+        self._begun: FIFOCache[bytes, _Begun] = FIFOCache(BEGUN_MAX)
 
     def may_resume(self, visitor: Visitor, path: bytes, headers: Mapping[str, str], now_s: float) -> bool:
         """Whether this request may open a link that has no downloads left.
@@ -177,11 +178,7 @@ class Downloads:
 
     def counted(self, visitor: Visitor, path: bytes, version: str, now_s: float) -> None:
         """Remember a download that auth has counted, so that it can be resumed."""
-        key = _key(visitor, path)
-        self._begun[key] = _Begun(version, now_s)
-        self._begun.move_to_end(key)
-        if len(self._begun) > BEGUN_MAX:
-            self._begun.popitem(last=False)
+        self._begun[_key(visitor, path)] = _Begun(version, now_s)
 
     def finished(self, visitor: Visitor, path: bytes) -> None:
         """Note that the last byte of the file was sent. A used-up link cannot be resumed after that."""

@@ -8,11 +8,11 @@ The contents of the request are never logged, because they may be a token or the
 """
 
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Any, Final
 
 import structlog
+from cachetools import FIFOCache
 
 from cloudverge_protocol.errors import Code
 
@@ -37,14 +37,14 @@ class Misconduct:
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
         # when the last line was written, and the number of repetitions since
-        self._noted: OrderedDict[object, tuple[float, int]] = OrderedDict()
+        self._noted: FIFOCache[object, tuple[float, int]] = FIFOCache(KNOWN_MAX)
         self._lines: tuple[float, int] = (float("-inf"), 0)  # start of the minute, number of lines
 
     def note(self, identity: object, request: str, code: Code, **more: Any) -> None:  # noqa: ANN401  # fields of a log
         """A suspicious request was refused."""
         now_s, who = self._clock(), name_of(identity)
         key = (who, request, code)
-        written_s, times = self._noted.pop(key, (float("-inf"), 0))
+        written_s, times = self._noted.get(key, (float("-inf"), 0))
         if now_s - written_s < EVERY_S or not self._may_write(now_s):
             self._noted[key] = written_s, times + 1
         else:
@@ -53,8 +53,6 @@ class Misconduct:
                 "a caller sent a request that our clients never send",
                 request=request, code=code.name, times=times + 1, **dict(who), **more,
             )  # fmt: skip
-        if len(self._noted) > KNOWN_MAX:
-            self._noted.popitem(last=False)
 
     def _may_write(self, now_s: float) -> bool:
         since_s, lines = self._lines

@@ -15,6 +15,8 @@ from collections.abc import Callable, Coroutine
 from itertools import groupby
 from typing import Any, Final
 
+from cachetools import LRUCache
+
 from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.gateway.bucket import Bucket
 from cloudverge_chunkserver.gateway.objectformat import Blocks, StoredChunk
@@ -38,7 +40,7 @@ class Reader:
 
     def __init__(self, bucket: Callable[[], Bucket]) -> None:
         self._bucket = bucket
-        self._heads: OrderedDict[ChunkId, tuple[float, asyncio.Task[StoredChunk | None]]] = OrderedDict()
+        self._heads: LRUCache[ChunkId, tuple[float, asyncio.Task[StoredChunk | None]]] = LRUCache(HEADS_MAX)
         self._windows: OrderedDict[tuple[bytes, int], Blocks | _Run] = OrderedDict()
         self._turn = asyncio.Semaphore(REQUESTS_AT_ONCE)
         self._tasks: set[asyncio.Task[Any]] = set()
@@ -59,9 +61,6 @@ class Reader:
         if task is None or has_failed or time.monotonic() > at_s + HEAD_KEPT_S:
             at_s, task = time.monotonic(), self._start(lambda: self._bucket().head(chunk))
         self._heads[chunk] = at_s, task
-        self._heads.move_to_end(chunk)
-        if len(self._heads) > HEADS_MAX:
-            self._heads.popitem(last=False)
         return await asyncio.shield(task)
 
     async def read(self, stored: StoredChunk, span: Span) -> tuple[list[memoryview], list[int]]:

@@ -5,10 +5,10 @@ If each session stored its own values, a mount could accept bytes under one quot
 """
 
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final, NamedTuple
 
+from cachetools import FIFOCache
 from msgspec.structs import replace
 
 from cloudverge_auth.tokens import IDENTITY_LIFE_S, LEEWAY_S, Identity
@@ -38,17 +38,14 @@ class NewestQuotas:
 
     def __init__(self, clock: Callable[[], float] = time.monotonic) -> None:
         self._clock = clock
-        self._newest: OrderedDict[tuple[int, int], _Newest] = OrderedDict()  # by space and owner
+        self._newest: FIFOCache[tuple[int, int], _Newest] = FIFOCache(SPACES_MAX)  # by space and owner
 
     def applied_to(self, identity: Identity) -> Identity:
         """This identity, with the quotas of the newest ticket that was used for its space."""
         key, terms, now_s = (identity.space, identity.owner), terms_of(identity), self._clock()
         newest = self._newest.get(key)
         if newest is None or identity.exp > newest.exp or now_s > newest.heard_s + IDENTITY_LIFE_S + LEEWAY_S:
-            self._newest.pop(key, None)
             self._newest[key] = _Newest(identity.exp, [terms], now_s)
-            if len(self._newest) > SPACES_MAX:
-                self._newest.popitem(last=False)
             return identity
         if identity.exp == newest.exp and terms not in newest.terms:
             newest.terms.append(terms)

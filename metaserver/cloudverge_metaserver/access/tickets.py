@@ -10,9 +10,10 @@ Signing takes 50 us, so read tickets are kept for a while per session and server
 are bounded; the oldest entries are removed first.
 """
 
-from collections import OrderedDict
 from collections.abc import Sequence
 from typing import Final
+
+from cachetools import FIFOCache
 
 from cloudverge_auth.keys import SigningKey
 from cloudverge_auth.tokens import (
@@ -38,7 +39,7 @@ class TicketDesk:
 
     def __init__(self, key: SigningKey, cluster: str) -> None:
         self.key, self._cluster = key, cluster
-        self._read: OrderedDict[tuple[int, ...], tuple[str, float]] = OrderedDict()
+        self._read: FIFOCache[tuple[int, ...], tuple[str, float]] = FIFOCache(_CACHED_MAX)
         self._own: dict[str, tuple[str, float]] = {}
 
     def use(self, key: SigningKey) -> None:
@@ -81,9 +82,6 @@ class TicketDesk:
             )
             known = (sign_chunk(self.key, self._cluster, claims, now_s, until), now_s)
             self._read[key] = known
-            self._read.move_to_end(key)
-            if len(self._read) > _CACHED_MAX:
-                self._read.popitem(last=False)
         return known[0], life_left_s(known[1], now_s, until)
 
     def ranges(

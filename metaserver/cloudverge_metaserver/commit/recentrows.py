@@ -11,10 +11,11 @@ uses them (``take``). Their size and number are limited. They are in memory only
 """
 
 import time
-from collections import OrderedDict
 from collections.abc import Collection
 from dataclasses import dataclass, field, replace
 from typing import Final
+
+from cachetools import FIFOCache
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import Admitted, terms_of
@@ -143,7 +144,7 @@ class KeptSpaces:
     """The sessions with the most recent batches, by space."""
 
     def __init__(self) -> None:
-        self._spaces: OrderedDict[SpaceId, dict[SessionId, Kept]] = OrderedDict()
+        self._spaces: FIFOCache[SpaceId, dict[SessionId, Kept]] = FIFOCache(SPACES_MAX)
 
     def take(self, space: SpaceId, session: SessionId) -> Kept | None:
         """Remove and return the rows of a session. The caller puts them back if they are still valid."""
@@ -164,5 +165,3 @@ class KeptSpaces:
             found[kept.admitted.session] = kept
         if found:
             self._spaces[space] = found
-        if len(self._spaces) > SPACES_MAX:
-            self._spaces.popitem(last=False)

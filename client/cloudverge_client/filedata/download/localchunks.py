@@ -7,13 +7,13 @@ at once.
 """
 
 import math
-from collections import OrderedDict
 from collections.abc import Callable, Mapping, Sequence
 from pathlib import Path
 from typing import Final
 
 import structlog
 import trio
+from cachetools import LRUCache
 
 from cloudverge_client.filedata.download.filereads import FileReads
 from cloudverge_client.filedata.download.memorycache import Run
@@ -47,7 +47,7 @@ class LocalChunks:
         self._find_folders, self._rights = find_folders, rights
         self._folders: Mapping[ServerId, Path] = {}
         self._found_at = -math.inf
-        self._tables: OrderedDict[tuple[Path, ChunkId], Table] = OrderedDict()
+        self._tables: LRUCache[tuple[Path, ChunkId], Table] = LRUCache(TABLES_MAX)
         self._reads = FileReads()
         self.is_wanted = True  # false if the user has set a size for the disk cache, and so wants it used
 
@@ -73,8 +73,8 @@ class LocalChunks:
         if folder is None:
             return None
         try:
-            table = self._tables.pop((folder, chunk), None) or await self._table(folder, chunk)
-            self._remember(folder, chunk, table)
+            table = self._tables.get((folder, chunk)) or await self._table(folder, chunk)
+            self._tables[folder, chunk] = table
             end = min(end, table.length)
             return None if end < need or end <= start else await self._verified(folder, table, start, end)
         except (OSError, SidecarDamaged) as error:  # most often, the chunk is still open
@@ -82,11 +82,6 @@ class LocalChunks:
             self._tables.pop((folder, chunk), None)
             log.debug("a chunk is not read from its file", chunk=chunk, reason=str(error))
             return None
-
-    def _remember(self, folder: Path, chunk: ChunkId, table: Table) -> None:
-        self._tables[folder, chunk] = table
-        if len(self._tables) > TABLES_MAX:
-            self._tables.popitem(last=False)
 
     async def _table(self, folder: Path, chunk: ChunkId) -> Table:
         with opened_in(folder, chunk_file(folder, chunk, "crc")) as (fd, size):

@@ -5,8 +5,9 @@ read gains little from it. So on such a network, the bytes beyond ``CACHED_BYTES
 are fetched for the second time.
 """
 
-from collections import OrderedDict
 from typing import Final
+
+from cachetools import FIFOCache
 
 from cloudverge_client.filedata.download.memorycache import ChunkRange
 from cloudverge_client.filedata.ranges import Ranges
@@ -26,7 +27,7 @@ class LongReads:
         self._began_at = 0.0  # when the current measurement began
         self._sample_bytes = 0
         self._was_fast = False
-        self._bypassed: OrderedDict[int, Ranges] = OrderedDict()  # by chunk
+        self._bypassed: FIFOCache[int, Ranges] = FIFOCache(CHUNKS_MAX)  # by chunk
 
     def bypasses(self, fetched: ChunkRange, depth: int, now: float) -> bool:
         """Note read-ahead that has arrived for the offset ``depth`` of its file. Returns whether to skip the cache."""
@@ -36,8 +37,6 @@ class LongReads:
         if earlier.meets(fetched.start, fetched.end):
             return False
         earlier.add(fetched.start, fetched.end)
-        if len(self._bypassed) > CHUNKS_MAX:
-            self._bypassed.popitem(last=False)
         return True
 
     def _is_fast(self, length: int, now: float) -> bool:

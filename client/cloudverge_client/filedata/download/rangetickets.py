@@ -7,11 +7,11 @@ this guest, and that is no error.
 """
 
 from bisect import bisect_left, bisect_right
-from collections import OrderedDict
 from collections.abc import Callable, Iterator
 from typing import Final, NamedTuple
 
 import trio
+from cachetools import LRUCache
 
 from cloudverge_client.servers.chunktickets import USABLE
 from cloudverge_client.servers.metaserver import MetaClient
@@ -46,7 +46,7 @@ class RangeBook:
         self._meta = meta
         self._rights = rights
         self._clock = clock
-        self._held: OrderedDict[ChunkId, list[Right]] = OrderedDict()  # by start, not overlapping
+        self._held: LRUCache[ChunkId, list[Right]] = LRUCache(CHUNKS_MAX)  # by start, not overlapping
         self._asking = trio.Lock()
 
     async def right(self, ino: InodeId, offset: int, chunk: ChunkId, start: int, end: int) -> Right | None:
@@ -76,7 +76,6 @@ class RangeBook:
         index = bisect_right(held, start, key=_start) - 1
         if index < 0 or held[index].end < end or held[index].until < self._clock():
             return None
-        self._held.move_to_end(chunk)
         return held[index]
 
     async def _ask(self, spans: tuple[Span, ...]) -> None:
@@ -103,9 +102,6 @@ class RangeBook:
         if len(held) > RANGES_MAX:
             # Drop the range at the end that is farther from the new one.
             del held[0 if index > RANGES_MAX // 2 else -1]
-        self._held.move_to_end(given.chunk)
-        if len(self._held) > CHUNKS_MAX:
-            self._held.popitem(last=False)
 
 
 def spans_for(ino: InodeId, offset: int, length: int) -> tuple[Span, ...]:

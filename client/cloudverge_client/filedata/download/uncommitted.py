@@ -6,9 +6,11 @@ mount's own copy may be the only source. So these bytes go to the disk cache onl
 """
 
 import math
-from collections import OrderedDict, deque
+from collections import deque
 from collections.abc import Iterable, Iterator
 from typing import Final, NamedTuple
+
+from cachetools import FIFOCache
 
 from cloudverge_client.filedata.download.growingblocks import CHUNKS_MAX, Stretch
 from cloudverge_client.filedata.ranges import Ranges
@@ -33,7 +35,7 @@ class Uncommitted:
         self._held: deque[Held] = deque()
         self._size_bytes = 0
         # The committed ranges of the most recent chunks.
-        self._committed: OrderedDict[int, Ranges] = OrderedDict()
+        self._committed: FIFOCache[int, Ranges] = FIFOCache(CHUNKS_MAX)
 
     def __iter__(self) -> Iterator[Stretch]:
         return (each.stretch for each in self._held)
@@ -48,8 +50,6 @@ class Uncommitted:
         self._held.append(Held(stretch, depth, now + HELD_S))
         self._size_bytes += stretch.length
         self._committed.setdefault(stretch.chunk, Ranges())
-        if len(self._committed) > CHUNKS_MAX:
-            self._committed.popitem(last=False)
 
     def committed(self, extents: Iterable[Extent]) -> None:
         """Note committed extents, and drop the held bytes that are now completely committed."""

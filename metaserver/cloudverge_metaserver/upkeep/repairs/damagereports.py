@@ -7,11 +7,11 @@ answer at once, so it cannot learn whether a chunk of another space exists.
 
 import asyncio
 import time
-from collections import OrderedDict
 from collections.abc import Callable
 from typing import Final
 
 import structlog
+from cachetools import FIFOCache
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_space
@@ -62,7 +62,7 @@ class Suspicions:
         self._database, self._links, self._desk, self._sealer = database, links, desk, sealer
         self._waiting: asyncio.Queue[Suspect] = asyncio.Queue(WAITING_MAX)
         self._told_at_s = float("-inf")
-        self._looked_at: OrderedDict[tuple[ServerId, ChunkId], float] = OrderedDict()
+        self._looked_at: FIFOCache[tuple[ServerId, ChunkId], float] = FIFOCache(WAITING_MAX)
         self._found = found  # called when there is something to repair
 
     async def report(self, identity: Identity, message: Damage) -> Empty:
@@ -84,8 +84,6 @@ class Suspicions:
         if now_s - self._looked_at.get((server, chunk), float("-inf")) < AGAIN_AFTER_S:
             return
         self._looked_at[server, chunk] = now_s
-        while len(self._looked_at) > WAITING_MAX:
-            self._looked_at.popitem(last=False)
         try:
             self._waiting.put_nowait((space, server, chunk))
         except asyncio.QueueFull:
