@@ -133,9 +133,10 @@ async def test_reads_that_need_the_same_range_ticket_share_one_request(autojump_
     assert len(meta.requests) == 1
 
 
-async def test_the_number_of_range_tickets_is_bounded(autojump_clock, meta, ranges, monkeypatch):
+async def test_the_number_of_range_tickets_is_bounded(autojump_clock, meta, monkeypatch):
     monkeypatch.setattr(rangebook, "CHUNKS_MAX", 10)
     monkeypatch.setattr(rangebook, "RANGES_MAX", 20)
+    ranges = RangeBook(meta, FakeRights())
     for chunk in range(30):
         meta.ranges = [(chunk, number * 10, number * 10 + 5) for number in range(50)]
         await ranges.right(5000, 0, chunk, 490, 495)
