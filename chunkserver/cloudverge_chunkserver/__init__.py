@@ -11,7 +11,3 @@ Reading order:
 7. ``settings``, ``datafolder``, ``registration``, ``clock``, ``scrub``, ``app``, ``server``, ``__main__``: the process
 8. the package ``gateway``: a chunkserver that keeps chunks in a bucket
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

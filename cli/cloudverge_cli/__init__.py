@@ -6,6 +6,5 @@ the chosen verb is imported. So ``cv --help`` answers at once, and a storage nod
 
 Reading order: ``catalog``, ``summaries``, ``exits``, ``running``, ``tasks``, ``start``, ``main``, ``programs``; for
 speed ``shortcuts`` and ``completing``; for the manual ``commandtree``, ``manpages``, ``reference``, ``installing``,
-``nautilusfiles`` and ``desktopfiles``; then the sub-packages ``commands``, ``vaults`` and ``desktop``, whose
-released name is ``nautilus``.
+``nautilusfiles`` and ``desktopfiles``; then the sub-packages ``commands``, ``vaults`` and ``desktop``.
 """

@@ -11,10 +11,6 @@ metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``,
 import importlib
 from typing import TYPE_CHECKING
 
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()
-
 if TYPE_CHECKING:
     from cloudverge_client.api.asyncspace import Space, Stat
     from cloudverge_client.api.blocking import BlockingSpace, connect, list_spaces

@@ -17,7 +17,3 @@ Reading order:
 7. On a node: ``join`` (``cv join``), ``nodesetup``, ``nodeuser``, ``metaservernode``
 8. ``fsck`` and the package ``backup``
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

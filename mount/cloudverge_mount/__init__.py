@@ -3,7 +3,3 @@
 Reading order: process, kernel. Of the other packages, the mount imports only ``cloudverge_client`` and
 ``cloudverge_protocol``. The invariants are in mount/README.md.
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

@@ -14,7 +14,3 @@ Reading order:
    ``witnesses``, ``reapplying``
 7. ``flags``, ``commands`` (``cv offsite``), ``recoverycommands`` (``cv restore-backup``, ``cv export``)
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

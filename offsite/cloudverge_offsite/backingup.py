@@ -27,7 +27,6 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP, Info, OffsiteFiles, load_info
 from cloudverge_embedded.backup.make import client_binaries, make_backup
 from cloudverge_embedded.backup.samebucket import backups_share_a_bucket
@@ -55,6 +54,7 @@ from cloudverge_offsite.targets import S3, Limited, open_target
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
 from cloudverge_protocol.ids import PROTOCOL_VERSION, ChunkId, SpaceId
 from cloudverge_protocol.messages import Hello, Place
+from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.ranges import Range, common, portions, size_of, whole_pages
 from cloudverge_wire.listen import client_tls
 

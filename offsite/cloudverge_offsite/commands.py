@@ -13,8 +13,7 @@ from msgspec.structs import replace
 
 from cloudverge_cli.commands.flags import AsJson, Yes
 from cloudverge_cli.commands.tables import say, show
-from cloudverge_client.words.pendingwork import count_in_words, size_in_words
-from cloudverge_client.words.units import parse_size
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import samebucket
 from cloudverge_embedded.backup.commands import existing_cluster
@@ -43,7 +42,8 @@ from cloudverge_offsite.progress import Progress
 from cloudverge_offsite.record import State, opened
 from cloudverge_offsite.targets import S3, open_target
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Refused, file_error
-from cloudverge_protocol.typed import parse_percent
+from cloudverge_protocol.plurals import count_in_words
+from cloudverge_protocol.typed import parse_percent, parse_size
 
 LIMIT_MIN = 10 * 1024
 

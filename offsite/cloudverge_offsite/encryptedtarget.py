@@ -217,6 +217,3 @@ class EncryptedTarget:
         proven = msgspec.structs.replace(record, proof=self._key.proof)
         self.target.put(path, self._key.encrypt(msgspec.json.encode(proven)))
         self.target.flush()
-
-
-Vault = EncryptedTarget  # the name of this class in earlier releases

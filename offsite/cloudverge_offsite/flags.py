@@ -11,13 +11,14 @@ from typing import Annotated, Final
 import typer
 
 from cloudverge_cli.commands.tables import say
-from cloudverge_client.words.units import parse_past, show_when
+from cloudverge_client.words.units import show_when
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_offsite.config import address_of, load_config, needed_config, read_key, stored_key
 from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget, RecoveryKey
 from cloudverge_offsite.formats import Head, head_name
 from cloudverge_offsite.targets import Address, Target, open_target
 from cloudverge_protocol.errors import ChunkFault, Code, Denied, Refused
+from cloudverge_protocol.typed import parse_past
 
 SHOWN: Final = 50
 FUTURE_S: Final = 24 * 3600.0

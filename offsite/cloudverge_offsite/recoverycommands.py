@@ -12,7 +12,7 @@ from typing import Annotated
 import typer
 
 from cloudverge_cli.commands.tables import say
-from cloudverge_client.words.pendingwork import count_in_words, size_in_words
+from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import show_when
 from cloudverge_embedded.accesskeys import CredentialsFile, Endpoint, Region
 from cloudverge_embedded.backup import commands
@@ -43,7 +43,7 @@ from cloudverge_offsite.restoring import Restore
 from cloudverge_offsite.tables import Dump
 from cloudverge_offsite.wrongbackups import dispute_in_words
 from cloudverge_protocol.errors import ChunkFault, Code, Refused
-from cloudverge_protocol.plurals import items_in_words
+from cloudverge_protocol.plurals import count_in_words, items_in_words
 from cloudverge_protocol.terminaltext import clean
 
 Backup = Annotated[

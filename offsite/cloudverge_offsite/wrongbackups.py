@@ -18,12 +18,12 @@ from typing import Final
 
 from msgspec.structs import replace
 
-from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_embedded.backup.folders import DUMP
 from cloudverge_offsite.encryptedtarget import Damaged, EncryptedTarget
 from cloudverge_offsite.formats import Head, Piece
 from cloudverge_offsite.identities import Identities, has_no_digest
 from cloudverge_offsite.tables import Dump, scratch_database
+from cloudverge_protocol.plurals import count_in_words
 
 _SCHEMA: Final = "create table first (name text primary key, born integer) without rowid;"
 

@@ -11,6 +11,6 @@ Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``w
 ``metaservercode``, ``servertokens``, ``s3answers``, ``terminaltext``, ``plurals``, ``displaynames``, ``searchwords``,
 ``photolibrary``, ``vaultlayout``, ``undolog``.
 
-``moved`` keeps the released names of modules that have moved. ``loading`` imports the code of a program.
+``loading`` imports the code of a program.
 ``translation`` marks the texts of pages and mails.
 """

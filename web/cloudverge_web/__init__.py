@@ -15,7 +15,3 @@ Reading order:
 4. ``sharemarks``, ``sharenames``, ``dav/`` (WebDAV), ``nextcloud/`` (the protocol of apps)
 5. ``app``, ``connections``, ``front/`` (the one address) and ``__main__``
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

@@ -22,7 +22,3 @@ Reading order:
 9. ``enrolment``: how a node on another machine gets and renews its certificate
 10. ``languages``: the catalogues for pages and mails
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

@@ -20,10 +20,10 @@ from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.account.usage import measured_spaces, with_usage
 from cloudverge_client.words.leaving import consequences, quota_warning
 from cloudverge_client.words.pendingwork import size_in_words
-from cloudverge_client.words.units import parse_count, parse_size, parse_when, quota_in_words, show_when
+from cloudverge_client.words.units import quota_in_words, show_when
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.plurals import count_in_words
-from cloudverge_protocol.typed import user_of
+from cloudverge_protocol.typed import parse_count, parse_size, parse_when, user_of
 
 GENERATED_BYTES: Final = 12  # of a generated password: 16 characters
 

@@ -23,12 +23,12 @@ from cloudverge_client.account.clusteraddress import (
     supervisor_runs,
 )
 from cloudverge_client.status import MountStatus
-from cloudverge_client.words.pendingwork import count_in_words
 from cloudverge_client.words.protection import DAY_S, TOO_OLD_S, backup_state
 from cloudverge_host.clusterfolder import DATA_DIR_VARIABLE, REPORT, SUPERVISOR_LOCK
 from cloudverge_host.datadisks import lacks_disk, missing_in_words
 from cloudverge_host.systemd import lacks_its_data
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.plurals import count_in_words
 
 TIMEOUT_S: Final = 4.0
 JOIN_TOKEN: Final = "secrets/join-token"  # noqa: S105  # a path

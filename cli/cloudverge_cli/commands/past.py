@@ -25,7 +25,7 @@ from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.metadata.momentnames import exact_time, just_before
 from cloudverge_client.words.pendingwork import size_in_words
-from cloudverge_client.words.units import parse_past, show_state, show_when
+from cloudverge_client.words.units import show_state, show_when
 from cloudverge_host import strictpath
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
@@ -33,6 +33,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Ref
 from cloudverge_protocol.plurals import count_in_words, items_in_words
 from cloudverge_protocol.refusals import is_about_device
 from cloudverge_protocol.retention import may_keep_less, retention_of, stored_form
+from cloudverge_protocol.typed import parse_past
 
 SHOWN = 20
 MILLISECOND_S = 0.001

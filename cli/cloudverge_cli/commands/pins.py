@@ -14,11 +14,12 @@ from cloudverge_cli.commands.inmount import ask_about, located
 from cloudverge_cli.commands.syncing import mounts_of
 from cloudverge_cli.commands.tables import say, show
 from cloudverge_client.words.limits import LEAST, limit_in_words, parse_limits
-from cloudverge_client.words.pendingwork import count_in_words, fetching_in_words, size_in_words
+from cloudverge_client.words.pendingwork import fetching_in_words, size_in_words
 from cloudverge_client.words.units import show_when
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
+from cloudverge_protocol.plurals import count_in_words
 
 POLL_S: Final = 0.2
 PAUSED_S: Final = 8.0  # a problem that lasts this long ends the wait

@@ -24,9 +24,10 @@ from cloudverge_client.account.receivers import teams_called, text_for_team
 from cloudverge_client.account.serverapi import Body, People
 from cloudverge_client.words.loglines import shared_path
 from cloudverge_client.words.reach import UPLOADS, holder_of, why_paused
-from cloudverge_client.words.units import parse_when, show_when
+from cloudverge_client.words.units import show_when
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE
+from cloudverge_protocol.typed import parse_when
 
 PathText = Annotated[str, typer.Argument(metavar="PATH", help="A path in a mount, or SPACE:PATH.")]
 

@@ -12,10 +12,6 @@ from cloudverge_client.account.authserver import AuthClient, Ticket, Tokens
 from cloudverge_client.account.clusteraddress import Endpoints
 from cloudverge_client.account.entrance import PROVIDER_WITHIN_S, Entrance
 from cloudverge_client.account.mailroutes import MailRoutes
-
-# Earlier releases defined these names in this module, so they stay importable from here.
-from cloudverge_client.account.metaroutes import HEALTH_WITHIN_S as HEALTH_WITHIN_S
-from cloudverge_client.account.metaroutes import PLACES_AT_ONCE as PLACES_AT_ONCE
 from cloudverge_client.account.metaroutes import MetaRoutes
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_host.caps import cap

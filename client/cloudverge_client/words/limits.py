@@ -4,9 +4,8 @@ from collections.abc import Mapping
 from typing import Final
 
 from cloudverge_client.words.pendingwork import size_in_words
-from cloudverge_client.words.units import parse_size
 from cloudverge_protocol.errors import Code, Refused
-from cloudverge_protocol.typed import Ambiguous
+from cloudverge_protocol.typed import Ambiguous, parse_size
 
 RATES: Final = ("upload", "download")
 # The lowest allowed limits, in bytes or bytes per second. Below these, saving a document or renewing a session would

@@ -6,7 +6,7 @@ The mount uses these words in its status report, and ``cv status`` prints them.
 from collections.abc import Mapping
 from typing import Any, Final
 
-from cloudverge_protocol.plurals import count_in_words as count_in_words  # released versions export it here
+from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.translation import _, current_language
 
 UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")

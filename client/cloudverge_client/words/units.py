@@ -10,14 +10,6 @@ from cloudverge_client.metadata.momentnames import exact_time, is_repeated, micr
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_protocol.translation import ngettext, pgettext
 
-# Earlier releases defined these names in this module, so they stay importable from here.
-from cloudverge_protocol.typed import EXPECTED as EXPECTED
-from cloudverge_protocol.typed import NONE as NONE
-from cloudverge_protocol.typed import parse_count as parse_count
-from cloudverge_protocol.typed import parse_past as parse_past
-from cloudverge_protocol.typed import parse_size as parse_size
-from cloudverge_protocol.typed import parse_when as parse_when
-
 
 def quota_in_words(size_bytes: int, count: int) -> str:
     """A quota of bytes and of files, for people."""

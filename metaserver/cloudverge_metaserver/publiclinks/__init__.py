@@ -3,7 +3,3 @@
 Reading order: ``gateway`` (the handlers); ``pages`` (HTML, pure); ``filereader`` (reads
 and verifies the bytes of a file); ``streaming`` (sends them, and stops when the right to them ends).
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

@@ -8,7 +8,3 @@ Reading order:
   ``revokedtickets``;
 - the packages ``repairs``, ``history``, ``buckets`` and ``checks``.
 """
-
-from cloudverge_protocol.moved import keep_released_names
-
-keep_released_names()

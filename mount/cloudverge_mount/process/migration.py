@@ -24,7 +24,7 @@ from cloudverge_client.space.cachefolder import CacheFolder, Home, folder_names
 from cloudverge_client.space.copiedfolder import mark_as_copy, share_an_id
 from cloudverge_host import strictpath
 from cloudverge_host.files import sync_path, sync_tree
-from cloudverge_mount.process.statefolders import cache_root, free_path, is_used, leave_pointer, state_root
+from cloudverge_mount.process.statefolders import cache_root, free_path, is_used, state_root
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 
 WAIT_S: Final = 600.0  # for another process, which may copy a full spill
@@ -62,7 +62,6 @@ def migrate_all() -> None:
 def separate_blocks(state: Path) -> Path:
     """The folder for the disk cache of a state folder. Blocks that a move has brought along go there."""
     cache = cache_root() / state.name
-    leave_pointer(cache, state)
     if cache.resolve() != state.resolve():
         _return_blocks(state, cache)
     return cache / "blocks"
@@ -70,7 +69,7 @@ def separate_blocks(state: Path) -> Path:
 
 def _return_blocks(folder: Path, cache: Path) -> None:
     try:
-        cache.mkdir(mode=0o700, exist_ok=True)
+        cache.mkdir(mode=0o700, parents=True, exist_ok=True)
         os.rename(folder / "blocks", cache / "blocks")
     except OSError:
         shutil.rmtree(folder / "blocks", ignore_errors=True)

@@ -4,7 +4,6 @@ $XDG_STATE_HOME/cloudverge/NAME            journal, spill, recovery, database, i
 $XDG_STATE_HOME/cloudverge/NAME.2          a further folder of the same owner
 $XDG_STATE_HOME/cloudverge/elsewhere/      a symlink to each folder of --cache-dir
 $XDG_CACHE_HOME/cloudverge/NAME/blocks     the disk cache, which may vanish at any time
-$XDG_CACHE_HOME/cloudverge/NAME/home       the path of the rest; earlier versions refuse such a folder
 """
 
 import contextlib
@@ -13,15 +12,13 @@ import itertools
 import os
 from collections.abc import Sequence
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import NamedTuple
 
-import msgspec
 import platformdirs
 
 from cloudverge_client.space.cachefolder import Home, folder_names
 from cloudverge_client.space.unsent import has_unsent
 from cloudverge_host import strictpath
-from cloudverge_host.files import write_atomically
 from cloudverge_host.mounts import mounted_at
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
@@ -32,9 +29,6 @@ from cloudverge_mount.process.runningmounts import (
     read_record,
     with_shares,
 )
-from cloudverge_protocol import jsontext
-
-MOVED: Final = b"moved to "
 
 
 def state_root() -> Path:
@@ -55,7 +49,7 @@ def is_used(folder: Path) -> bool:
 def used_folders(given: Path | None) -> list[Path]:
     """The folders that a mount can have used before. ``given``: by --cache-dir."""
     if given is not None:
-        return [moved_to(given) or given]
+        return [state_folder_of(given)]
     return [
         path for root in (state_root(), cache_root()) for path in strictpath.glob(root, "*") if is_used(path)
     ]
@@ -96,20 +90,15 @@ def _may_belong(folder: Path, home: Home) -> bool:
         return True
 
 
-def leave_pointer(cache: Path, state: Path) -> None:
-    """Keep earlier versions from beginning anew in ``cache``, where they would not see the unsent changes."""
-    if not is_used(cache) and cache.resolve() != state.resolve() and moved_to(cache) != state:
-        with contextlib.suppress(OSError):
-            cache.mkdir(mode=0o700, parents=True, exist_ok=True)
-            write_atomically(cache / "home", MOVED + jsontext.encode(str(state)))
+def state_folder_of(given: Path) -> Path:
+    """The folder that --cache-dir means.
 
-
-def moved_to(cache: Path) -> Path | None:
-    """The state folder that ``leave_pointer`` has noted here."""
-    with contextlib.suppress(OSError, msgspec.DecodeError):
-        if (text := (cache / "home").read_bytes()).startswith(MOVED):
-            return Path(jsontext.decode(text.removeprefix(MOVED), str))
-    return None
+    It can name a folder in the user's cache whose unsent changes ``migration`` has moved to the state folder of the
+    same name. A mount that began anew in the cache would never send them.
+    """
+    moved = state_root() / given.name
+    is_cache = given.parent.resolve() == cache_root().resolve()
+    return moved if is_cache and is_used(moved) and not is_used(given) else given
 
 
 def unsafe_place(folder: Path) -> str:
@@ -157,12 +146,10 @@ class Unmounted(NamedTuple):
 
 def unmounted() -> list[Unmounted]:
     """The folders of this user that need attention."""
-    caches = list(strictpath.glob(cache_root(), "*"))
     paths = [
         *strictpath.glob(state_root(), "*"),
         *strictpath.glob(state_root(), "elsewhere/*"),
-        *caches,
-        *filter(None, map(moved_to, caches)),
+        *strictpath.glob(cache_root(), "*"),
     ]
     folders = {path.resolve() for path in paths if is_used(path) and path.suffix not in (".PART", ".MOVED")}
     running = with_shares(all_mounts())

@@ -10,7 +10,7 @@ from cloudverge_client.space.copiedfolder import settle
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.migration import migrate_all, separate_blocks
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, with_shares
-from cloudverge_mount.process.statefolders import choose, is_used, moved_to
+from cloudverge_mount.process.statefolders import choose, is_used, state_folder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
 
 FOLDER_WAIT_S: Final = 15.0  # for a mount that is just ending
@@ -22,15 +22,13 @@ async def take_folder_of(home: Home, given: Path | None, *, owned: bool) -> Cach
 
     ``given`` is the value of --cache-dir.
     """
-    if given is not None and moved_to(given) is None and is_used(given):
+    if given is not None and is_used(given):
         folder = await take_folder(given)  # lock it first, so that ``migrate_all`` does not move it
         await trio.to_thread.run_sync(migrate_all)
     else:
         await trio.to_thread.run_sync(migrate_all)
         path = (
-            choose(home, with_shares(all_mounts()), owned=owned)
-            if given is None
-            else moved_to(given) or given
+            choose(home, with_shares(all_mounts()), owned=owned) if given is None else state_folder_of(given)
         )
         folder = await take_folder(path)
         if path != given:

@@ -12,8 +12,9 @@ from cloudverge_client.account.choice import Choice, Wish, choose, same_form
 from cloudverge_client.account.credentials import Credentials
 from cloudverge_client.words.loglines import concerning, concerns
 from cloudverge_client.words.reach import who_reaches, why
-from cloudverge_client.words.units import parse_count, parse_size, parse_when, seconds_of, show_when
+from cloudverge_client.words.units import seconds_of, show_when
 from cloudverge_protocol.errors import Refused
+from cloudverge_protocol.typed import parse_count, parse_size, parse_when
 
 NOW = 1_800_000_000.0
 PHOTOS, CAT = (1, 2), (1, 2, 3)

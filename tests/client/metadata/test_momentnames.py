@@ -5,9 +5,10 @@ import time
 import pytest
 
 from cloudverge_client.metadata.momentnames import distinct, moment_called, names_of
-from cloudverge_client.words.units import parse_past, show_state, show_when
+from cloudverge_client.words.units import show_state, show_when
 from cloudverge_protocol.inodes import root_inode
 from cloudverge_protocol.messages import Moment
+from cloudverge_protocol.typed import parse_past
 
 SUMMER = 1792888200  # 2026-10-25 02:30 in Berlin, for the first time
 WINTER = SUMMER + 3600

@@ -108,8 +108,7 @@ async def test_a_move_that_is_killed_at_any_step_leaves_each_change_once(mounts,
         assert list(tmp_path.glob("home/**/cache-id")) == [state_root() / name / "cache-id"]
         assert state_in(folder.path) == expected
         assert (folder.blocks / "1.blocks").read_text() == "cached"
-        with pytest.raises(Refused):
-            CacheFolder(old).belong_to(ANNS)
+        assert (await take(old)).path == folder.path
         if is_whole:
             break
     assert step > 10

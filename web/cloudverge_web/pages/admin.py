@@ -17,10 +17,11 @@ from cloudverge_client.words.leaving import consequences, quota_warning
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.protection import DAY_S
 from cloudverge_client.words.rightsentences import sentence_of
-from cloudverge_client.words.units import parse_size, quota_in_words, seconds_of
+from cloudverge_client.words.units import quota_in_words, seconds_of
 from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_protocol.typed import parse_size
 from cloudverge_web.pages.entering import proof_url
 from cloudverge_web.pages.forms import Form, form_of, outdated
 from cloudverge_web.pages.overview import lacks_alerts, overview_of
