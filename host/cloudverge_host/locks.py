@@ -1,6 +1,7 @@
 """File locks. The kernel releases them when the process ends, so a lock is never stale.
 
-All are locks of flock(2). Released programs hold those, and would not notice a lock of fcntl(2).
+All are locks of flock(2), which does not notice those of fcntl(2). A server or mount that has run since before an
+upgrade holds such a lock, so the kind must not change.
 """
 
 import contextlib

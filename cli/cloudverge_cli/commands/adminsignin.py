@@ -118,9 +118,8 @@ def set_provider(
         "issuer": issuer, "client_id": client_id, "secret": prompts.secret_in(secret_file, "client's secret"),
         "allowed": allowed or [], "groups_claim": groups_claim, "scopes": scopes or [], "asks_consent": not no_consent,
     }  # fmt: skip
-    # Only if given, because older clusters refuse these fields.
-    body |= {"domains": [each.strip().lstrip("@").lower() for each in domains]} if domains else {}
-    body |= {"only_scopes": " ".join(only_scopes).replace(",", " ").split()} if only_scopes else {}
+    body["domains"] = [each.strip().lstrip("@").lower() for each in domains or ()]
+    body["only_scopes"] = " ".join(only_scopes or ()).replace(",", " ").split()
 
     async def ask(people: People) -> None:
         before = await people.sso()

@@ -13,7 +13,7 @@ from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.words.additions import NOT_ENDED, addition_in_words, advice_about
 from cloudverge_client.words.units import show_when
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused
+from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import FORMER_DEVICES_MAX
 
 devices = typer.Typer(help="List or revoke the devices that you signed in from.")
@@ -78,7 +78,7 @@ def revoke_device(
         if device in present and not is_own and not everything:  # a thief must not go on while the user reads
             await people.revoke_device(device)
             typer.echo(f"device {device} is revoked")
-        found = await _additions(people, device)
+        found = await people.additions_of(device)
         _list(found, f"device {device} ({found.device}) has added or shared:")
         if everything or (found.endable and not yes and confirm("End all of that, too?")):
             await _end_all(people, device)
@@ -90,15 +90,6 @@ def revoke_device(
 
     said = wish_of(server, cluster, user)
     run(said if said != wish_of("", None, "") else context.obj, ask)
-
-
-async def _additions(people: People, device: int) -> Additions:
-    try:
-        return await people.additions_of(device)
-    except CloudVergeError as error:
-        if error.code != Code.NOT_FOUND:  # also the answer of an older cluster
-            raise
-        return Additions("", [])
 
 
 def _list(found: Additions, heading: str) -> None:

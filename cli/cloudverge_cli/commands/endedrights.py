@@ -48,4 +48,4 @@ def _rights_to_files(mount: MountRecord) -> list[Grant]:
     if mount.grant is None:  # guests and machines give no rights
         with suppress(CloudVergeError):  # a restore must work while auth is away
             run(wish_for(Located("", "", mount=mount), Wish()), read)
-    return [each for each in found if each.kind in ("link", "file") and mount.space_id in (0, each.space)]
+    return [each for each in found if each.kind in ("link", "file") and mount.space_id == each.space]

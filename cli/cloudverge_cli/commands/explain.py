@@ -1,7 +1,6 @@
 """``cv who``, ``cv why`` and ``cv log``: the users who can reach a path, the rules for that, and its history."""
 
 import time
-from contextlib import suppress
 from dataclasses import asdict
 from typing import Annotated
 
@@ -207,9 +206,7 @@ _LOG_COLUMNS = {
 
 
 async def _naming(people: People, space: int) -> Naming:
-    names = {}
-    with suppress(Refused):  # an older server has no display names
-        names = people_named(await people.suggested(me=True))
+    names = people_named(await people.suggested(me=True))
     return Naming(names, any(each.id == space and each.kind == "team" for each in await people.spaces()))
 
 

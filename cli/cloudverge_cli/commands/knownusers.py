@@ -25,10 +25,11 @@ from cloudverge_client.account.receivers import (
 )
 from cloudverge_client.account.serverapi import People
 from cloudverge_mount.process.runningmounts import all_mounts
-from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.typed import is_user, one_user_of, user_of
 
 TAB_WITHIN_S: Final = 1.5
+SEARCH_CHARS_MAX: Final = 64  # auth refuses a longer search, and no display name is longer
 
 
 async def give_to_typed[T](
@@ -56,7 +57,7 @@ async def give_to_typed[T](
             "check the spelling, or type their user name",
         )
     if called and teams and not prompts.at_terminal():
-        # Released scripts name a team in this way, and another user's display name must not stop them.
+        # Scripts name a team in this way, and another user's display name must not stop them.
         users = " or ".join(each.user for each in called)
         say(f"{text.strip()!r} means the team; for the user with that name, write --to {users}")
         called = []
@@ -77,10 +78,9 @@ def _confirm_user(display_name: str, user: str) -> None:
 
 async def _called(people: People, text: str) -> list[Person]:
     """The known users with this display name. The list has a cap, so a search looks for namesakes beyond it."""
-    found: list[Person] = []
-    if text.strip() and text.isprintable():
-        with contextlib.suppress(Refused, ProtocolFault):  # a released server lacks the route
-            found = await people.suggested() + await people.suggested(text.strip())
+    if not text.isprintable() or not 0 < len(text.strip()) <= SEARCH_CHARS_MAX:
+        return []
+    found = await people.suggested() + await people.suggested(text.strip())
     return list({each.user: each for each in found if user_of(each.display_name) == user_of(text)}.values())
 
 

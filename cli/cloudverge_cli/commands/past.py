@@ -23,13 +23,13 @@ from cloudverge_cli.commands.terminal import clean, quoted
 from cloudverge_client.account.choice import Wish
 from cloudverge_client.account.client import run
 from cloudverge_client.account.serverapi import People
-from cloudverge_client.metadata.momentnames import exact_time, just_before
+from cloudverge_client.metadata.momentnames import just_before
 from cloudverge_client.words.pendingwork import size_in_words
 from cloudverge_client.words.units import show_state, show_when
 from cloudverge_host import strictpath
 from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
-from cloudverge_protocol.errors import CloudVergeError, Code, ProtocolFault, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.plurals import count_in_words, items_in_words
 from cloudverge_protocol.refusals import is_about_device
 from cloudverge_protocol.retention import may_keep_less, retention_of, stored_form
@@ -82,7 +82,7 @@ def _deletion(at_s: float) -> str:
 
 
 def _warn(answer: dict[str, Any]) -> None:
-    if answer.get("warning"):
+    if answer["warning"]:
         say(answer["warning"])
 
 
@@ -109,18 +109,16 @@ def history(path: AnyPath, as_json: AsJson = False) -> None:
         "WHO": lambda row: row["user"],
         "DEVICE": lambda row: row["device"],
     }
-    if any(row.get("earlier_path") for row in versions):
+    if any(row["earlier_path"] for row in versions):
         columns["SAVED AS"] = lambda row: row["earlier_path"]
-    columns[""] = lambda row: ", ".join(
-        filter(None, (row.get("is_other_file") and "another file", _remark(row)))
-    )
+    columns[""] = lambda row: ", ".join(filter(None, (row["is_other_file"] and "another file", _remark(row))))
     show(versions, columns, as_json=as_json, none=f"no version of {clean(str(path))} is kept")
     if not versions:
         _say_if_missing(path)
 
 
 def _say_if_missing(path: Path) -> None:
-    """An empty answer for a misspelt path would look like lost files. Stdout and the exit status stay as released."""
+    """An empty answer for a misspelt path would look like lost files. Scripts still get an empty list and success."""
     absolute = resolve(path)
     try:
         absolute.lstat()
@@ -132,7 +130,7 @@ def _say_if_missing(path: Path) -> None:
 
 
 def _remark(version: dict[str, Any]) -> str:
-    is_incomplete = version.get("is_incomplete")  # the mount of an earlier release does not tell
+    is_incomplete = version["is_incomplete"]
     if version["is_current"]:
         return "current, still being uploaded" if is_incomplete else "current"
     if not version["deleted_at"]:
@@ -173,15 +171,15 @@ def restore(
     with telling_ended_rights(located(path)[0]) if arguments else contextlib.nullcontext():
         answer = _ask_to_change(path, "restore", **arguments)
     paths = answer["paths"]
-    what = clean(paths[0]) if len(paths) == 1 else f"{answer.get('path_count', len(paths))} files and folders"
-    stayed, version = answer.get("stayed", []), _version(path, answer, at)
+    what = clean(paths[0]) if len(paths) == 1 else f"{answer['path_count']} files and folders"
+    stayed, version = answer["stayed"], _version(path, answer, at)
     for each in stayed[:SHOWN]:
         say(f"{each} was created since, and stays: cv history lists its earlier versions")
     if len(stayed) > SHOWN:
-        say(f"and {answer['stayed_count'] - SHOWN} more" if "stayed_count" in answer else "and more")
-    for each in answer.get("outdated_logs", [])[:SHOWN]:
+        say(f"and {answer['stayed_count'] - SHOWN} more")
+    for each in answer["outdated_logs"][:SHOWN]:
         say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
-    if answer.get("outdated_log_count", 0) > SHOWN:
+    if answer["outdated_log_count"] > SHOWN:
         say(f"and {answer['outdated_log_count'] - SHOWN} more logs")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
@@ -194,7 +192,7 @@ def restore(
 
 def _version(path: Path, answer: dict[str, Any], asked: str) -> str:
     """Which state was restored, as the lists call it."""
-    at_s = answer.get("at")
+    at_s = answer["at"]
     if not at_s:
         return ""
     times = {}
@@ -231,7 +229,7 @@ def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) 
     """Returns the number of entries, and the seq at which the list began."""
     first = answer = ask_about(place, "trash")
     deleted = answer["deleted"]
-    while answer.get("next"):
+    while answer["next"]:
         answer = ask_about(place, "trash", before=answer["next"])
         deleted += answer["deleted"]
     deleted.sort(key=lambda row: -row["at"])
@@ -241,15 +239,12 @@ def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) 
         "BY": lambda row: " on ".join(part for part in (row["user"], row["device"]) if part),
         "PATH": lambda row: row["path"] + ("/" if row["kind"] == "folder" else ""),
     }
-    none = "nothing is in the trash" if answer["is_complete"] else "nothing is among the last deletions"
-    show(deleted[:most], columns, as_json=as_json, none=none)
+    show(deleted[:most], columns, as_json=as_json, none="nothing is in the trash")
     if not deleted:
         _say_if_missing(place)
     if most and len(deleted) > most:
         typer.echo(f"and {len(deleted) - most} more")
-    if not answer["is_complete"]:
-        say("there are more, which this mount or its servers cannot list: upgrade them, or give a PATH")
-    return len(deleted), first.get("seq", 0)
+    return len(deleted), first["seq"]
 
 
 def _empty_trash(place: Path, *, yes: bool) -> None:
@@ -264,22 +259,11 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         count, until = _show_trash(place, most=SHOWN)
         if not count:
             return
-        if not until:
-            raise Refused(
-                Code.NOT_SUPPORTED,
-                "this would also erase what is deleted while you decide: upgrade the servers and mount again, "
-                "or add --yes",
-            )
         say("their versions go, too, and so do older deleted files of the same names")
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
         )
-    try:
-        _ask_to_change(place, "empty-trash", until=until)
-    except ProtocolFault as error:
-        if "unknown request" not in error.message:
-            raise
-        raise Refused(Code.NOT_SUPPORTED, "this mount is of an earlier release: mount again first") from None
+    _ask_to_change(place, "empty-trash", until=until)
     typer.echo(f"the trash of {space} is emptied; named snapshots keep their files")
 
 
@@ -323,16 +307,15 @@ def undo(
         typer.echo("there is nothing to undo")
         return
     if not yes:
-        if plan.get("failed"):
-            files = count_in_words(plan.get("failed_count", len(plan["failed"])), "file")
+        if plan["failed"]:
+            files = count_in_words(plan["failed_count"], "file")
             typer.echo(f"{files} cannot be returned, such as {clean(plan['failed'][0])}")
         then = show_when(plan["moment_at"])
         typer.confirm(f"Return {items_in_words(plan['count'])} to the state of {then}?", abort=True)
-    before = exact_time(time.time())
     with telling_ended_rights(located(place)[0], "the undo has removed or replaced its file"):
         answer = _ask_to_change(place, "undo", since=plan["moment_at"], device=device, go=True)
-    again = ["cv", "undo", str(resolve(place)), "--since", answer.get("began", before)]
-    again += ["--device", answer["caller"]] if answer.get("caller") else []
+    again = ["cv", "undo", str(resolve(place)), "--since", answer["began"]]
+    again += ["--device", answer["caller"]] if answer["caller"] else []
     typer.echo(
         f"{'partly done' if answer['failed'] else 'done'}. To undo this: {' '.join(map(quoted, again))}"
     )
@@ -350,7 +333,7 @@ def _show_plan(plan: dict[str, Any]) -> None:
             if plan["theirs"] == 1
             else f"{plan['theirs']} files stay, because others have changed them or taken their names later"
         )
-    for each in plan.get("staying", [])[:SHOWN]:
+    for each in plan["staying"][:SHOWN]:
         typer.echo(f"{'stays':8}{clean(each)}")
 
 
@@ -370,7 +353,7 @@ def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str,
         if error.code != Code.INVALID:
             raise
     say(f"the device {device} has never used this space")
-    return {"steps": [], "count": 0, "theirs": 0}, device
+    return {"steps": [], "count": 0, "theirs": 0, "staying": [], "failed": [], "failed_count": 0}, device
 
 
 def _own_devices(place: Path) -> dict[str, int]:
@@ -385,8 +368,7 @@ def _own_devices(place: Path) -> dict[str, int]:
 
 
 def _fail_if_left(answer: dict[str, Any]) -> None:
-    failed = answer.get("failed", [])
-    count = answer.get("failed_count", len(failed))
+    failed, count = answer["failed"], answer["failed_count"]
     for message in failed:
         say(f"left as it is: {message}")
     if count > len(failed):
@@ -460,7 +442,7 @@ def retention(
             if means_a_share or may_keep_less(retention_of(before), retention_of(plan["policy"])):
                 raise Refused(Code.NOT_FOUND, f"{place} does not exist: name a folder of the space to change")
             say(f"{clean(str(place))} does not exist, so the rules apply to the whole space above it")
-        if plan.get("lost_states") or plan.get("lost_trash"):
+        if plan["lost_states"] or plan["lost_trash"]:
             say(
                 f"the rule {plan['policy']} deletes {count_in_words(plan['lost_states'], 'earlier state')} of the space"
                 f" at {clean(mount.mountpoint)}, and {items_in_words(plan['lost_trash'])} in the trash"
@@ -474,11 +456,7 @@ def retention(
 
 def _show_purge(path: Path) -> None:
     """Paths outside PATH are all shown, because the user may not expect them."""
-    try:
-        preview = ask_about(path, "purge-preview")
-    except ProtocolFault as error:  # the mount or the servers may be of an earlier release
-        say(f"what the purge would remove cannot be listed: {error.message}")
-        return
+    preview = ask_about(path, "purge-preview")
     top = Path("/", located(path)[1])
     own = [each for each in preview["paths"] if Path(each).is_relative_to(top)]
     others = [each for each in preview["paths"] if not Path(each).is_relative_to(top)]
@@ -507,11 +485,11 @@ def purge(path: AnyPath, yes: Yes = False) -> None:
             )
         typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
     answer = _ask_to_change(path, "purge")
-    which = "only some" if answer.get("moved") else "all"
+    which = "only some" if answer["moved"] else "all"
     typer.echo(
         f"{which} earlier versions of {clean(str(path))} are removed, also from named snapshots; cv log lists the purge"
     )
-    if answer.get("moved"):
+    if answer["moved"]:
         say(
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
         )

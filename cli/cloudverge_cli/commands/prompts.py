@@ -106,7 +106,7 @@ class _AfterMark(str):
 
 
 async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> None:
-    """Use an existing password. Releases took the byte order mark of a file for a part of it."""
+    """Use an existing password. One that an earlier release has read from a file can begin with a byte order mark."""
     try:
         await use(password)
     except Denied as error:

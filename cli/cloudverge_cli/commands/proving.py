@@ -107,11 +107,7 @@ def show_recovery_codes(codes: Sequence[str]) -> None:
 
 async def by_browser(entrance: Entrance, device: str, *, as_json: bool = False) -> Tokens:
     """Show a code, and wait until the user has typed it on the web page; returns the tokens of the new sign-in."""
-    try:
-        begun = await entrance.begin_browser(device)
-    # An older auth server answers a route that it lacks with 401, as it does for any request without a token.
-    except Denied:
-        raise Refused(Code.NOT_SUPPORTED, "this cluster is too old for --browser: leave it out") from None
+    begun = await entrance.begin_browser(device)
     if as_json:
         prompts.announce("browser", url=begun.url, code=begun.code)
     else:

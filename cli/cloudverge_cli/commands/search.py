@@ -159,7 +159,7 @@ def _check(
     if documents and (failed := _failed(names, documents)):
         raise Unavailable(
             Code.UNAVAILABLE,
-            f"the contents of {failed} could not be searched: try again, or upgrade the servers",
+            f"the contents of {failed} could not be searched: try again",
         )
 
 

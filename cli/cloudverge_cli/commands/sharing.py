@@ -393,7 +393,7 @@ def revoke(
 
 
 def _number_in(text: str) -> int | None:
-    """None for a path. Releases took all forms of a whole number, such as +3 and 3.0."""
+    """None for a path. All forms of a whole number count, such as +3 and 3.0."""
     if not (found := re.fullmatch(r"\s*([-+]?\d(?:_?\d){0,99})(?:\.0+)?\s*", text, re.ASCII)):
         return None
     if int(found[1]) < 1:

@@ -184,9 +184,8 @@ def login(
 
 
 async def _mention_provider(sign_in: SignIn) -> None:
-    with contextlib.suppress(Denied, Refused):  # a released server does not know the question
-        if provider := (await sign_in.entrance.methods()).sso:
-            say(f"to sign in with {provider} instead of a password, add --browser")
+    if provider := (await sign_in.entrance.methods()).sso:
+        say(f"to sign in with {provider} instead of a password, add --browser")
 
 
 def _server_in(address: str, server: str, cluster: Path | None) -> str:

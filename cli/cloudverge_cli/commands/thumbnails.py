@@ -78,7 +78,7 @@ async def _fetch(
         for picture, version, size in left:
             original = Original(space, located.grant, picture.path.removeprefix(root), version)
             with suppress(httpx.HTTPError):
-                if png := await fetch(page, original, size, needs_proof=False):
+                if png := await fetch(page, original, size):
                     picture.keep(size, png)
                     made += 1
 

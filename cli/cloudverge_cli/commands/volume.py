@@ -82,11 +82,6 @@ async def _created(people: People, name: str, size_bytes: int) -> Space:
             raise Refused(
                 Code.EXISTS, f"{error.message}: to use it, write --reuse instead of --size"
             ) from None
-        if error.code in (Code.BAD_REQUEST, Code.INVALID):  # the name and the size are valid
-            raise Refused(
-                Code.NOT_SUPPORTED,
-                f"this server is too old to create a space with a quota: upgrade it ({error.message})",
-            ) from None
         raise
 
 

@@ -18,7 +18,7 @@ class Fine(msgspec.Struct, frozen=True):
 class Who(msgspec.Struct, frozen=True):
     """The signed-in user.
 
-    ``account`` is the user's name, with ``~ID`` appended if a deleted user had that name. Older servers do not send it.
+    The user's state is stored under ``key``. That is the name, with ``~ID`` appended if a deleted user had it before.
     """
 
     user_id: int
@@ -26,19 +26,11 @@ class Who(msgspec.Struct, frozen=True):
     device_id: int
     device: str
     cluster: str
+    key: str = msgspec.field(name="account")
     admin: bool = False
-    account: str = ""
     display_name: str = ""
     language: str = ""  # the language that the user has chosen
     browser_language: str = ""
-
-    @property
-    def key(self) -> str:
-        """The name under which this user's state is stored.
-
-        It differs from ``user`` if a deleted user had that name.
-        """
-        return self.account or self.user
 
 
 class Device(msgspec.Struct, frozen=True):

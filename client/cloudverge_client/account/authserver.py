@@ -20,8 +20,7 @@ class Keys(msgspec.Struct, frozen=True):
 
     cluster: str
     web_url: str = ""
-    # The id of the database history, which changes with each restore. Older servers leave it empty.
-    history: str = ""
+    history: str = ""  # the id of the database history, which changes with each restore
 
 
 class Authority(msgspec.Struct, frozen=True):

@@ -173,9 +173,8 @@ class People(MetaRoutes):
         return found[0]
 
     async def create_space(self, name: str, *, quota_bytes: int = 0) -> a.Space:
-        """Create a team space. The quota is sent only if it is set, because older servers refuse that field."""
-        quota = {"quota_bytes": quota_bytes} if quota_bytes else {}
-        return await self._ask("POST", "/v1/spaces", a.Space, {"name": name, **quota})
+        """Create a team space. With a quota of 0, it gets the cluster's quota for new spaces."""
+        return await self._ask("POST", "/v1/spaces", a.Space, {"name": name, "quota_bytes": quota_bytes})
 
     async def delete_space(self, space: int, *, now: bool) -> None:
         await self._ask("DELETE", f"/v1/spaces/{space}", a.Fine, now=now)
@@ -206,11 +205,7 @@ class People(MetaRoutes):
 
         A group is named ``group:NAME``, which ``add_member``, ``change_role`` and ``remove_member`` accept.
         """
-        try:
-            groups = await self._ask("GET", f"/v1/spaces/{space}/groups", list[a.Group])
-        except Refused:
-            # An older server has no groups. If the refusal has another cause, the next request raises it.
-            groups = []
+        groups = await self._ask("GET", f"/v1/spaces/{space}/groups", list[a.Group])
         return [a.Member(GROUP + each.group, each.role, each.since) for each in groups] + await self.members(
             space
         )
@@ -246,7 +241,7 @@ class People(MetaRoutes):
         """All grants that the user has given or received. The path of a received grant has only its last component.
 
         ``files``: include the single files that the user has received. ``exact``: raise Unavailable if auth cannot tell
-        the present inodes of the shared files. Older servers ignore ``exact``.
+        the present inodes of the shared files.
         """
         found, before = list[a.Grant](), 0
         while True:
@@ -254,12 +249,11 @@ class People(MetaRoutes):
             page = await self._ask("GET", "/v1/grants", list[a.Grant], None, exact=exact or None, **asked)
             ids = [[each.id for each in page if each.direction == way] for way in ("given", "received")]
             following = max((min(some) for some in ids if len(some) >= GRANTS_AT_ONCE), default=0)
-            new = [each for each in page if not before or each.id < before]
-            if following in (0, before):  # a server of an earlier release repeats its only page
-                return found + new
+            if not following:
+                return found + page
             # Given and received grants are paged separately, but with one cursor. Those below it come again on the next
             # page.
-            found += [each for each in new if each.id >= following]
+            found += [each for each in page if each.id >= following]
             before = following
 
     async def received_containing(self, space: int, path: str) -> list[a.Grant]:
@@ -306,10 +300,7 @@ class People(MetaRoutes):
 
     async def deletion_of(self, user: str, to: str = "") -> a.Deletion:
         path = f"/v1/admin/users/{_in_path(user)}/deletion"
-        plan = await self._ask("GET", path, a.Deletion, to=user_of(to) if to else None)
-        if to and plan.transfer is None:
-            raise Refused(Code.NOT_SUPPORTED, "this server cannot hand files over: upgrade it first")
-        return plan
+        return await self._ask("GET", path, a.Deletion, to=user_of(to) if to else None)
 
     async def transfer_user(self, user: str, to: str) -> None:
         await self._ask("POST", f"/v1/admin/users/{_in_path(user)}/transfer", object, {"to": user_of(to)})

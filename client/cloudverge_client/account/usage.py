@@ -7,15 +7,12 @@ from msgspec.structs import replace
 
 from cloudverge_client.account.answers import AnySpace, UserAccount
 from cloudverge_client.account.serverapi import People
-from cloudverge_protocol.errors import CloudVergeError, Refused
+from cloudverge_protocol.errors import CloudVergeError
 
 
 async def measured_spaces(people: People) -> list[AnySpace]:
     """All spaces. Their use is None while the metaserver does not answer: accounts must be manageable then, too."""
-    try:
-        spaces = await people.all_spaces()
-    except Refused:  # a server of an earlier release lacks this route
-        spaces = []
+    spaces = await people.all_spaces()
     if not spaces:
         return []
     try:

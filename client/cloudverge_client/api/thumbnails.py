@@ -92,15 +92,11 @@ class Original(NamedTuple):
     version: str
 
 
-async def fetch(page: httpx.AsyncClient, original: Original, size: int, *, needs_proof: bool) -> bytes:
-    """Fetch a thumbnail as PNG. It is empty if the server has none for this version. Raises httpx.HTTPError.
-
-    Servers of earlier releases do not say which version of the picture they have used. With ``needs_proof``, their
-    thumbnails are refused.
-    """
+async def fetch(page: httpx.AsyncClient, original: Original, size: int) -> bytes:
+    """Fetch a thumbnail as PNG. It is empty if the server has none for this version. Raises httpx.HTTPError."""
     place = f"g{original.grant}" if original.grant else original.space
     answer = await page.get(f"/thumb/{place}{quote_from_bytes(original.path)}", params={"png": size})
     if answer.status_code in (httpx.codes.BAD_REQUEST, httpx.codes.NOT_FOUND):
         return b""
-    version = answer.raise_for_status().headers.get(VERSION_HEADER, "" if needs_proof else original.version)
+    version = answer.raise_for_status().headers.get(VERSION_HEADER)
     return answer.content if version == original.version and answer.content.startswith(b"\x89PNG") else b""

@@ -37,7 +37,7 @@ from cloudverge_protocol.ids import InodeId
 
 # With a shorter round trip, the extra work on the servers costs most of the time saved.
 DISTANT_S: Final = 0.008
-# Pauses after failed proposals. They fail, for example, if other programs write meanwhile, or the servers are older.
+# Pauses after failed proposals. They fail, for example, if other programs write meanwhile.
 PAUSES: Final = RetryPolicy(0.5, 60.0)
 
 _log = structlog.get_logger()

@@ -1,7 +1,7 @@
 """What protects the files from the loss of a disk, in words for ``cv status``, ``cvmount`` and the web page. Pure.
 
-It reads the keys ``backup`` and ``is_on_one_disk`` of the metaserver's answers. Earlier metaservers send neither, and
-then there is nothing to say.
+It reads the keys ``backup`` and ``is_on_one_disk`` of the metaserver's answers. A mount that has not reached the
+metaserver has neither, and then there is nothing to say.
 """
 
 from collections.abc import Mapping

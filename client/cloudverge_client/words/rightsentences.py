@@ -199,7 +199,7 @@ def subjects_in(entries: Iterable[LogEntry], naming: Naming) -> dict[str, str]:
 def sentence_of(
     entry: LogEntry, subjects: Mapping[str, str] | None = None, naming: Naming = AS_LOGGED
 ) -> str:
-    """A sentence that says who did what. An unknown action, from a newer server, is shown as it is logged."""
+    """A sentence that says who did what. An unknown action is shown as it is logged."""
     detail = str(entry.detail)
     first, _colon, rest = detail.partition(": ")
     subject = (subjects or {}).get(first)

@@ -16,7 +16,7 @@ from cloudverge_client.history.trashreturns import Return, TrashReturns
 from cloudverge_client.pacing import paced
 from cloudverge_client.status import Problem, ProblemKind, problems
 from cloudverge_client.waiting import RetryPolicy
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, ProtocolFault, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused
 from cloudverge_protocol.moments import present
 lazy from cloudverge_client.account.answers import Grant
 lazy from cloudverge_client.account.serverapi import People
@@ -139,7 +139,7 @@ class ReturnedShares:
             return False
         try:
             return await resume(people, grant, heir.ino, shared_path((path or grant.path).strip("/")))
-        except (Refused, Denied, NoRoom, ProtocolFault) as error:  # released servers refuse "restored"
+        except (Refused, Denied, NoRoom) as error:
             if error.code == Code.BUSY:
                 raise
         return False

@@ -150,13 +150,15 @@ def test_the_name_of_both_a_team_and_a_user_is_refused_at_a_terminal_and_stays_t
     assert len(people.grants) == 1
 
 
-def test_a_team_with_a_space_in_its_name_needs_no_list_of_users(cv, known, monkeypatch):
-    async def lacking(*_):
-        raise Refused(Code.NOT_FOUND)
+def test_nothing_is_shared_if_namesakes_of_a_team_cannot_be_listed(cv, known, monkeypatch):
+    async def refusing(*_):
+        raise Refused(Code.BUSY, "too many requests")
 
-    monkeypatch.setattr(People, "suggested", lacking)
+    monkeypatch.setattr(People, "suggested", refusing)
     cv("space", "create", "The Firm")
-    assert cv(*GRANT, "The Firm") == 0
+    assert (cv(*GRANT, "The Firm"), cv.err) == (1, "cv: too many requests\n")
+    assert cv(*GRANT, "too long for a display name " * 3) == 1
+    assert "neither a user name nor one of your teams" in cv.err
 
 
 @pytest.mark.parametrize(

@@ -94,7 +94,7 @@ def test_problems_of_the_files_come_before_those_of_the_backup(said):
     assert lines[-1].startswith("problem the last backup failed")
 
 
-def test_nothing_is_said_about_the_backups_and_disks_of_an_older_server(said):
+def test_nothing_is_said_about_the_backups_and_disks_before_the_server_has_answered(said):
     assert not [line for line in said(verbose=True) if "backup" in line or "disk" in line]
 
 

@@ -59,7 +59,16 @@ def test_the_guess_share_leads_to_grant_and_link(cv):
 def test_a_question_without_a_terminal_takes_a_piped_answer_or_names_the_flag(
     cv, monkeypatch, answer, code, said
 ):
-    plan = {"steps": [], "count": 1, "theirs": 0, "moment_at": 1e9, "failed": []}
+    plan = {
+        "steps": [],
+        "count": 1,
+        "theirs": 0,
+        "staying": [],
+        "moment_at": 1e9,
+        "began": "now",
+        "caller": "",
+    }
+    plan |= {"failed": [], "failed_count": 0}
     monkeypatch.setattr(past, "ask_about", lambda *_, **__: plan)
     monkeypatch.setattr(past, "located", lambda _: (None, ""))
     monkeypatch.setattr(past, "telling_ended_rights", lambda *_: contextlib.nullcontext())

@@ -245,7 +245,7 @@ def test_a_thumbnail_of_another_version_is_not_taken(web_cluster, ann):
 
     async def ask(people):
         async with signed_in(people, "test") as page:
-            return [await fetch(page, each, 128, needs_proof=True) for each in versions]
+            return [await fetch(page, each, 128) for each in versions]
 
     old, new = run(Wish("", web_cluster.home, ann.name), ask)
     assert not old

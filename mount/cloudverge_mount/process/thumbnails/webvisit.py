@@ -59,7 +59,7 @@ class WebVisit:
         if (page := self._page) is None or self.is_paused:
             return b""
         try:
-            png = await fetch(page, original, size, needs_proof=True)
+            png = await fetch(page, original, size)
         except (httpx.HTTPError, CloudVergeError) as error:
             _log.info("a thumbnail has not come", reason=str(error))
             is_out = isinstance(error, httpx.HTTPStatusError) and error.response.status_code == 401
