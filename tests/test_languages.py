@@ -159,6 +159,7 @@ def test_errors_of_other_servers_are_recognised_with_their_values():
             translated("the quota of 7 files is used up") == "das Kontingent von 7 Dateien ist aufgebraucht"
         )
         assert translated("an error of a newer server") == "an error of a newer server"
+        assert translated("") == ""
 
 
 def test_a_task_that_outlives_its_request_returns_to_english():

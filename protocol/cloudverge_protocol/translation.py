@@ -5,31 +5,27 @@ Errors are always raised in English, because programs and logs get them too; a p
 """
 
 import re
-from collections.abc import Callable, Iterator, Mapping, Sequence
+from collections.abc import Iterator, Mapping, Sequence
 from contextlib import contextmanager
 from contextvars import ContextVar
+from gettext import NullTranslations
 from typing import Final, NamedTuple
 
 PLACEHOLDER: Final = re.compile(r"%\((\w+)\)s")
-CONTEXT_END: Final = "\x04"  # as in GNU gettext
 
 
 class Language(NamedTuple):
-    """``texts``: the plural forms, or the one translation, of each English text.
-
-    ``patterns``: those English texts with placeholders that ``translated`` recognises.
-    """
+    """``patterns``: those English texts with placeholders that ``translated`` recognises."""
 
     code: str
-    texts: Mapping[str, Sequence[str]]
-    plural_form: Callable[[int], int]
+    catalogue: NullTranslations
     patterns: Sequence[str] = ()
     script_texts: str = "{}"  # JSON
     decimal_mark: str = "."
     group_mark: str = ","
 
 
-ENGLISH: Final = Language("en", {}, lambda count: int(count != 1))
+ENGLISH: Final = Language("en", NullTranslations())
 _current: Final = ContextVar[Sequence[Language]]("language", default=(ENGLISH,))
 
 
@@ -45,9 +41,8 @@ def using(language: Language) -> Iterator[None]:
     try:
         yield
     finally:
-        held[0] = (
-            ENGLISH  # for tasks that outlive the block, such as those of a space that a request has opened
-        )
+        # Tasks can outlive the block, such as those of a space that a request has opened.
+        held[0] = ENGLISH
         _current.reset(token)
 
 
@@ -58,20 +53,18 @@ def filled(text: str, values: Mapping[str, object]) -> str:
 
 def _(text: str, /, **values: object) -> str:
     """The translation, with values for placeholders such as ``%(name)s``."""
-    return filled(current_language().texts.get(text, (text,))[0], values)
+    # gettext answers an empty text with the header of the catalogue.
+    return text and filled(current_language().catalogue.gettext(text), values)
 
 
 def pgettext(context: str, text: str, /, **values: object) -> str:
     """The same for an English text with several meanings."""
-    return filled(current_language().texts.get(context + CONTEXT_END + text, (text,))[0], values)
+    return filled(current_language().catalogue.pgettext(context, text), values)
 
 
 def ngettext(one: str, many: str, count: int, /, **values: object) -> str:
     """The form for this count, whose placeholder is ``%(num)s``."""
-    language = current_language()
-    forms = language.texts.get(one, ())
-    text = forms[language.plural_form(count)] if len(forms) > 1 else one if count == 1 else many
-    return filled(text, {"num": count} | values)
+    return filled(current_language().catalogue.ngettext(one, many, count), {"num": count} | values)
 
 
 def grouped(count: int) -> str:
@@ -86,10 +79,9 @@ def N_(text: str, /, **values: object) -> str:
 
 def translated(message: str) -> str:
     """The translation of a finished English message, such as an error of another server; else the message."""
-    language = current_language()
-    if message in language.texts:
-        return _(message)
-    for pattern in language.patterns:
+    if (found := _(message)) != message:
+        return found
+    for pattern in current_language().patterns:
         if (values := _values_in(message, pattern)) is not None:
             return _(pattern, **values)
     return message

@@ -3,16 +3,21 @@
 Babel is imported only for another language than English, because it costs memory.
 """
 
-import gettext
+import io
 import json
 import re
 from datetime import date, datetime
 from functools import cache
+from gettext import GNUTranslations
 from importlib import resources
 from typing import IO, Final
 
+lazy from babel.dates import format_date
+lazy from babel.messages.mofile import write_mo
+lazy from babel.messages.pofile import read_po
+lazy from babel.numbers import get_decimal_symbol, get_group_symbol
+
 from cloudverge_protocol.translation import (
-    CONTEXT_END,
     ENGLISH,
     PLACEHOLDER,
     Language,
@@ -46,28 +51,24 @@ def _load(code: str) -> Language:
 
 
 def read_catalogue(code: str, file: IO[bytes]) -> Language:
-    """The finished translations in a .po file."""
-    from babel.messages.pofile import read_po
-    from babel.numbers import get_decimal_symbol, get_group_symbol
-
-    catalogue = read_po(file, code)
-    texts, of_scripts, patterns = {}, {}, []
+    """The finished translations in a .po file. It is compiled in memory, so a translator needs no build step."""
+    catalogue, compiled = read_po(file, code), io.BytesIO()
+    write_mo(compiled, catalogue)
+    compiled.seek(0)
+    of_scripts, patterns = {}, []
     for each in catalogue:
         english = each.id if isinstance(each.id, str) else each.id[0]
         forms = (each.string,) if isinstance(each.string, str) else tuple(each.string or ("",))
-        if not english or each.fuzzy or not all(forms):
+        if each.fuzzy or not all(forms):
             continue
-        texts[each.context + CONTEXT_END + english if each.context else english] = forms
         if IN_SCRIPT in each.auto_comments:
             of_scripts[english] = forms
         if RECOGNISED in each.auto_comments and PLACEHOLDER.search(english):
             patterns.append(english)
     patterns.sort(key=lambda each: -len(PLACEHOLDER.sub("", each)))  # the most specific one wins
-    plural_form = gettext.c2py(catalogue.plural_expr)
     return Language(
         code,
-        texts,
-        plural_form,
+        GNUTranslations(compiled),
         patterns,
         json.dumps(of_scripts, ensure_ascii=False),
         get_decimal_symbol(code),
@@ -85,8 +86,6 @@ def local_month(year: int, month: int) -> str:
     day = date(year, month, 1)
     if (code := current_language().code) == "en":
         return f"{day:%B %Y}"
-    from babel.dates import format_date
-
     return format_date(day, "LLLL 'de' y" if code == "es" else "LLLL y", code).capitalize()
 
 
@@ -94,8 +93,6 @@ def local_date(at: str) -> str:
     """The day of an ISO time, such as "2024-03-31"."""
     if (code := current_language().code) == "en" or not at:
         return at[:10]
-    from babel.dates import format_date
-
     return format_date(datetime.fromisoformat(at[:10]), locale=code)
 
 
