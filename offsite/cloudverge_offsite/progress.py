@@ -1,50 +1,35 @@
-"""Shows how far a long step is: on one line of a terminal, or else now and then on a new line."""
+"""Shows on a terminal how far a long step is."""
 
 import sys
-import threading
-import time
-from typing import Final
+from typing import Self
 
-from cloudverge_client.words.pendingwork import size_in_words
-
-TERMINAL_EVERY_S: Final = 0.2
-PLAIN_EVERY_S: Final = 30.0
-_CLEAR_LINE: Final = "\r\033[K"
+lazy from rich import console, progress  # commands are loaded with rich hidden
 
 
 class Progress:
     """The progress display of one command. Any thread may call ``add``."""
 
     def __init__(self) -> None:
-        self.done_bytes = self.total_bytes = 0
-        self._step, self._is_terminal, self._lock = "", sys.stderr.isatty(), threading.Lock()
-        self._began_s = self._shown_s = time.monotonic()
+        self._bar = progress.Progress(
+            console=console.Console(stderr=True),
+            transient=True,
+            redirect_stdout=False,  # stdout can be a file
+            disable=not sys.stderr.isatty(),
+        )
+        self._step = self._bar.add_task("", visible=False)
 
     def begin(self, step: str, total_bytes: int = 0) -> None:
         """Start the next step."""
-        self._step, self.done_bytes, self.total_bytes = step, 0, total_bytes
-        self._began_s = time.monotonic()
-        if self._is_terminal:
-            self._show(step)
+        self._bar.remove_task(self._step)
+        self._step = self._bar.add_task(step, total=total_bytes or None)
 
     def add(self, size_bytes: int) -> None:
-        """Count these bytes as done, and update the display if that is due."""
-        with self._lock:
-            self.done_bytes += size_bytes
-            now_s = time.monotonic()
-            if now_s > self._shown_s + (TERMINAL_EVERY_S if self._is_terminal else PLAIN_EVERY_S):
-                self._shown_s = now_s
-                done, total = size_in_words(self.done_bytes), size_in_words(self.total_bytes)
-                speed = size_in_words(self.done_bytes / max(now_s - self._began_s, TERMINAL_EVERY_S))
-                self._show(f"{self._step}: {done} of {total}, {speed}/s")
+        """Count these bytes as done."""
+        self._bar.advance(self._step, size_bytes)
 
-    def __enter__(self) -> Progress:
+    def __enter__(self) -> Self:
+        self._bar.start()
         return self
 
     def __exit__(self, *_: object) -> None:
-        if self._is_terminal:
-            self._show("")
-
-    def _show(self, text: str) -> None:
-        sys.stderr.write(_CLEAR_LINE + text if self._is_terminal else f"{text}\n")
-        sys.stderr.flush()
+        self._bar.stop()
