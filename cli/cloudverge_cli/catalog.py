@@ -3,19 +3,18 @@
 A verb is a function, or a group of verbs: a typer app at the top of a module, ``NAME = typer.Typer(help="...")``. The
 help for the list of commands is the first line of the function's docstring or of the app's ``help``.
 
-Only ``Verb.load`` may import the module of a verb. Every run of ``cv`` imports this module, so it imports slow
-libraries only where it needs them.
+Only ``Verb.load`` may import the module of a verb. Every run of ``cv`` imports this module, so its slow imports are
+lazy.
 """
 
 from collections.abc import Callable, Iterable
-from typing import TYPE_CHECKING, Any, NamedTuple
+from typing import Any, NamedTuple
+lazy from importlib.metadata import EntryPoint
+
+lazy import typer
 
 from cloudverge_protocol.loading import load
-
-if TYPE_CHECKING:
-    from importlib.metadata import EntryPoint
-
-    import typer
+lazy from cloudverge_cli.summaries import summary_of
 
 GROUP = "cloudverge.verbs"
 
@@ -29,8 +28,6 @@ class Verb(NamedTuple):
 
     def summary(self) -> str:
         """The first line of its help; "" if its source cannot be read."""
-        from cloudverge_cli.summaries import summary_of
-
         return summary_of(self.module, self.function)
 
     def load(self) -> Callable[..., Any] | typer.Typer:

@@ -16,13 +16,12 @@ A missing right has the same code as other refusals. Servers often do not tell w
 callers cannot find out what exists. ``cv doctor`` has meanings of its own for 3 and 4.
 """
 
-__lazy_modules__ = ["shlex"]  # Python 3.15 then loads it at its first use, which cv sync does not reach
-
 import importlib.util
 import io
 import json
-import shlex
 import sys
+lazy import shlex
+lazy from importlib.metadata import distribution
 
 from cloudverge_protocol.errors import (
     ChunkFault,
@@ -35,6 +34,7 @@ from cloudverge_protocol.errors import (
     file_error,
 )
 from cloudverge_protocol.terminaltext import clean_lines
+lazy from cloudverge_host.systemd import is_packaged
 
 WRONG_USAGE = 2
 PROBLEM_FOUND = 3
@@ -89,8 +89,6 @@ def is_foreign(error: ModuleNotFoundError) -> bool:
 
 def missing_extra(command: str, module: str, missing: str | None) -> str:
     """The message for a command whose library is not installed."""
-    from cloudverge_host.systemd import is_packaged  # slow to import
-
     if is_packaged():
         return f"{command} needs the package cloudverge-server, which is not installed: install it with apt"
     extra = _EXTRA_OF_ROOM.get(module) or _EXTRA_OF_ROOM.get(module.partition(".")[0], "server")
@@ -110,8 +108,6 @@ def _installer() -> str:
 
 def _noted(name: str) -> str:
     """A file that the installer has written about our package; "" if there is none."""
-    from importlib.metadata import distribution  # slow to import
-
     return distribution("cloudverge").read_text(name) or ""
 
 

@@ -7,15 +7,17 @@ Installed scripts import this module by its name before any work. So it imports 
 import os
 import sys
 from collections.abc import Callable, Sequence
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
+
+lazy import typer
 
 from cloudverge_cli.catalog import Verb, installed_verbs
 from cloudverge_cli.completing import COMPLETE_VARIABLE, complete_verb
 from cloudverge_cli.exits import INTERRUPTED, WRONG_USAGE, complain, is_foreign, missing_extra
 from cloudverge_cli.shortcuts import run_shortcut
-
-if TYPE_CHECKING:
-    import typer
+lazy from cloudverge_cli.running import new_app, run_app
+lazy from cloudverge_cli.start import start_text
+lazy from cloudverge_cli.tasks import VerbsByTask
 
 # Commands that people guess. The most similar verb would be a wrong hint.
 GUESSES: Final = {
@@ -49,12 +51,8 @@ def main() -> None:
 def run(arguments: Sequence[str], verbs: dict[str, Verb]) -> int:
     """Run one command line; returns the exit code. Errors are one line on stderr."""
     if not arguments and not os.environ.get(COMPLETE_VARIABLE):
-        from cloudverge_cli.start import start_text
-
         print(start_text(verbs), file=sys.stderr)
         return WRONG_USAGE
-    from cloudverge_cli.running import run_app
-
     if arguments and arguments[0] == "help":
         arguments = [*(word for word in arguments[1:] if not word.startswith("-")), "--help"]
     if arguments and (guess := arguments[0]) in GUESSES and guess not in verbs:
@@ -83,9 +81,6 @@ def _being_completed() -> list[str]:
 
 def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = True) -> typer.Typer:
     """The typer app: the chosen verb completely, the others only with name and help."""
-    from cloudverge_cli.running import new_app
-    from cloudverge_cli.tasks import VerbsByTask
-
     app = new_app("CloudVerge: a network filesystem. cvmount ~/cloud mounts your space; cv does the rest.")
     app.callback(cls=VerbsByTask)(_nothing)
     for verb in verbs.values():
@@ -97,8 +92,6 @@ def build_app(verbs: dict[str, Verb], chosen: Verb | None, *, is_listed: bool = 
 
 
 def _add(app: typer.Typer, name: str, loaded: Callable[..., Any] | typer.Typer) -> None:
-    import typer
-
     if isinstance(loaded, typer.Typer):
         app.add_typer(loaded, name=name)
     else:

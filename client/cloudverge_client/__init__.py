@@ -8,22 +8,9 @@ metadata, filedata, account, servers. ``words`` has texts for people. ``tasks``,
 ``localdisk``, ``pacing``, ``progress`` and ``scratch`` are for all. The invariants are in client/README.md.
 """
 
-import importlib
-from typing import TYPE_CHECKING
-
-if TYPE_CHECKING:
-    from cloudverge_client.api.asyncspace import Space, Stat
-    from cloudverge_client.api.blocking import BlockingSpace, connect, list_spaces
-    from cloudverge_client.api.opening import open_space
-    from cloudverge_client.api.streams import Reader, Writer
+lazy from cloudverge_client.api.asyncspace import Space, Stat
+lazy from cloudverge_client.api.blocking import BlockingSpace, connect, list_spaces
+lazy from cloudverge_client.api.opening import open_space
+lazy from cloudverge_client.api.streams import Reader, Writer
 
 __all__ = ["BlockingSpace", "Reader", "Space", "Stat", "Writer", "connect", "list_spaces", "open_space"]
-
-
-def __getattr__(name: str) -> object:
-    if name in __all__:
-        for module in ("streams", "asyncspace", "opening", "blocking"):
-            found = getattr(importlib.import_module(f"{__name__}.api.{module}"), name, None)
-            if found is not None:
-                return found
-    raise AttributeError(f"module {__name__!r} has no attribute {name!r}")

@@ -15,6 +15,8 @@ from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 from typing import Final
 
+lazy import trio  # cv status needs only the functions of this module, and must start quickly
+
 from cloudverge_host.files import sync_path
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable
 
@@ -57,11 +59,8 @@ class LocalDisk:
     def __init__(
         self, segments: Iterable[Segments], other_fault: Callable[[], CloudVergeError | None] = lambda: None
     ) -> None:
-        import trio  # cv status needs only the functions of this module, and must start quickly
-
         self._segments = tuple(segments)
         self._other_fault = other_fault
-        self._in_thread = trio.to_thread.run_sync
         self._synced: set[Path] = set()
         self._syncing = trio.Lock()
         self._begun = self._done = 0  # number of the last sync that began, and of the last that succeeded
@@ -89,7 +88,7 @@ class LocalDisk:
             if not self._done:  # at the first sync, the folders above the files may be new, too
                 folders.update(above for path in todo for above in path.parents)
             try:
-                gone = await self._in_thread(_sync_all, todo, sorted(folders, reverse=True))
+                gone = await trio.to_thread.run_sync(_sync_all, todo, sorted(folders, reverse=True))
                 for path in gone.intersection(path for segments in self._segments for path in segments()):
                     raise FileNotFoundError(errno.ENOENT, "another program has deleted this file", str(path))
             except OSError as error:
@@ -108,7 +107,7 @@ class LocalDisk:
         """
         todo = [path for path in files if path not in self._synced]
         try:
-            await self._in_thread(_sync_all, todo, {path.parent for path in todo})
+            await trio.to_thread.run_sync(_sync_all, todo, {path.parent for path in todo})
         except OSError as error:
             self._fault = disk_fault(error, "the cache folder cannot be synced")
 

@@ -211,7 +211,7 @@ def test_help_of_the_installed_program_imports_no_room(tmp_path: Path):
 def test_after_an_install_from_git_the_hint_installs_the_same_commit(url, hint, monkeypatch):
     recorded = json.dumps({"url": url, "vcs_info": {"vcs": "git", "commit_id": "ab12"}})
     installed = SimpleNamespace(read_text={"direct_url.json": recorded}.get)
-    monkeypatch.setattr("importlib.metadata.distribution", lambda _: installed)
+    monkeypatch.setattr("cloudverge_cli.exits.distribution", lambda _: installed)
     assert missing_extra("cvmount", "cloudverge_mount", "trio").endswith(f'"cloudverge[mount] @ {hint}"')
 
 
@@ -226,7 +226,7 @@ def test_after_an_install_from_git_the_hint_installs_the_same_commit(url, hint, 
 def test_the_hint_installs_in_the_environment_of_the_program(has_pip, installer, command, monkeypatch):
     installed = SimpleNamespace(read_text={"INSTALLER": installer}.get)
     with monkeypatch.context() as patch:
-        patch.setattr("importlib.metadata.distribution", lambda _: installed)
+        patch.setattr("cloudverge_cli.exits.distribution", lambda _: installed)
         patch.setattr("sys.executable", "/my env/python")
         patch.setattr("importlib.util.find_spec", lambda _: has_pip or None)
         hint = missing_extra("cvmount", "cloudverge_mount", "trio")

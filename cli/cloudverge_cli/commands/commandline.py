@@ -11,12 +11,15 @@ import typer
 from cloudverge_cli.commands.mountrequest import MountRequest
 from cloudverge_protocol.loading import load
 from cloudverge_protocol.terminaltext import clean_lines
+lazy from cloudverge_cli.commands.cvmount import run, summary
+lazy from cloudverge_cli.commands.cvumount import unmount_and_wait
+lazy from cloudverge_cli.commands.vaultclosing import close_vaults_in
+lazy from cloudverge_mount.kernel.mountoptions import KERNEL_VALUES, KERNEL_WORDS, OWN_VALUES, OWN_WORDS
+lazy from cloudverge_mount.kernel.mounttable import resolve_mountpoint
 
 
 def _complete_option(incomplete: str) -> list[str]:
     """The offers for Tab: the options before the last comma, and one more."""
-    from cloudverge_mount.kernel.mountoptions import KERNEL_VALUES, KERNEL_WORDS, OWN_VALUES, OWN_WORDS
-
     before, comma, _ = incomplete.rpartition(",")
     names = [*OWN_WORDS, *KERNEL_WORDS, "noatime", *(f"{name}=" for name in OWN_VALUES | KERNEL_VALUES)]
     return [before + comma + name for name in sorted(names)]
@@ -105,8 +108,6 @@ def cvmount(
     cache folder.
     """
     load("cloudverge_cli.commands.cvmount")
-    from cloudverge_cli.commands.cvmount import run, summary
-
     config = run(
         MountRequest(
             mountpoint, cluster, server, metaserver, ca, user, space, grant, token_file, cache_dir,
@@ -132,10 +133,6 @@ def cvumount(
 ) -> None:  # fmt: skip
     """Close the vaults of a mount, wait until everything is uploaded, then unmount."""
     load("cloudverge_cli.commands.cvumount")
-    from cloudverge_cli.commands.cvumount import unmount_and_wait
-    from cloudverge_cli.commands.vaultclosing import close_vaults_in
-    from cloudverge_mount.kernel.mounttable import resolve_mountpoint
-
     mountpoint = resolve_mountpoint(mountpoint)
     close_vaults_in(mountpoint, force=force)
     unmount_and_wait(mountpoint, force=force)

@@ -1,20 +1,20 @@
 """Text for a terminal: the progress of long work, and the text of other users without control characters.
 
-``cv sync`` imports this module, so it must not import typer.
+``cv sync`` imports this module, so it must not import typer, and loads the rest only to show progress.
 """
 
-__lazy_modules__ = ["shlex"]  # Python 3.15 then loads it at its first use, which cv sync does not reach
-
 import os
-import shlex
 import sys
 import time
 from collections.abc import Callable, Iterable, Iterator
 from contextlib import ExitStack, contextmanager
 from typing import Any, Final
+lazy import shlex
 
-from cloudverge_client.words.pendingwork import pending_in_words
+lazy from rich import console, progress, text
+
 from cloudverge_protocol.terminaltext import clean as clean
+lazy from cloudverge_client.words.pendingwork import pending_in_words
 
 PLAIN_EVERY_S: Final = 5.0
 
@@ -31,22 +31,22 @@ def quoted(word: str) -> str:
 def show(
     answers: Iterable[Status],
     label: str = "still to upload",
-    left: Callable[[Status], str] = pending_in_words,
+    left: Callable[[Status], str] | None = None,
 ) -> Status:
-    """Wait for a transfer, and show what is ``left``. Prints nothing if it ends at once. Returns the last answer."""
+    """Wait for a transfer, and show what is ``left``, by default the unsent changes. Returns the last answer.
+
+    Prints nothing if the transfer ends at once.
+    """
     return (_show_live if sys.stderr.isatty() else _show_plainly)(
-        answers, lambda each: clean(f"{label}: {left(each)}")
+        answers, lambda each: clean(f"{label}: {(left or pending_in_words)(each)}")
     )
 
 
 def _show_live(answers: Iterable[Status], in_words: Callable[[Status], str]) -> Status:
-    from rich.console import Console  # slow to import, and needed only on a terminal
-    from rich.text import Text
-
     status: Status = {}
-    with Console(stderr=True).status("waiting") as line:
+    with console.Console(stderr=True).status("waiting") as line:
         for status in answers:
-            line.update(Text(in_words(status)))  # brackets in a name are no markup
+            line.update(text.Text(in_words(status)))  # brackets in a name are no markup
     return status
 
 
@@ -74,8 +74,6 @@ def with_bar(answers: Iterable[Status]) -> Status:
 
 @contextmanager
 def _bar() -> Iterator[Callable[[Status], None]]:
-    from rich import console, progress  # slow to import, and needed only on a terminal
-
     columns = progress.TextColumn("{task.description}"), progress.BarColumn(), progress.MofNCompleteColumn()
     with progress.Progress(*columns, console=console.Console(stderr=True), transient=True) as bar:
         tasks: dict[str, progress.TaskID] = {}

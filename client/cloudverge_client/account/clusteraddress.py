@@ -5,8 +5,6 @@ The folder's ``cluster.json`` is read again for every new connection, because th
 If a CA is known, nothing is ever sent in plain text.
 """
 
-__lazy_modules__ = ["cloudverge_host.systemcas"]  # Python 3.15 then does not load it for cv status
-
 import json
 import os
 import ssl
@@ -21,10 +19,10 @@ from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import REPORT, Folder, default_root
 from cloudverge_host.locks import is_locked
 from cloudverge_host.serverfolder import read_membership
-from cloudverge_host.systemcas import client_context
 from cloudverge_protocol import typed
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_protocol.ids import ServerId
+lazy from cloudverge_host.systemcas import client_context  # cv status does not need it
 
 METASERVER_PORT = 7421  # the default port of the metaserver's binary protocol
 LOOPBACK = ("127.0.0.1", "localhost", "::1")

@@ -10,6 +10,14 @@ from pathlib import Path
 from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError
 
+# These are slow to import, and cv status and cvumount seldom need them.
+lazy from cloudverge_client.journal import records
+lazy from cloudverge_client.journal.outbox import entry_of, item_of
+lazy from cloudverge_client.journal.replay import Verdicts
+lazy from cloudverge_client.journal.segments import records_in
+lazy from cloudverge_protocol.codec import decode
+lazy from cloudverge_protocol.operations import ChunkDone, Reap
+
 
 def note_all_sent(folder: Path) -> None:
     """Record that the servers have everything in the journal. The journal must be closed."""
@@ -38,14 +46,6 @@ def _journal_end(folder: Path) -> bytes:
 
 
 def _finds_unsent(folder: Path) -> bool:
-    # These are slow to import, and cv status and cvumount seldom need them.
-    from cloudverge_client.journal import records
-    from cloudverge_client.journal.outbox import entry_of, item_of
-    from cloudverge_client.journal.replay import Verdicts
-    from cloudverge_client.journal.segments import records_in
-    from cloudverge_protocol.codec import decode
-    from cloudverge_protocol.operations import ChunkDone, Reap
-
     verdicts, waiting = Verdicts({}), set[int]()
     for found in records_in(folder / "journal"):
         verdicts.learn(found)

@@ -7,6 +7,7 @@ the mount, so the process would wait for itself.
 import errno
 import os
 from pathlib import Path
+lazy import subprocess  # ``cv sync`` needs only ``resolve``
 
 from cloudverge_host.mounts import in_real_parent, mounted_at, mountpoint_behind
 from cloudverge_protocol.errors import Code, Refused, Unavailable, file_error
@@ -86,8 +87,6 @@ def unmount_command(path: Path, *, lazy: bool) -> list[str]:
 
 def unmount(path: Path, *, lazy: bool = False) -> None:
     """Unmount ``path``. Raises Refused(BUSY) if a program uses it."""
-    import subprocess  # slow to import, and ``cv sync`` needs only ``resolve``
-
     try:
         ended = subprocess.run(
             unmount_command(path, lazy=lazy),

@@ -9,6 +9,8 @@ from typing import Final
 from cloudverge_host.mounts import mounted_below
 from cloudverge_mount.kernel.mounttable import unmount_if_dead
 from cloudverge_protocol.errors import Code, Refused, file_error
+lazy from cloudverge_mount.kernel.emptymountpoint import WRITABLE
+lazy from cloudverge_protocol.moments import VIRTUAL_START
 
 SHARED: Final = "Shared"  # the folder of links in the mount
 
@@ -20,8 +22,6 @@ def sibling_of(mountpoint: Path) -> Path:
 
 def is_virtual(path: Path) -> bool:
     """Whether a mount makes this file or folder by itself. Not for the process of that mount."""
-    from cloudverge_protocol.moments import VIRTUAL_START  # it loads msgspec, which ``cv sync`` rarely needs
-
     try:
         return path.lstat().st_ino >= VIRTUAL_START
     except OSError:
@@ -47,8 +47,6 @@ def _is_own(folder: Path) -> bool:
 
 def clear(folder: Path) -> bool:
     """Remove what a killed process or a power cut has left here. Returns whether that included a mount."""
-    from cloudverge_mount.kernel.emptymountpoint import WRITABLE  # it loads subprocess
-
     had_mounts = False
     with contextlib.suppress(OSError):
         if _is_own(folder):
