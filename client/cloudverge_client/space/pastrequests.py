@@ -642,11 +642,7 @@ class PastRequests:
 
     @_explained
     async def _purge_preview(self, request: PurgeRequest) -> Answer:
-        """List the paths that a purge would affect.
-
-        This is a request of its own, because a mount of an earlier release would ignore a new field of ``purge``, and
-        really purge.
-        """
+        """List the paths that a purge would affect."""
         form, refusal = await self._begin_purge()
         paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
         top = shown(_names(request.path)).rstrip("/") + "/"

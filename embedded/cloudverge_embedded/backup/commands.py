@@ -47,7 +47,7 @@ _SYNC_CLIENTS: Final = (
 )
 _MOUNTS: Final = (
     "Mounts first save their pinned and wholly cached files that the backup lacks in their recovery folder. "
-    "cv status on each device tells how to put them back. Upgrade the mounts first: earlier versions drop these files."
+    "cv status on each device tells how to put them back."
 )
 _NEW_HISTORY: Final = """
     update public.cluster set history = md5(history || pg_catalog.clock_timestamp()::text)

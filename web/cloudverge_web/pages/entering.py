@@ -103,8 +103,7 @@ class Entering:
             try:
                 return {"invitation": await self.entrance(request).invitation(invite)}
             except Denied as error:
-                if error.code == Code.FORBIDDEN:  # a released auth answers UNAUTHORIZED for unknown routes
-                    return {"message": error.message}
+                return {"message": error.message}
         return {}
 
     async def sign_in(
