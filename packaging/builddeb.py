@@ -1,6 +1,6 @@
 """``./dev deb``: builds the Debian packages cloudverge-client, -server, -heif, -csi and -desktop, for this system.
 
-They fill one virtual environment on the system's Python. The client has all of our code and the libraries of a mount.
+They fill one virtual environment on the pinned Python. The client has that, our code and the libraries of a mount.
 The server adds the other libraries, the servers' programs and the units. The driver for Kubernetes adds its program and
 grpcio. The decoder for HEIF has a package of its own, because it is under the GPL. The desktop program runs in the
 system's Python. Files that are not generated are in ``debian``, as they are installed.
@@ -18,12 +18,19 @@ from pathlib import Path
 from string import Template
 from typing import Final
 
+import pinnedpython
+
 HERE: Final = Path(__file__).resolve().parent
 ROOT: Final = HERE.parent
 LOCK: Final = ROOT / "requirements.lock"
 PREFIX: Final = Path("usr/lib/cloudverge")
-PYTHON: Final = Path("/usr/bin/python3").resolve()
+RUNTIME: Final = PREFIX / "python"
+PYTHON: Final = RUNTIME / "bin" / f"python{pinnedpython.VERSION}"
 LIBRARIES: Final = PREFIX / "lib" / PYTHON.name / "site-packages"
+FOR_DEVELOPERS: Final = (
+    "include", "lib/*.so", "LIB/config-*", "LIB/*.orig", "LIB/ensurepip", "LIB/venv", "LIB/pydoc_data",
+    "LIB/**/__pycache__",
+)  # fmt: skip
 MAINTAINER: Final = "The CloudVerge authors <packages@cloudverge.invalid>"
 SERVER_PROGRAMS: Final = "cloudverge-*"
 DRIVER_PROGRAM: Final = "cloudverge-csi"
@@ -52,18 +59,44 @@ def write(path: Path, content: bytes) -> None:
     path.write_bytes(gzip.compress(content, compresslevel=9, mtime=0) if path.suffix == ".gz" else content)
 
 
-def create_environment(tree: Path) -> None:
-    """Unlike the module venv, this writes no path of the build into the environment."""
-    write(tree / PREFIX / "pyvenv.cfg", b"home = /usr/bin\ninclude-system-site-packages = false\n")
+def add_python(tree: Path) -> None:
+    """Add the pinned Python, without what only developers need, and a virtual environment that runs in the tree."""
+    runtime = tree / RUNTIME
+    pinnedpython.install(runtime, "/" / RUNTIME)
+    pinnedpython.remove(runtime, *FOR_DEVELOPERS)
+    compiled = [path for path in runtime.rglob("*.so*") if not path.is_symlink()]
+    output("strip", "--strip-unneeded", tree / PYTHON, *compiled)
+    compile_modules(tree, runtime / "lib")
+    normalise_modes(runtime)
+    (tree / PYTHON).chmod(0o755)
     (tree / PREFIX / "bin").mkdir()
-    (tree / PREFIX / "bin" / "python").symlink_to(PYTHON)
+    (tree / PREFIX / "bin" / "python").symlink_to(".." / PYTHON.relative_to(PREFIX))
+    place_environment(tree, tree)
+
+
+def place_environment(tree: Path, root: Path) -> None:
+    """Let the environment work when the tree is at ``root``. Without one, Python would load the user's own packages."""
+    settings = f"home = {root / PYTHON.parent}\ninclude-system-site-packages = false\n"
+    write(tree / PREFIX / "pyvenv.cfg", settings.encode())
+
+
+def compile_modules(tree: Path, folder: Path) -> None:
+    """Users and servers cannot write there, so they would compile each module at each start."""
+    output(tree / PYTHON, "-m", "compileall", "-q", "-j0", "-s", tree, "-p", "/", folder)
+
+
+def normalise_modes(folder: Path) -> None:
+    """Let all users read everything in a folder."""
+    for path in folder.rglob("*"):
+        if not path.is_symlink():
+            path.chmod(0o755 if path.is_dir() else 0o644)
 
 
 def install(uv: str, tree: Path, requirement: str) -> None:
-    """Install with the locked versions, and compile the modules: users and servers cannot write there."""
+    """Install with the locked versions."""
     options = ("-q", "--only-binary", ":all:", "--link-mode", "copy", "-c", str(LOCK))
     output(uv, "pip", "install", "--python", tree / PREFIX / "bin" / "python", *options, requirement)
-    output(PYTHON, "-m", "compileall", "-q", "-j0", "-s", tree, "-p", "/", tree / LIBRARIES)
+    compile_modules(tree, tree / LIBRARIES)
 
 
 def add_generated(tree: Path, scratch: Path) -> None:
@@ -82,11 +115,9 @@ def add_generated(tree: Path, scratch: Path) -> None:
 def publish_programs(tree: Path) -> None:
     """Give our programs the installed Python and a link in PATH, and delete those of the libraries."""
     for program in list((tree / PREFIX / "bin").iterdir()):
-        entry = (
-            None
-            if program.is_symlink()
-            else re.search(rb"from cloudverge_\S+ import (\w+)", program.read_bytes())
-        )
+        if program.is_symlink():
+            continue
+        entry = re.search(rb"from cloudverge_\S+ import (\w+)", program.read_bytes())
         program.unlink()
         if entry is None:
             continue
@@ -97,7 +128,6 @@ def publish_programs(tree: Path) -> None:
         link = tree / ("usr/sbin" if ".fuse." in program.name else "usr/bin") / program.name
         link.parent.mkdir(exist_ok=True)
         link.symlink_to(os.path.relpath(program, link.parent))
-    (tree / PREFIX / "bin" / "python").symlink_to(os.path.relpath(PYTHON, f"/{PREFIX}/bin"))
 
 
 def remove_traces(tree: Path) -> None:
@@ -106,8 +136,7 @@ def remove_traces(tree: Path) -> None:
     for name in ("direct_url.json", "uv_cache.json", "RECORD"):  # without RECORD, pip removes nothing
         for path in (tree / LIBRARIES).glob(f"*.dist-info/{name}"):
             path.unlink()
-    for path in (tree / LIBRARIES).rglob("*"):
-        path.chmod(0o755 if path.is_dir() else 0o644)
+    normalise_modes(tree / LIBRARIES)
 
 
 def pack(tree: Path, version: str, target: Path) -> Path:
@@ -118,6 +147,9 @@ def pack(tree: Path, version: str, target: Path) -> Path:
         path.chmod(0o755 if path.is_dir() or path.read_bytes().startswith(b"#!") else 0o644)
     documents = tree / "usr/share/doc" / name
     others = f"\nEach bundled library has its licence in /{LIBRARIES}/NAME.dist-info.\n"
+    others += (
+        f"Those of Python and its libraries are in /{RUNTIME}/licenses. SQLite is in the public domain.\n"
+    )
     if not (documents / "copyright").exists():  # a package with another licence brings its own
         write(documents / "copyright", (ROOT / "LICENSE.txt").read_bytes() + others.encode())
     write(documents / "NEWS.gz", (ROOT / "CHANGELOG.md").read_bytes())
@@ -133,7 +165,6 @@ def pack(tree: Path, version: str, target: Path) -> Path:
             version=version,
             architecture=architecture,
             maintainer=MAINTAINER,
-            python=PYTHON.name,
             libc=output("getconf", "GNU_LIBC_VERSION").split()[1],  # uv has chosen the wheels for this one
             size=output("du", "-sk", tree).split()[0],
         )
@@ -148,9 +179,9 @@ def build(uv: str, scratch: Path) -> list[Path]:
     client, server, heif, csi, desktop = (
         scratch / name for name in ("client", "server", "heif", "csi", "desktop")
     )
-    output(uv, "build", "-q", "--wheel", "--python", PYTHON, "-b", LOCK, "-o", scratch, ROOT)
+    add_python(client)
+    output(uv, "build", "-q", "--wheel", "--python", client / PYTHON, "-b", LOCK, "-o", scratch, ROOT)
     (wheel,) = scratch.glob("*.whl")
-    create_environment(client)
     install(uv, client, f"{wheel}[mount]")
     of_client = files_in(client / LIBRARIES)
     install(uv, client, f"{wheel}[csi]")
@@ -163,6 +194,7 @@ def build(uv: str, scratch: Path) -> list[Path]:
     add_generated(client, scratch)
     output(client / PREFIX / "bin/python", "-Pc", WRITE_DESKTOP, desktop / "usr")
     publish_programs(client)
+    place_environment(client, Path("/"))
     remove_traces(client)
     remove_traces(heif)
     of_driver = {LIBRARIES / path for path in (files_in(client / LIBRARIES) & with_driver) - of_client}
@@ -182,10 +214,14 @@ def main(uv: str, folder: str) -> None:
 
     The driver and the desktop program have folders of their own there, because that pattern installs a server.
     """
-    if not (shutil.which("dpkg-deb") and PYTHON.exists()):
-        sys.exit("dev: the packages can be built only on Debian or Ubuntu, with the package python3")
+    if not shutil.which("dpkg-deb"):
+        sys.exit("dev: the packages can be built only on Debian or Ubuntu")
     os.umask(0o022)
     os.environ.pop("PYTHONPYCACHEPREFIX", None)
+    os.environ.pop("PYTHONPATH", None)
+    os.environ["PYTHONDONTWRITEBYTECODE"] = (
+        "1"  # a module that an import compiles would name the folder of the build
+    )
     with tempfile.TemporaryDirectory() as scratch:
         try:
             packages = build(uv, Path(scratch))

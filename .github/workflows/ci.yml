@@ -16,7 +16,7 @@ jobs:
     steps:
       - uses: actions/checkout@v4
         with:
-          fetch-depth: 0 # the version counts the commits, and tests/releases runs earlier ones
+          fetch-depth: 0 # the version counts the commits
           persist-credentials: false
       - uses: actions/setup-python@v6
         with:

@@ -12,10 +12,8 @@ from contextlib import ExitStack, closing
 
 import pytest
 
-import devenv
 from tests.fixtures.needs import needs
-from tests.packaging.machine import Machine, call
-from tests.releases.installed import RELEASES, ROOT
+from tests.packaging.machine import Machine
 
 pytestmark = pytest.mark.timeout(2400)
 
@@ -66,34 +64,18 @@ def site(tmp_path, debian, debs):
         yield Site(server, laptop)
 
 
-def install_release(machine):
-    """df46313 in /opt/old, with the libraries of its own lock file."""
-    source, environment = machine.root / "srv/old", machine.root / "opt/old"
-    source.mkdir()
-    call("sh", "-c", 'git -C "$1" archive "$2" | tar -xC "$3"', "sh", ROOT, RELEASES["df46313"], source)
-    call(
-        devenv.UV,
-        "venv",
-        "-q",
-        "--relocatable",
-        "--python",
-        os.path.realpath("/usr/bin/python3"),
-        environment,
-    )
-    lock = source / "requirements.lock"
-    install = [devenv.UV, "pip", "install", "-q", "--python", environment, "-c", lock, "-b", lock]
-    subprocess.run([*install, f"{source}[embedded]"], env=devenv.prepare(), check=True)
-
-
-def a_release_runs_the_cluster(site):
-    install_release(site.server)
+def another_installation_runs_the_cluster(site):
+    """It is a copy of the packages' files in /opt/old, which stands for a clone or an environment of pip."""
+    site.server.run("""for package in /debs/*.deb; do dpkg-deb --extract $package /srv/unpacked; done
+        mv /srv/unpacked/usr/lib/cloudverge /opt/old
+        sed -i s,/usr/lib/cloudverge,/opt/old, /opt/old/pyvenv.cfg /opt/old/bin/cv*""")
     site.server.run(f"""PATH=/opt/old/bin:$PATH
         cv up --listen 10.0.0.1 --chunkservers 2 --no-web
         {PASSWORD} cv signup --cluster /var/lib/cloudverge --user ann --password-stdin \
             --invite-file /var/lib/cloudverge/secrets/admin-invitation
         cvmount /mnt/cloud
         NO_PROXY=example.org cv autostart""")
-    site.save(site.server, "/mnt/cloud/of-the-release")
+    site.save(site.server, "/mnt/cloud/of-the-other-installation")
     site.server.run("/opt/old/bin/cv sync")
     site.server.reboot()
 
@@ -116,6 +98,21 @@ def the_packages_take_the_cluster_over_after_a_backup(site):
 
 def the_installed_decoder_for_heif_loads(site):
     site.server.run("/usr/lib/cloudverge/bin/python -c 'import pillow_heif; pillow_heif.libheif_version()'")
+
+
+def the_installed_python_is_whole_and_trusts_the_cas_of_the_system(site):
+    server, python = site.server, "/usr/lib/cloudverge/bin/python -W error"
+    server.run("cp /var/lib/cloudverge/ca.pem /usr/local/share/ca-certificates/ours.crt")
+    ask = f"""{python} -c 'import urllib.request as r; r.urlopen("{SERVER}/healthz")'"""
+    assert "CERTIFICATE_VERIFY_FAILED" in server.attempt(ask, "ann").stderr
+    server.run("update-ca-certificates")
+    server.run(ask, "ann")
+    server.run("rm /usr/local/share/ca-certificates/ours.crt; update-ca-certificates --fresh")
+    compiled = server.root.glob("usr/lib/cloudverge/python/lib/python*/lib-dynload/*.so")
+    modules = ", ".join(path.name.partition(".")[0] for path in compiled)
+    server.run(f"""{python} -c 'import zoneinfo, {modules}; zoneinfo.ZoneInfo("Europe/Paris")'""", "ann")
+    assert server.run(f"{python} -c 'import site; print(site.ENABLE_USER_SITE)'", "ann") == "False"
+    assert server.attempt("command -v python3").returncode, "the packages need no Python of the system"
 
 
 def a_user_mounts_with_the_client_alone(site):
@@ -239,10 +236,11 @@ def a_purge_keeps_all_data(site):
     site.check(server, "/mnt/fresh")
 
 
-def test_nothing_is_lost_from_a_release_through_reboots_and_an_upgrade_to_a_purge(site):
-    a_release_runs_the_cluster(site)
+def test_nothing_is_lost_from_a_takeover_through_reboots_and_an_upgrade_to_a_purge(site):
+    another_installation_runs_the_cluster(site)
     the_packages_take_the_cluster_over_after_a_backup(site)
     the_installed_decoder_for_heif_loads(site)
+    the_installed_python_is_whole_and_trusts_the_cas_of_the_system(site)
     a_user_mounts_with_the_client_alone(site)
     systemd_does_not_undo_an_unmount(site)
     a_shutdown_waits_for_each_kind_of_mount(site)
@@ -274,6 +272,13 @@ def test_only_the_desktop_package_needs_gtk_and_the_pattern_for_a_server_leaves_
     assert desktop.match("desktop/cloudverge-desktop_*.deb")
     listed = subprocess.check_output(["dpkg-deb", "-c", desktop], text=True)
     assert re.search(r"^-rwxr-xr-x .* \./usr/bin/cloudverge-desktop$", listed, re.MULTILINE)
+
+
+def test_the_client_has_the_licences_of_its_python(debs):
+    (client,) = debs.glob("cloudverge-client_*.deb")
+    listed = subprocess.check_output(["dpkg-deb", "-c", client], text=True)
+    licensed = set(re.findall(r"/usr/lib/cloudverge/python/licenses/(\w+)/\w", listed))
+    assert licensed >= {"python", "openssl", "bzip2", "libexpat", "libffi", "libmpdec", "libuuid", "zstd"}
 
 
 @needs("lintian")

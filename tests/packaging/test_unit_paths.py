@@ -18,7 +18,7 @@ CLUSTER = "cloudverge-cluster-var-lib-cloudverge.service"
 
 
 def pack(tree, version):
-    (tree / "DEBIAN").mkdir(mode=0o755)
+    (tree / "DEBIAN").mkdir(mode=0o755, exist_ok=True)
     fields = f"Package: {tree.name}\nVersion: {version}\nArchitecture: all\nMaintainer: a\nDescription: b\n"
     (tree / "DEBIAN/control").write_text(fields)
     subprocess.run(["dpkg-deb", "--root-owner-group", "--build", tree], check=True, capture_output=True)

@@ -3,12 +3,18 @@
 import os
 import shutil
 import subprocess
+import sys
 from concurrent.futures import ThreadPoolExecutor
 from pathlib import Path
 
 import pytest
 
 ROOT = Path(__file__).parents[2]
+VERSION = (ROOT / ".python-version").read_text().strip()
+A_PYTHON = """[ "$1" != -c ] || exec echo "$0"
+echo "${0##*/}" >"$CALLS.python"
+echo "extra $3" >>"$CALLS"
+[ ! -e "$CALLS.fail" ]"""
 STAND_INS = {
     "dpkg-query": 'grep -qw -- "$4" "$CALLS" && echo ii',
     "apt-get": 'echo "apt $*" >>"$CALLS"',
@@ -16,29 +22,55 @@ STAND_INS = {
     "id": "echo 1000",
     "cvumount": 'echo "cvumount $*" >>"$CALLS"',
     "python": "",
-    "python3": '[ "$2" != install ] || { echo "extra $3" >>"$CALLS"; [ ! -e "$CALLS.fail" ]; }',
+    f"python{VERSION}": "exit 1",
+    "chosen": A_PYTHON,
+    "downloaded": A_PYTHON,
 }
+# The system's Python runs this to download another one.
+DEVENV = """import os, shutil, sys
+if sys.argv[1:] != ["python"] or os.path.exists(os.environ["CALLS"] + ".offline"):
+    sys.exit(1)
+print(shutil.which("downloaded"))
+"""
 
 
 class Clone:
     def __init__(self, folder):
         self.root, self.programs, self._calls = folder / "a clone", folder / "bin", folder / "calls"
-        self.root.mkdir()
+        (self.root / "packaging").mkdir(parents=True)
         self.programs.mkdir()
         self._calls.touch()
-        for name in ("dev", "devenv.py", ".python-version", "pyproject.toml", "requirements.lock"):
-            shutil.copy(ROOT / name, self.root)
+        for name in (
+            "dev",
+            ".python-version",
+            "packaging/python.lock",
+            "pyproject.toml",
+            "requirements.lock",
+        ):
+            shutil.copy(ROOT / name, self.root / name)
+        (self.root / "devenv.py").write_text(DEVENV)
         for name, script in STAND_INS.items():
             (self.programs / name).write_text(f"#!/bin/sh\n{script}\n")
             (self.programs / name).chmod(0o755)
 
-    def dev(self, *words, python="python3"):
+    def dev(self, *words, python="chosen"):
         """The exit code, and what was installed."""
         before = self._calls.read_text()
         env = {"PATH": f"{self.programs}:{os.defpath}", "CALLS": str(self._calls)}
         env["CLOUDVERGE_PYTHON"] = python
         done = subprocess.run([self.root / "dev", *words], env=env, capture_output=True, timeout=60)
+        self.said = done.stderr.decode()
         return done.returncode, self._calls.read_text().removeprefix(before)
+
+    def python_of_set_up(self, chosen=""):
+        """Which Python a new set-up takes."""
+        (self.root / ".venv/stamp-mount").unlink(missing_ok=True)
+        assert self.dev("run", "true", python=chosen)[0] == 0, self.said
+        return self._calls.with_suffix(".python").read_text().strip()
+
+    def give_environment(self, python):
+        (self.root / ".venv/bin").mkdir(parents=True)
+        (self.root / ".venv/bin/python").symlink_to(python)
 
 
 @pytest.fixture
@@ -63,15 +95,33 @@ def test_a_chosen_python_that_is_missing_is_not_replaced_by_another(clone):
     assert "extra" not in installed
 
 
-def test_a_new_environment_gets_the_default_python_unless_the_user_chooses_another(clone):
-    default = clone.programs / f"python{(ROOT / '.python-version').read_text().strip()}"
-    default.write_text(
-        '#!/bin/sh\nif [ "$1" = -c ]; then echo "$0"; else echo "default Python" >>"$CALLS"; fi\n'
-    )
-    default.chmod(0o755)
-    assert "default Python" not in clone.dev("run", "true")[1]
-    shutil.rmtree(clone.root / ".venv")
-    assert clone.dev("run", "true", python="") == (0, "default Python\n")
+def test_the_chosen_python_comes_before_that_of_path_and_that_before_a_download(clone):
+    assert clone.python_of_set_up() == "downloaded"
+    shutil.copy(clone.programs / "chosen", clone.programs / f"python{VERSION}")
+    assert clone.python_of_set_up() == f"python{VERSION}"
+    assert clone.python_of_set_up("chosen") == "chosen"
+
+
+def test_an_environment_keeps_a_python_that_is_new_enough(clone):
+    (own := clone.programs / "own").write_text(f"#!/bin/sh\necho {clone.programs}/chosen\n")
+    own.chmod(0o755)
+    clone.give_environment(own)
+    assert clone.python_of_set_up() == "chosen"
+
+
+def test_a_python_that_is_too_old_is_replaced_in_an_environment_and_refused_as_a_choice(clone):
+    (clone.root / ".python-version").write_text("3.999\n")
+    clone.give_environment(sys.executable)
+    assert clone.python_of_set_up() == "downloaded"
+    (clone.root / ".venv/stamp-mount").unlink()
+    assert clone.dev("run", "true", python=sys.executable) == (1, "")
+    assert "does not run as Python 3.999 or later" in clone.said
+
+
+def test_after_a_failed_download_one_line_says_how_to_get_python(clone, tmp_path):
+    (tmp_path / "calls.offline").touch()
+    assert clone.dev("run", "true", python="")[0] == 1
+    assert f"uv python install {VERSION}" in clone.said
 
 
 def test_nothing_is_done_again_after_the_tests(clone):

@@ -10,6 +10,8 @@ from pathlib import Path
 
 import pytest
 
+import devenv
+
 ROOT = Path(__file__).parents[2]
 FOR_THE_NETWORK = re.compile(r"(PIP_|UV_|SSL_CERT_|REQUESTS_CA_)(?!CACHE).*|.*_proxy", re.IGNORECASE)
 # udev opens /dev/fuse to all users, but containers have no udev. This device exists only in the test's namespace.
@@ -84,6 +86,7 @@ def test_the_first_steps_of_the_readme_work_for_a_user_other_than_root(home):
     assert done.returncode == 0, done.stderr + done.stdout
     assert (home / "read-again.txt").read_text() == "saved\n"
     assert done.stderr.count("dev: preparing") == 1
-    assert (clone / ".venv/bin/python").resolve().parent == Path("/usr/bin")
+    is_downloaded = (clone / ".venv/bin/python").resolve().is_relative_to(clone)
+    assert is_downloaded != Path(f"/usr/bin/python{devenv.VERSION}").exists()
     installed = {path.name.partition("-")[0] for path in clone.glob(".venv/lib/*/site-packages/*.dist-info")}
     assert not installed & {"pyfuse3", "pytest", "mypy", "ruff", "playwright", "pandas"}
