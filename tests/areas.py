@@ -14,7 +14,7 @@ FORMATS = "operating/test_upgrade releases/"
 
 AREAS = {
     "auth/": "auth/ faults/test_revocation faults/test_rights_table faults/test_access_http web/test_signin",
-    "auth/fileitems": "releases/test_saving_programs releases/test_identity",
+    "auth/fileitems": "history/test_saving_programs history/test_identity_through",
     "auth/mail/": "auth/test_mail web/test_mail",
     "auth/schema/": FORMATS,
     "chunkserver/": "faults/test_damage faults/test_chunkserver chunkserver/ faults/test_power_cuts budgets/test_flush",
@@ -32,8 +32,8 @@ AREAS = {
     "client/filedata/": "client/filedata/ simulation/test_world_chunks faults/test_bytes devices/test_slow_uploads",
     "client/filedata/download/": "faults/test_cached_files faults/test_damage budgets/test_disk",
     "client/history/": HISTORY,
-    "client/history/ownversions": "releases/test_identity",
-    "client/operations/newfiles": "releases/test_identity",
+    "client/history/ownversions": "history/test_identity_through",
+    "client/operations/newfiles": "history/test_identity_through",
     "client/scratch": "history/test_many_files",
     "client/journal/": "simulation/test_world_fsyncs "
     "simulation/test_crashes simulation/test_world_backlog simulation/test_results faults/test_kill",
@@ -66,9 +66,9 @@ AREAS = {
     "mount/process/openvaults": "vaults/",
     "mount/process/shares/": "devices/test_shares",
     "mount/process/thumbnails/": "mount/process/test_thumbnails",
-    "offsite/": "offsite/",
+    "offsite/": "offsite/ releases/test_rolled_back",
     "packaging/": "packaging/",
-    "protocol/": "protocol/ test_parsers releases/test_python_names metaserver/commit/ simulation/ releases/",
+    "protocol/": "protocol/ test_parsers metaserver/commit/ simulation/ releases/",
     "web/": "web/",
     "web/dav/": "web/test_saving web/test_apps web/test_random_devices",
     "web/front/": "oneaddress/",

@@ -14,6 +14,7 @@ DEBIAN = {
     "cli/desktop/": "nautilus python3-nautilus gir1.2-gtk-4.0 librsvg2-common xvfb",
     "csi/test_kubernetes": "containerd runc busybox-static",
     "csi/test_podman": "podman runc busybox-static",
+    "history/test_saving_programs": "vim emacs-nox libreoffice-writer-nogui cadaver",
     "history/test_trash_programs": "trash-cli",
     "mount/process/test_desktop_notifications": "nautilus python3-nautilus",
     "mount/process/test_indexer": "baloo-kf5",
@@ -25,7 +26,6 @@ DEBIAN = {
     "operating/test_monitoring": "prometheus",
     "packaging/": "mmdebstrap lintian podman runc slirp4netns caddy",
     "posix/test_oldkernel": "user-mode-linux kmod",
-    "releases/test_saving_programs": "vim emacs-nox libreoffice-writer-nogui cadaver",
     "web/test_converters": "ffmpeg libreoffice-writer-nogui",
     "web/test_rows": "ffmpeg",
 }

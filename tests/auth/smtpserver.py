@@ -62,7 +62,7 @@ def _check_login(server, session, envelope, mechanism, given):
 
 
 @contextmanager
-def mailbox(security="starttls", certified="127.0.0.1"):
+def mailbox(security="starttls", certified="127.0.0.1", port=0):
     """With STARTTLS, it also demands a login."""
     box, ca, tls = Mailbox(), trustme.CA(), ssl.SSLContext(ssl.PROTOCOL_TLS_SERVER)
     ca.issue_cert(certified).configure_cert(tls)
@@ -70,7 +70,7 @@ def mailbox(security="starttls", certified="127.0.0.1"):
     if security == "starttls":
         options = {"tls_context": tls, "auth_required": True, "authenticator": _check_login}
         box.settings = {"login": SENDER, "password": SMTP_PASSWORD}
-    server = OnAnyPort(box, "127.0.0.1", 0, server_hostname="mailbox", ready_timeout=60, **options)
+    server = OnAnyPort(box, "127.0.0.1", port, server_hostname="mailbox", ready_timeout=60, **options)
     server.start()
     box.settings |= {"host": "127.0.0.1", "port": server.port, "sender": SENDER, "security": security}
     box.settings["ca"] = ca.cert_pem.bytes().decode()

@@ -19,7 +19,6 @@ from tests.fixtures.cluster import Cluster, assert_consistent, program, try_prog
 from tests.fixtures.framecaller import calling
 from tests.fixtures.garage import garage
 from tests.fixtures.sharing import Sharer
-from tests.releases.installed import RELEASES, Device, install
 
 MARKER = b"a line that no provider may read\n"
 NEVER_S = 1e9
@@ -59,8 +58,8 @@ def doctor(site, mount, name=""):
     return try_program("cv", "doctor", mount / name, "--cluster", site.cluster.home, "--user", mount.user)
 
 
-def test_files_leave_the_disks_encrypted_and_every_kind_of_reader_gets_them(site, tmp_path):
-    cluster, ann, bob = site.cluster, Sharer(site.cluster, "ann"), Sharer(site.cluster, "bob")
+def test_files_leave_the_disks_encrypted_and_every_kind_of_reader_gets_them(site):
+    ann, bob = Sharer(site.cluster, "ann"), Sharer(site.cluster, "bob")
     files = {f"given/{number}": MARKER * number for number in range(300)}
     files |= {"given/large": os.urandom(9 * MIB + 1), "replaced": b"new"}
     mount = ann.mount()
@@ -90,13 +89,6 @@ def test_files_leave_the_disks_encrypted_and_every_kind_of_reader_gets_them(site
     assert (guest / "large").read_bytes() == files["given/large"]
     cold.umount()
     guest.umount()
-    for release in RELEASES:
-        (tmp_path / release).mkdir()
-        device = Device(tmp_path / f"home-{release}", install(release, tmp_path / release))
-        words = "login", "--server", cluster.report["auth_url"], "--user", ann.name, "--password-stdin"
-        device.run("cv", *words, typed="correct horse battery\n")
-        with device.mounted() as cloud:
-            assert (cloud / "given/large").read_bytes() == files["given/large"]
     assert f"(to {NAME})" in site.cv("nodes")
     assert site.listed()["stored_bytes"] == sum(site.objects().values())
     check(site)

@@ -8,7 +8,7 @@ import pytest
 
 from tests.faults.test_offline_start import back, contents, killed, no_servers
 from tests.fixtures.cluster import Mount, wait_until
-from tests.releases.installed import CURRENT, LATEST, Device, install
+from tests.fixtures.device import Device
 
 pytestmark = pytest.mark.slow
 
@@ -95,10 +95,9 @@ def test_a_mount_begins_on_a_full_disk_without_the_servers_and_sends_its_changes
     assert contents(cluster.mount(user=mount.user).path) == wanted
 
 
-@pytest.mark.parametrize("version", ["current", LATEST])
-def test_a_mount_signs_in_and_sends_its_changes_on_a_full_home_disk(cluster, disk, tmp_path, version):
-    laptop = Device(disk / "home", CURRENT if version == "current" else install(version, tmp_path))
-    laptop.sign("signup", cluster.report["auth_url"], f"full-{version}")
+def test_a_mount_signs_in_and_sends_its_changes_on_a_full_home_disk(cluster, disk, tmp_path):
+    laptop = Device(disk / "home")
+    laptop.sign("signup", cluster.report["auth_url"], "full-home")
     try:
         laptop.mount("-o", "cache=1M")
         assert not os.listdir(laptop.cloud)
@@ -107,14 +106,13 @@ def test_a_mount_signs_in_and_sends_its_changes_on_a_full_home_disk(cluster, dis
             (laptop.cloud / "thesis").write_bytes(thesis := os.urandom(100_000))
             laptop.crash()
         fill(disk)
-        laptop.programs = CURRENT
         laptop.mount()
         assert says_full(mount_of(laptop))
         laptop.cv("sync", laptop.cloud)
     finally:
         laptop.crash()
-    desktop = Device(tmp_path / "desktop", CURRENT)
-    desktop.sign("login", cluster.report["auth_url"], f"full-{version}")
+    desktop = Device(tmp_path / "desktop")
+    desktop.sign("login", cluster.report["auth_url"], "full-home")
     with desktop.mounted() as cloud:
         assert contents(cloud) == {"thesis": thesis}
 

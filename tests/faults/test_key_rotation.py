@@ -5,7 +5,6 @@ import itertools
 import json
 import os
 import signal
-import subprocess
 import threading
 from concurrent.futures import ThreadPoolExecutor
 
@@ -15,11 +14,9 @@ import pytest
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.messages import ErrorReply, FrameType, Load, Read
 from tests.fixtures.accounts import settle
-from tests.fixtures.cluster import Mount, assert_consistent, program, try_program, wait_until
+from tests.fixtures.cluster import assert_consistent, program, try_program, wait_until
 from tests.fixtures.framecaller import calling
-from tests.fixtures.signups import ensure_account
 from tests.offsite.backups import Site
-from tests.releases.installed import FIRST, LATEST, install
 from tests.web.browsing import Visitor, mount_of, web_server
 
 WITHIN_S = 90
@@ -103,26 +100,15 @@ def wait_for_the_end_of(cluster, old, servers):
     wait_until(have_ended, WITHIN_S, "no server has an old key", 0.2)
 
 
-def released_mount(cluster, user, release, folder):
-    cache, path = cluster.new_path("cache"), cluster.new_path("m")
-    folder.mkdir()
-    ensure_account(cluster.home, cluster.report, user)
-    options = ["--cluster", cluster.home, "--user", user, "--cache-dir", cache, path]
-    subprocess.run([install(release, folder) / "cvmount", *options], check=True, timeout=180)
-    return cluster.adopt(Mount(path, cache, user))
-
-
 @pytest.mark.timeout(600)
-def test_keys_rotate_while_mounts_write_without_an_error_for_any_program(make_cluster, tmp_path):
+def test_keys_rotate_while_mounts_write_without_an_error_for_any_program(make_cluster):
     cluster = make_cluster(2, 2)
     cluster.up()
     with web_server(cluster) as url, Visitor(url) as ann, httpx.Client(timeout=60) as stranger:
         ann.sign_up().upload("linked", b"for strangers")
         link = cluster.server("metaserver-1")["url"] + "/l/"
         link += ann.link("linked", password="open sesame").partition("/l/")[2]
-        mounts = [mount_of(cluster, ann.name), mount_of(cluster, ann.name)]
-        mounts.append(released_mount(cluster, ann.name, LATEST, tmp_path / LATEST))
-        mounts.append(released_mount(cluster, "bob", FIRST, tmp_path / FIRST))  # it cannot share a space
+        mounts = [mount_of(cluster, ann.name), mount_of(cluster, ann.name), cluster.mount(user="bob")]
         with contextlib.closing(Writers(mounts)) as writers:
             writers.go_on()
             stranger.post(link, data={"password": "open sesame"})

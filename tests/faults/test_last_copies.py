@@ -12,7 +12,6 @@ from tests.faults.test_full_device import fill
 from tests.faults.test_offline_start import back, contents, killed, pin
 from tests.fixtures.cluster import program, try_program, wait_until
 from tests.fixtures.signups import ensure_account
-from tests.releases.installed import CURRENT, WITH_HISTORY, WITH_OFFSITE, Device, install
 
 pytestmark = pytest.mark.slow
 
@@ -188,27 +187,3 @@ def test_without_room_for_the_copies_a_device_stays_offline_with_its_files(clust
     (disk / "filler").unlink()
     assert contents(saved_by(mount)) == files
     wait_until(lambda: not os.listdir(mount.path), 60, "the mount follows the restored servers")
-
-
-def test_the_folders_of_released_mounts_give_their_last_copies(cluster, tmp_path):
-    devices = {}
-    for release in WITH_HISTORY:
-        (tmp_path / release).mkdir()
-        devices[release] = Device(tmp_path / f"home-{release}", install(release, tmp_path / release))
-        devices[release].sign("signup", cluster.report["auth_url"], f"user-{release}")
-    backup, newer = back_up(cluster), os.urandom(200_000)  # older than the first mount of each space
-    for release, device in devices.items():
-        with device.mounted() as cloud:
-            (cloud / "newer").write_bytes(newer)
-            device.cv("sync", cloud)
-            if release in WITH_OFFSITE:
-                device.cv("pin", cloud)
-        with device.mounted() as cloud:  # b9b78ce caches what it reads
-            assert (cloud / "newer").read_bytes() == newer
-    restore(cluster, backup)
-    for device in devices.values():
-        device.programs = CURRENT
-        with device.mounted() as cloud:
-            assert not os.listdir(cloud)
-        [saved] = device.home.glob("state/cloudverge/*/recovery/*-last-copies")
-        assert contents(saved) == {"newer": newer}

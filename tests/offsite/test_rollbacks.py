@@ -8,9 +8,9 @@ import pytest
 
 from cloudverge_embedded.backup.folders import DAILY_KEPT
 from tests.fixtures.cluster import assert_consistent, program, try_program, wait_until
+from tests.fixtures.device import Device
 from tests.fixtures.images import give_other_contents, holders_of, return_to, take_image
 from tests.offsite.backups import MIB, WITHIN_S, Site, save
-from tests.releases.installed import CURRENT, Device
 
 DAYS = {name: os.urandom(MIB) for name in ("sunday", "monday", "tuesday")}
 
@@ -78,7 +78,7 @@ def test_a_target_that_has_seen_the_lost_time_stays_untouched_until_the_operator
 def test_a_device_that_has_seen_the_lost_time_waits_with_all_its_files_and_pauses_the_backups(make_cluster):
     cluster = make_cluster(2, 2)
     cluster.up()
-    site, laptop = Site(cluster), Device(cluster.new_path("laptop"), CURRENT)
+    site, laptop = Site(cluster), Device(cluster.new_path("laptop"))
     site.set()
     url = cluster.report["auth_url"]
     image = take_image(cluster)
@@ -132,7 +132,7 @@ def test_a_device_never_mixes_the_lost_time_with_the_changes_that_have_its_numbe
 def test_a_restore_over_a_rolled_back_cluster_gives_each_file_and_each_account_its_own(make_cluster):
     cluster = make_cluster(2, 2)
     cluster.up()
-    site, bob = Site(cluster), Device(cluster.new_path("bob"), CURRENT)
+    site, bob = Site(cluster), Device(cluster.new_path("bob"))
     site.set()
     put(cluster, "sunday")
     image = take_image(cluster)
@@ -140,7 +140,7 @@ def test_a_restore_over_a_rolled_back_cluster_gives_each_file_and_each_account_i
     put(cluster, "monday")
     site.run()
     return_to(cluster, image)
-    carol = Device(cluster.new_path("carol"), CURRENT)
+    carol = Device(cluster.new_path("carol"))
     carol.sign("signup", cluster.report["auth_url"], "carol")  # with the ids of Bob and of his sign-in
     carol.cv("logout")
     put(cluster, "tuesday")

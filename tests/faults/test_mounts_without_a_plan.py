@@ -8,10 +8,8 @@ import subprocess
 
 import pytest
 
-from tests.fixtures.cluster import SHORT_LEASE, Cluster, Mount, wait_until
-from tests.releases.installed import CURRENT, LATEST, Device, install
-
-pytestmark = pytest.mark.faults
+from tests.fixtures.cluster import PROGRAMS, SHORT_LEASE, Cluster, Mount, wait_until
+from tests.fixtures.device import Device
 
 # Files beside this module control it. "hold": no commit leaves the mount. "die-in-NAME": it is killed there, once.
 SITECUSTOMIZE = """
@@ -66,18 +64,18 @@ class Laptop:
 
     def __init__(self, cluster, folder, user):
         self.cluster, self.user, self.hooks = cluster, user, folder / "hooks"
-        self.device, self.cache = Device(folder / "home", CURRENT), folder / "cache"
+        self.device, self.cache = Device(folder / "home"), folder / "cache"
         self.device.environment["PYTHONPATH"] = str(self.hooks)
         self.hooks.mkdir()
         (self.hooks / "sitecustomize.py").write_text(SITECUSTOMIZE)
 
-    def start(self, programs=CURRENT):
+    def start(self):
         options = "--cluster", self.cluster.home, "--user", self.user, "--cache-dir", self.cache
-        command = [programs / "cvmount", *options, self.device.cloud]
+        command = [PROGRAMS / "cvmount", *options, self.device.cloud]
         subprocess.run(command, env=self.device.environment, timeout=120, check=False)
 
-    def mount(self, programs=CURRENT):
-        self.start(programs)
+    def mount(self):
+        self.start()
         return self.cluster.adopt(Mount(self.device.cloud, self.cache, self.user))
 
 
@@ -115,9 +113,9 @@ def devices(servers, tmp_path):
     laptop.device.crash()
 
 
-def leave(laptop, programs=CURRENT):
+def leave(laptop):
     """Returns a mount that has uploaded most bytes of ``work``, and has committed nothing of it."""
-    mount = laptop.mount(programs)
+    mount = laptop.mount()
     assert files_in(mount.path) == OLD
     (mount / "lease").mkdir()
     (mount / "lease").rmdir()
@@ -170,11 +168,10 @@ def test_a_mount_that_wakes_without_a_plan_saves_uploaded_and_dirty_bytes(device
 
 
 @pytest.mark.parametrize("killed_in", ["_explaining", "_remove"])
-def test_the_journal_of_a_release_is_set_aside_whole_through_a_kill(devices, tmp_path, killed_in):
+def test_the_journal_of_an_earlier_mount_is_set_aside_whole_through_a_kill(devices, killed_in):
     """The kill comes before the copies, or just after the record that gives the work up."""
     laptop, desktop = devices
-    (tmp_path / "release").mkdir()
-    leave(laptop, install(LATEST, tmp_path / "release")).end()
+    leave(laptop).end()
     go_on(laptop, desktop)
     (trap := laptop.hooks / f"die-in-{killed_in}").touch()
     laptop.start()

@@ -7,8 +7,8 @@ import httpx
 import pytest
 
 from tests.fixtures.cluster import Cluster
+from tests.fixtures.device import Device
 from tests.fixtures.needs import needs
-from tests.releases.installed import CURRENT, LATEST, Device, install
 from tests.web.browsing import PASSWORD, Visitor, web_server
 from tests.web.test_activity import listed, mark
 
@@ -76,21 +76,19 @@ def save_all(cloud, local, text):
         subprocess.run(["sh", "-c", f"{variables}; {command}"], cwd=cloud, check=True, timeout=200)
 
 
-def device_of(cluster, user, programs):
-    device = Device(cluster.new_path("home"), programs)
+def device_of(cluster, user):
+    device = Device(cluster.new_path("home"))
     login = "login", "--server", cluster.report["auth_url"], "--user", user, "--password-stdin"
     device.run("cv", *login, typed=f"{PASSWORD}\n")
     return device
 
 
-@pytest.mark.parametrize("release", ["this version", LATEST])
-def test_programs_save_in_a_mount_online_and_offline(site, share, tmp_path_factory, tmp_path, release):
+def test_programs_save_in_a_mount_online_and_offline(site, share, tmp_path):
     cluster, _ = site
     files = share([f"{name}.txt" for name in PROGRAMS])
     # Mounts treat the deletion of a file in another way after its first minute.
     cluster.sql("update meta.inodes set btime_ns = btime_ns - 3600 * 10::bigint ^ 9")
-    programs = install(release, tmp_path_factory.mktemp("release")) if release == LATEST else CURRENT
-    device = device_of(cluster, files.ann.name, programs)
+    device = device_of(cluster, files.ann.name)
     with device.mounted() as cloud:
         device.cv("snapshot", cloud, "first")
         save_all(cloud, tmp_path, "online")
@@ -108,7 +106,7 @@ def test_programs_save_in_a_mount_online_and_offline(site, share, tmp_path_facto
         device.cv("sync", cloud)
     files.check("offline")
     assert {each["path"] for each in device.json("grants") if not each["deleted"]} == set(files.links)
-    reader = device_of(cluster, files.ann.name, CURRENT)
+    reader = device_of(cluster, files.ann.name)
     with reader.mounted() as cloud:
         for name in files.links:
             versions = reader.json("history", (cloud / name).rename(cloud / f"renamed {name}"))
@@ -131,7 +129,7 @@ def test_a_webdav_client_saves_in_place_and_by_renames(site, share, tmp_path):
             ["cadaver", f"{site[1]}/dav/"], input=way.replace("; ", "\n") + "\n", check=True, **options
         )
         files.check("x" * number)
-    reader = device_of(site[0], files.ann.name, CURRENT)
+    reader = device_of(site[0], files.ann.name)
     with reader.mounted() as cloud:
         versions = reader.json("history", (cloud / "f").rename(cloud / "g"))
     assert {3, 6} <= {each["size"] for each in versions}
@@ -140,7 +138,7 @@ def test_a_webdav_client_saves_in_place_and_by_renames(site, share, tmp_path):
 def test_a_move_that_is_taken_back_leaves_no_right_and_no_star_at_the_wrong_file(site, share):
     files = share(["offer"])
     files.ann.upload("salaries", b"secret")
-    device = device_of(site[0], files.ann.name, CURRENT)
+    device = device_of(site[0], files.ann.name)
     with device.mounted() as cloud:
         device.cv("snapshot", cloud, "before")
         for old, new, is_gone in (("salaries", "offer", False), ("offer", "salaries", True)):

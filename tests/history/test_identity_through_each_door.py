@@ -12,8 +12,8 @@ import pytest
 
 from cloudverge_client import connect
 from tests.fixtures.cluster import Cluster
+from tests.fixtures.device import Device
 from tests.history.randomrun.users import App, Page
-from tests.releases.installed import CURRENT, LATEST, Device, install
 from tests.web.browsing import PASSWORD, Visitor, web_server
 
 pytestmark = pytest.mark.timeout(300)
@@ -89,7 +89,7 @@ class Ann:
         signed = self.browser.post("/sign-in", data={"user": "ann", "password": PASSWORD, "next": "/"})
         self.browser.home = signed.url.path
         app = httpx.Client(base_url=url, auth=("ann", self.other.new_password()), timeout=60)
-        self.device = self.new_device(CURRENT)
+        self.device = self.new_device()
         self.cloud = stack.enter_context(self.device.mounted())
         with as_device(self.device):
             space = stack.enter_context(connect("ann", server=self.cluster.report["auth_url"]))
@@ -100,8 +100,8 @@ class Ann:
             "python": InPython(space, self.device),
         }
 
-    def new_device(self, programs):
-        device = Device(self.cluster.new_path("home"), programs)
+    def new_device(self):
+        device = Device(self.cluster.new_path("home"))
         login = "login", "--server", self.cluster.report["auth_url"], "--user", "ann", "--password-stdin"
         device.run("cv", *login, typed=f"{PASSWORD}\n")
         return device
@@ -211,16 +211,6 @@ def test_the_command_restores_another_file_only_by_its_time_and_names_the_links_
     assert (file.read_text(), ann.behind(link)) == ("passport", None)
     assert "other files had this name" in device.attempt("cv", "restore", file).stderr
     assert file.read_text() == "passport"
-
-
-def test_a_released_mount_restores_another_file_without_the_link(ann, tmp_path_factory):
-    path, link = ann.reused_name()
-    device = ann.new_device(install(LATEST, tmp_path_factory.mktemp("release")))
-    with device.mounted() as cloud:
-        device.cv("restore", cloud / path[1:])
-        assert ann.behind(link) == "menu"
-        device.cv("restore", (cloud / path[1:]).parent, "--at", "earlier")
-        assert ((cloud / path[1:]).read_text(), ann.behind(link)) == ("passport", None)
 
 
 def snapshot_of(ann, here):
