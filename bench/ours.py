@@ -3,6 +3,7 @@
 import json
 import os
 import pwd
+import re
 import shlex
 import shutil
 import subprocess
@@ -14,10 +15,21 @@ from measure import DATA, sh
 from peer import HERE, Conditions, Peer, is_mounted, out, wait
 
 BIN = Path(sys.executable).parent
-RELEASES = ("df46313", "3aa67781", "056b1cea")
+LAST_RELEASE = "311cf2d2"
 REMOTE_CACHE = "cache=2G"  # the default of a mount whose servers are on another machine
 # A Python for other users, who cannot reach one in root's home. It must fit the compiled packages of this environment.
 SYSTEM_PYTHON = shutil.which(f"/usr/bin/python3.{sys.version_info.minor}") or os.path.realpath(sys.executable)
+
+
+def commit_in(name: str) -> str | None:
+    """The commit of a system such as ``cloudverge-311cf2d2``."""
+    found = re.fullmatch(r"cloudverge-([0-9a-f]{7,40})", name)
+    return found and found[1]
+
+
+def is_usual(name: str) -> bool:
+    """Whether this is CloudVerge with the usual options, of this checkout or of another commit."""
+    return name == "cloudverge" or bool(commit_in(name))
 
 
 class CloudVerge(Peer):
@@ -38,7 +50,7 @@ class CloudVerge(Peer):
         super().__init__(name, conditions)
         self.is_secured = name.endswith("-tls") or bool(conditions.at_server)
         self.binding = "pyfuse3" if name.endswith("-pyfuse3") else "direct"
-        self.has_crowd = name.removeprefix("cloudverge-") in ("cloudverge", *RELEASES)
+        self.has_crowd = is_usual(name)
         self.cluster = self.root / "cluster"
         self.barrier = shlex.join(map(str, [*self.program("cv"), "sync", self.mounts[0]]))
 
@@ -49,7 +61,7 @@ class CloudVerge(Peer):
     def start(self) -> None:
         self.install()
         # The servers run as users who cannot save compiled modules.
-        sh([sys.executable, "-m", "compileall", "-q", *self.source.glob("*/cloudverge_*/")])
+        sh([self.python, "-m", "compileall", "-q", *self.source.glob("*/cloudverge_*/")])
         super().start()
 
     def program(self, name):
@@ -134,32 +146,25 @@ class OneMachine(CloudVerge):
         return [*self.options]
 
 
-class Released(CloudVerge):
-    """A released commit. The speed of a machine drifts, so only one run can compare two versions."""
+class OtherCommit(CloudVerge):
+    """A commit that its own ``./dev`` sets up. The speed of a machine drifts, so only one run can compare two versions."""
 
     def __init__(self, name: str, conditions: Conditions) -> None:
-        self.release, self.source = name.removeprefix("cloudverge-"), DATA / name
-        self.programs = self.source / "venv/bin"
+        self.commit, self.source = commit_in(name), DATA / name
+        self.programs = self.source / ".venv/bin"
         self.python = self.programs / "python"
         super().__init__(name, conditions)
 
     def install(self):
         super().install()
-        made_for = self.source / "environment"  # the libraries of the release lie in this environment
-        if made_for.exists() and made_for.read_text() == sys.prefix:
-            return
-        shutil.rmtree(self.source, ignore_errors=True)
-        self.source.mkdir(parents=True)
-        code = (
-            "import pathlib, sys, tests.releases.installed as i;"
-            "i.RARE_COLLECTIONS = '';"  # the tests tune the collector, which would favour the release
-            "i.install(sys.argv[1], pathlib.Path(sys.argv[2]))"
-        )
-        subprocess.run([sys.executable, "-c", code, self.release, self.source], cwd=HERE.parent, check=True)
-        made_for.write_text(sys.prefix)
+        if not (self.source / "dev").exists():
+            files = subprocess.check_output(["git", "-C", HERE.parent, "archive", self.commit])
+            self.source.mkdir(parents=True, exist_ok=True)
+            subprocess.run(["tar", "-xC", self.source], input=files, check=True)
+        subprocess.run([self.source / "dev", "run", "true"], check=True)
 
     def note(self):
-        return f"the released commit {self.release}, on the system's Python, of {super().note()}"
+        return f"the commit {self.commit} of {super().note()}"
 
 
 class Unprivileged(CloudVerge):

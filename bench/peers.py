@@ -5,7 +5,7 @@
   peers.py bench [NAME ..] [--rounds N] [--scale tiny|small|medium|full] [--only GROUPS] [--out DIR]
                  [--first-round N] [--repeats N] [--disk DIR] [--settle SECONDS] [--measure SECONDS]
   peers.py network [NAME ..] [--round-trip-ms 1,20] [--mbit N] [--socket-limit BYTES] [the options of bench]
-  peers.py compare [--out DIR]
+  peers.py compare [COMMIT] [--out DIR]
   peers.py start|remount|mount_second|umount_second|stop NAME
   peers.py crowd NAME [--scale ..]
   peers.py report DIR
@@ -14,13 +14,14 @@
 ``bench`` takes the systems in turn, one after another, in each of N rounds, and every second round backwards (so a
 machine that slows down slows all). It prints medians and ranges over the rounds, and writes DIR/chart.svg.
 The groups idle and idle_device wait for minutes, so they run only if --only names them, and only for CloudVerge and
-its releases. They add to the results that DIR has. Each group is saved at once: --first-round continues a run.
+its other commits. They add to the results that DIR has. Each group is saved at once: --first-round continues a run.
 
 ``network`` does the same with servers and clients at the two ends of a ``packetline``. CloudVerge then uses TLS.
 Each round trip has a folder in DIR, and a table in which limit-tcp is one plain TCP connection.
 
-``compare`` runs this checkout and the last release in turns for at most ten minutes: streams, small files and fsync
-on loopback, and a stream at 20 ms. It names the rows that are more than a fifth worse, and then exits with 1.
+``compare`` runs this checkout and COMMIT, by default the last release, in turns for at most ten minutes: streams, small
+files and fsync on loopback, and a stream at 20 ms. It names the rows that are more than a fifth worse, and then exits
+with 1. The other commands know a commit as the system cloudverge-ID, such as cloudverge-311cf2d2.
 
 All server storage, and the clients' own disk caches, lie on tmpfs in /dev/shm/peer-NAME, or below --disk; the clients mount at
 /tmp/mnt-NAME. Everything started is put in one cgroup per peer: it gives the CPU time of all servers and clients,
@@ -47,15 +48,16 @@ from crowd import crowd
 from idle import IDLE_GROUPS, Plan
 from measure import TREE, download_source, save_json
 from network import Network, open_network
+from ours import LAST_RELEASE, commit_in, is_usual
 from peer import HERE, Conditions, warm_memory
 from regressions import regressions
 from report import collect, competing_medians, fmt, notes, table
-from systems import PEERS, RELEASED, Local, system
+from systems import PEERS, Local, kind_of, system
 from workloads import GROUP_METRICS, SCALES
 
 DEFAULT = [
     "cloudverge",
-    *RELEASED,
+    f"cloudverge-{LAST_RELEASE}",
     "cloudverge-local",
     "cloudverge-tls",
     "cloudverge-user",
@@ -177,7 +179,7 @@ def bench(names, a, network: Network | None = None):
         if any(group not in IDLE_GROUPS for group in groups):
             run_round(names, a, number, network)
         for group, name in product(groups, names):
-            if group in IDLE_GROUPS and name in ("cloudverge", *RELEASED):
+            if group in IDLE_GROUPS and is_usual(name):
                 run_idle(name, group, a, number)
     report(a.out)
     if not a.disk:  # the chart says that the stores are in memory
@@ -186,10 +188,12 @@ def bench(names, a, network: Network | None = None):
 
 def compare(a: argparse.Namespace) -> int:
     """Returns the exit status. Each round starts new processes, because two processes of one version differ, too."""
-    names, ends = ["cloudverge", RELEASED[-1]], time.monotonic() + COMPARE_S
+    names = ["cloudverge", *a.names]
     near, far = a.out / "loopback", a.out / f"{COMPARE_ROUND_TRIP_MS}ms"
     if near.exists() or far.exists():
         sys.exit(f"{a.out} has the results of another run: name a new folder with --out")
+    system(names[1], Conditions()).install()  # this must not use up the time of the rounds
+    ends = time.monotonic() + COMPARE_S
     near.mkdir(parents=True)
     on_loopback = argparse.Namespace(**vars(a) | dict(out=near, only=COMPARE_GROUPS, scale="small"))
     on_network = argparse.Namespace(**vars(a) | dict(only="stream", scale="tiny"))
@@ -213,13 +217,13 @@ def compare(a: argparse.Namespace) -> int:
     return 1 if found else 0
 
 
-def worse_rows(folder: Path, ours: str, released: str, groups: list[str]) -> Iterator[str]:
+def worse_rows(folder: Path, ours: str, other: str, groups: list[str]) -> Iterator[str]:
     values, errors, _ = collect(folder)
-    for group, name in product(groups, (ours, released)):
+    for group, name in product(groups, (ours, other)):
         if group in errors[name] or not values[name].keys() & GROUP_METRICS[group].keys():
             yield f"the group {group} failed for {name}: {errors[name].get(group, 'it did not run')}"
     for group in groups:
-        yield from regressions(values[ours], values[released], GROUP_METRICS[group])
+        yield from regressions(values[ours], values[other], GROUP_METRICS[group])
 
 
 def round_trips_in(folder: Path) -> dict[float, Path]:
@@ -227,8 +231,9 @@ def round_trips_in(folder: Path) -> dict[float, Path]:
 
 
 def report(folder):
-    references = (*RELEASED, "moosefs-g2", "moosefs-flush-g2", "floor-noop", "limit-tcp")
     for each in round_trips_in(folder).values() or [folder]:
+        commits = filter(commit_in, collect(each)[0])
+        references = (*commits, "moosefs-g2", "moosefs-flush-g2", "floor-noop", "limit-tcp")
         print(f"\n## {each.name}", table(each, "cloudverge", references), notes(each), sep="\n\n")
 
 
@@ -243,6 +248,12 @@ def write_chart(folder, target):
 
 def milliseconds(text: str) -> list[float]:
     return [float(word) for word in text.split(",")]
+
+
+def id_of(commit: str) -> str:
+    """The short id of a commit, branch or tag; "" if this clone lacks it."""
+    command = ["git", "-C", HERE, "rev-parse", "--quiet", "--verify", "--short=8", f"{commit}^{{commit}}"]
+    return subprocess.run(command, stdout=subprocess.PIPE, text=True).stdout.strip()
 
 
 def parser():
@@ -285,16 +296,22 @@ def arguments():
     expected = dict(report=["DIR"], chart=["DIR", "OUT.svg"], crowd=["NAME"]).get(a.command)
     if expected and len(a.names) != len(expected):
         ap.error(f"{a.command} takes {' '.join(expected)}")
-    if a.command not in ("report", "chart") and (unknown := [n for n in a.names if n not in PEERS]):
+    if a.command == "compare":
+        if len(a.names) > 1 or a.only or a.scale:
+            ap.error(
+                "compare takes one commit, and has fixed groups and sizes; the command bench lets you choose them"
+            )
+        wanted = a.names[0] if a.names else LAST_RELEASE
+        if not (commit := id_of(wanted)):
+            ap.error(f"this clone has no commit {wanted}: correct the name, or fetch it")
+        a.names = [f"cloudverge-{commit}"]
+        a.out = a.out or HERE / "results" / time.strftime("%Y-%m-%d-compare-%H%M%S")
+    if a.command not in ("report", "chart") and (unknown := [n for n in a.names if not kind_of(n)]):
         ap.error(f"unknown system {unknown[0]}: ./dev bench list names all")
     if unknown := [g for g in (a.only or "").split(",") if g and g not in GROUP_METRICS]:
         ap.error(f"unknown group {unknown[0]}: choose from {','.join(GROUP_METRICS)}")
-    if a.command == "compare":
-        if a.names or a.only or a.scale:
-            ap.error("compare has fixed systems, groups and sizes; the command bench lets you choose them")
-        a.out = a.out or HERE / "results" / time.strftime("%Y-%m-%d-compare-%H%M%S")
     if a.command == "network":
-        if unable := [n for n in a.names if not PEERS[n].runs_on_network]:
+        if unable := [n for n in a.names if not kind_of(n).runs_on_network]:
             ap.error(f"{unable[0]} runs only on loopback")
         a.scale, a.only = a.scale or "tiny", a.only or NETWORK_GROUPS
     elif a.round_trip_ms or a.mbit or a.socket_limit:
@@ -309,7 +326,7 @@ def main():
     conditions = Conditions(*a.conditions or [a.disk])
     signal.signal(signal.SIGTERM, signal.default_int_handler)  # so that the running system is stopped
     if a.command == "list":
-        print(*PEERS, sep="\n")
+        print(*PEERS, "cloudverge-ID, with the id of a commit", sep="\n")
         print("\nGroups for --only, and their rows:")
         print(*(f"  {group}: {' '.join(rows)}" for group, rows in GROUP_METRICS.items()), sep="\n")
     elif a.command == "report":

@@ -10,7 +10,7 @@ from pathlib import Path
 
 from juicefs import JuiceFS, JuiceFSOnS3
 from measure import DATA, download_source, write_file
-from ours import RELEASES, CloudVerge, Noop, OneMachine, Released, Unprivileged
+from ours import CloudVerge, Noop, OneMachine, OtherCommit, Unprivileged, commit_in
 from peer import ADDR, Conditions, Peer, deb_version, out, wait
 from seaweedfs import SeaweedFS
 
@@ -241,11 +241,9 @@ class Local(Peer):
         )
 
 
-RELEASED = [f"cloudverge-{release}" for release in RELEASES]
 NAMES = {
     CloudVerge: ["cloudverge", "cloudverge-disk", "cloudverge-tls", "cloudverge-pyfuse3"],
     OneMachine: ["cloudverge-local"],
-    Released: RELEASED,
     Unprivileged: ["cloudverge-user"],
     MooseFS: ["moosefs-g2", "moosefs-g3", "moosefs-flush-g2"],
     JuiceFS: ["juicefs-pg", "juicefs-redis"],
@@ -260,5 +258,9 @@ NAMES = {
 PEERS = {name: kind for kind, names in NAMES.items() for name in names}
 
 
+def kind_of(name: str) -> type[Peer] | None:
+    return OtherCommit if commit_in(name) else PEERS.get(name)
+
+
 def system(name: str, conditions: Conditions) -> Peer:
-    return PEERS[name](name, conditions)
+    return kind_of(name)(name, conditions)
