@@ -17,7 +17,7 @@ from typing import Final
 
 from cloudverge_chunkserver.descriptors import Descriptor, Descriptors
 from cloudverge_chunkserver.disk import Part, Room, Stored
-from cloudverge_host import strictpath
+from cloudverge_host import cachedreads, strictpath
 from cloudverge_host.drives import drives_of
 from cloudverge_host.files import SCRATCH_SUFFIX, sync_path, write_atomically
 from cloudverge_host.mounts import filesystem_of
@@ -114,12 +114,8 @@ class PosixDisk:
             return self.read(chunk, part, offset, size)
         file = self._acquire(chunk, part)
         try:
-            if not hasattr(
-                os, "RWF_NOWAIT"
-            ):  # Python was built for an old C library, as that of conda-forge is
-                return None
             buffer = buffer_of(size)
-            got = os.preadv(file.fd, [buffer], offset, os.RWF_NOWAIT)
+            got = cachedreads.read_into(file.fd, buffer, offset)
             return buffer if got == size else None
         except OSError as error:
             if error.errno in _NOT_AT_ONCE:

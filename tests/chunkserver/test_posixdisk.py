@@ -7,13 +7,11 @@ from cloudverge_chunkserver.posixdisk import PosixDisk
 from cloudverge_host import mounts
 
 
-def test_a_python_without_nonblocking_reads_leaves_reading_to_a_thread(tmp_path, monkeypatch):
+def test_bytes_in_memory_need_no_thread_also_in_a_python_without_rwf_nowait(tmp_path, monkeypatch):
     monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
     disk = PosixDisk(tmp_path)
-    disk.in_memory = False
     disk.write(1, Part.DATA, 0, b"contents")
-    assert disk.read_at_once(1, Part.DATA, 0, 8) is None
-    assert disk.read(1, Part.DATA, 0, 8) == b"contents"
+    assert disk.read_at_once(1, Part.DATA, 0, 8) == b"contents"
     disk.close()
 
 

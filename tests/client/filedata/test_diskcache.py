@@ -217,17 +217,6 @@ async def test_appended_blocks_are_cached_including_the_last_one(tmp_path, nurse
     second.close()
 
 
-async def test_a_python_without_rwf_nowait_reads_the_cache(tmp_path, nursery, monkeypatch):
-    monkeypatch.delattr(os, "RWF_NOWAIT", raising=False)
-    cache, data = DiskCache(tmp_path, 4 * SEGMENT_BYTES), os.urandom(BLOCK_BYTES)
-    nursery.start_soon(cache.run)
-    cache.appended(7, 0, [data])
-    while not cache.has(7, 0):  # noqa: ASYNC110  a thread writes it
-        await trio.sleep(0.01)
-    assert (await cache.range(7, 0, len(data))).data == data
-    cache.close()
-
-
 async def test_uploaded_bytes_can_be_salvaged_before_and_after_they_are_on_the_disk(tmp_path, nursery):
     cache, data = DiskCache(tmp_path, 4 * SEGMENT_BYTES), os.urandom(2 * BLOCK_BYTES + 100)
     cache.appended(7, 0, [data[:1000], data[1000:]])

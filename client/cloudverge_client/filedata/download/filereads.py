@@ -5,6 +5,7 @@ import os
 
 import trio
 
+from cloudverge_host import cachedreads
 from cloudverge_protocol.bufferpool import buffer_of
 from cloudverge_protocol.checksum import Buffer
 
@@ -14,8 +15,6 @@ class FileReads:
 
     def __init__(self) -> None:
         self._can_tell = True  # whether the file system supports RWF_NOWAIT
-        # The flag is missing in a Python that was built for an old C library.
-        self._has_nowait = hasattr(os, "RWF_NOWAIT")
 
     async def read(self, fd: int, position: int, length: int) -> memoryview:
         """The bytes at ``position``, and fewer at the end of the file. Raises OSError."""
@@ -31,12 +30,10 @@ class FileReads:
 
         Some file systems, such as tmpfs, cannot tell whether a read would wait. There, the bytes are read at once.
         """
-        if not self._has_nowait:
-            return None
         if self._can_tell:
             data = buffer_of(length)
             try:
-                count = os.preadv(fd, [data], position, os.RWF_NOWAIT)
+                count = cachedreads.read_into(fd, data, position)
                 return data if count == length else None
             except BlockingIOError:
                 return None
