@@ -18,7 +18,7 @@ from cloudverge_wire.serviceusers import User, become, ensure_user, find_user
 from cloudverge_wire.unprivileged import environment_for
 
 _TRIAL_LIMIT_S: Final = 60
-_INSTALL: Final = "install CloudVerge with the system's Python where all users can read it, such as in /opt"
+_INSTALL: Final = "install CloudVerge and its Python where all users can read them, such as in /opt"
 
 
 def able_user(name: str, folder: Path, *, binds_low_ports: bool = False) -> User:
