@@ -308,15 +308,15 @@ def refusal(site, path, **request):
         return getattr(head, "status_code", 101), b"".join(each.data for each in rest)
 
 
-def test_unlisted_targets_pages_and_compression_get_the_fixed_refusal(site):
+def test_unlisted_targets_and_pages_get_the_fixed_refusal_and_nothing_is_compressed(site):
     with inside(site.laptop.enter_servers), socket.create_server(("127.0.0.1", 0)) as unlisted:
         fixed = 401, UNAUTHORIZED_BODY
         assert refusal(site, f"/relay/127.0.0.1:{unlisted.getsockname()[1]}") == fixed
         assert select.select([unlisted], [], [], 0)[0] == []
     assert refusal(site, "/dav/") == fixed
     assert refusal(site, "/relay/auth", extra_headers=[(b"origin", site.url.encode())]) == fixed
-    assert refusal(site, "/relay/auth", extensions=[PerMessageDeflate()]) == fixed
-    assert refusal(site, "/relay/auth")[0] == 101
+    with websocket(site, "/relay/auth", extensions=[PerMessageDeflate()]) as (_, _, (head, *_)):
+        assert (type(head), head.extensions) == (events.AcceptConnection, [])
 
 
 def test_the_relay_answers_while_the_server_is_silent_and_ends_at_a_message_that_is_too_large(site):

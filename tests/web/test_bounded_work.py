@@ -47,7 +47,7 @@ def test_a_list_has_few_properties_or_only_their_names(ann):
     assert "at most 200" in propfind(ann, "", f"<prop>{''.join(f'<p{n}/>' for n in range(201))}</prop>").text
     assert tree_of(propfind(ann, "", "<propname/>")).find(".//{DAV:}getetag").text is None
     assert "at most 255" in ann.get("/search", params={"name": "x" * 256}).text
-    assert ann.delete("/dav/a", headers={"if": "<" * 9000}).status_code == 400
+    assert ann.put("/dav/a", headers={"if": "<" * 9000}).status_code == 400
 
 
 @pytest.mark.parametrize("use", ["[a] ", "![a] "])

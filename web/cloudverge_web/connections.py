@@ -1,33 +1,33 @@
-"""Hypercorn's connections, such that no client can end the server or occupy it for ever.
+"""Hypercorn's connections, such that no client can occupy the server for ever, and none waits for ever.
 
-In Hypercorn 0.18, an error in the HTTP code of one connection ends the whole server: a damaged request for HTTP/2 is
-enough. It also waits without limit for clients that do not read, and goes on storing a WebSocket message that it
-has found too large. If a request is answered before its body has arrived, Hypercorn closes the connection without
-saying so.
+Hypercorn waits without limit for a client that does not read, and for the rest of a body that the answer has made
+needless. It keeps the connection of an answer that was cut, so its client would wait for the missing bytes. And it does
+not tell a request that its client has closed the connection.
 """
 
 import dataclasses
 import socket
 import ssl
+import sys
 from collections.abc import Sequence
 from contextvars import ContextVar
 from typing import Final
 
 import h11
 import hypercorn.protocol
-import hypercorn.protocol.ws_stream
 import hypercorn.trio.run
 import structlog
 import trio
 from hypercorn.config import Config, Sockets
-from hypercorn.events import Closed, Event, RawData
+from hypercorn.events import Closed, Event, RawData, Updated
+from hypercorn.logging import Logger
 from hypercorn.protocol.events import Event as StreamEvent
-from hypercorn.protocol.events import Response
+from hypercorn.protocol.events import Response, StreamClosed
+from hypercorn.protocol.h2 import H2Protocol
 from hypercorn.protocol.h11 import H11Protocol
-from hypercorn.protocol.ws_stream import FrameTooLargeError, WebsocketBuffer
+from hypercorn.protocol.http_stream import AppState, HTTPStream
 from hypercorn.trio.tcp_server import TCPServer
 from starlette.types import Send
-from wsproto.events import Message
 
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY
 from cloudverge_wire.listen import TlsFiles, server_tls
@@ -40,7 +40,7 @@ _serving: ContextVar[trio.CancelScope] = ContextVar("serving")
 
 
 def hang_up() -> None:
-    """End the connection of this WebSocket. Hypercorn would keep it for ever if messages are still unread."""
+    """End the connection of this request. Hypercorn would keep a WebSocket for ever if messages are still unread."""
     _serving.get().cancel()
 
 
@@ -52,33 +52,46 @@ async def refuse_websocket(send: Send, status: int = 401) -> None:
     await send({"type": "websocket.http.response.body", "body": body})
 
 
-class _BoundedMessage(WebsocketBuffer):
-    def extend(self, event: Message) -> None:  # type: ignore[type-arg]
-        try:
-            super().extend(event)
-        except FrameTooLargeError:
-            raise ConnectionAbortedError("a message is too large") from None
-
-
-class _AnnouncedClose(H11Protocol):
+class _Http1(H11Protocol):
     async def stream_send(self, event: StreamEvent) -> None:
-        # Without the header, a client whose upload is refused sends its next request into a closed connection.
-        if isinstance(event, Response) and self.connection.their_state is h11.SEND_BODY:
-            event = dataclasses.replace(event, headers=[*event.headers, (b"connection", b"close")])
+        is_body_unread = self.connection.their_state is h11.SEND_BODY
+        is_answer_cut = self.connection.our_state in (h11.SEND_RESPONSE, h11.SEND_BODY)
+        match event:
+            case Response() if is_body_unread:
+                # The header lets the client stop its upload, and send its next request on a new connection.
+                event = dataclasses.replace(event, headers=[*event.headers, (b"connection", b"close")])
+            case StreamClosed() if is_answer_cut:
+                hang_up()
+            case StreamClosed() if is_body_unread:
+                # Closing at once would reset the connection, and a client that still sends could lose the answer.
+                await self.send(Updated(idle=True))
         await super().stream_send(event)
+
+
+class _Failures(Logger):
+    async def exception(self, message: str, *args: object, **kwargs: object) -> None:
+        """Log one line without a traceback, because any stranger can send damaged requests."""
+        _log.info("a connection has failed", reason=repr(sys.exception()))
 
 
 class Connection(TCPServer):
     """One connection."""
 
     async def run(self) -> None:
-        """Serve it. An error ends only this connection."""
-        try:
-            with trio.CancelScope() as serving:
-                _serving.set(serving)
-                await super().run()
-        except Exception as error:
-            _log.info("a connection has failed", reason=repr(error))
+        """Serve it until it ends, or until ``hang_up``."""
+        with trio.CancelScope() as serving:
+            _serving.set(serving)
+            await super().run()
+
+    async def _read_data(self) -> None:
+        """Read until the client ends its half of the connection, and then tell its requests."""
+        await super()._read_data()
+        match self.protocol.protocol:
+            case H11Protocol(stream=HTTPStream() as request) if request.app_state is not AppState.CLOSED:
+                # The request stays open, because a script may close its sending half and still wait for the answer.
+                await request.app_put({"type": "http.disconnect"})
+            case H2Protocol():
+                await self.protocol.handle(Closed())
 
     async def protocol_send(self, event: Event) -> None:
         """Send bytes. A client that does not read them is given up."""
@@ -95,8 +108,7 @@ class Connection(TCPServer):
 
 
 hypercorn.trio.run.TCPServer = Connection  # type: ignore[attr-defined]  # there is no setting for it
-hypercorn.protocol.H11Protocol = _AnnouncedClose  # type: ignore[attr-defined]
-hypercorn.protocol.ws_stream.WebsocketBuffer = _BoundedMessage  # type: ignore[misc]
+hypercorn.protocol.H11Protocol = _Http1  # type: ignore[attr-defined]
 
 
 class Listener(Config):
@@ -104,9 +116,11 @@ class Listener(Config):
 
     accesslog = None
     errorlog = None
+    logger_class = _Failures
     include_server_header = False
     graceful_timeout = 5.0
     keep_alive_timeout = 60.0
+    websocket_enable_per_message_deflate = False  # one small compressed message could fill the memory
     websocket_max_message_size = MESSAGE_BYTES_MAX
 
     def __init__(

@@ -14,6 +14,7 @@ from typing import Any, Final
 from urllib.parse import quote, urlsplit
 
 import trio
+from hypercorn.utils import ClientDisconnectedError
 from starlette.datastructures import MutableHeaders
 from starlette.requests import ClientDisconnect, Request
 from starlette.responses import PlainTextResponse, RedirectResponse, Response
@@ -329,12 +330,14 @@ class Doors:
 async def _send_safely(request: Request, receive: Receive, send: Send, message: Message) -> None:
     if message["type"] == "http.response.start":
         _add_headers(request, MutableHeaders(scope=message))
-    if message["type"] == "http.response.start" or message.get("more_body"):
-        return await send(message)
-    async with trio.open_nursery() as nursery:  # Hypercorn waits until the rest of the body was taken
-        nursery.start_soon(_drain, receive)
-        await send(message)
-        nursery.cancel_scope.cancel()
+    # A client that has left is no failure of the server. Long answers notice it by ``receive``, and end.
+    with suppress(ClientDisconnectedError):
+        if message["type"] == "http.response.start" or message.get("more_body"):
+            return await send(message)
+        async with trio.open_nursery() as nursery:  # Hypercorn waits until the rest of the body was taken
+            nursery.start_soon(_drain, receive)
+            await send(message)
+            nursery.cancel_scope.cancel()
 
 
 def _add_headers(request: Request, headers: MutableHeaders) -> None:

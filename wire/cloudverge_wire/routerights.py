@@ -22,8 +22,7 @@ def routes_of(api: Starlette) -> set[tuple[str, str]]:
     from fastapi import routing  # chunkservers use this module without FastAPI
 
     found = set[tuple[str, str]]()
-    # Older versions of FastAPI copy the routes of included routers, and lack this function.
-    for route in getattr(routing, "iter_route_contexts", iter)(api.routes):
+    for route in routing.iter_route_contexts(api.routes):
         methods, path = getattr(route, "methods", None), getattr(route, "path", "")
         found |= {(method, path) for method in methods} if methods else {("*", path + "/{path:path}")}
     return found

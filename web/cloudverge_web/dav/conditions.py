@@ -1,7 +1,7 @@
 """The conditions of a request that changes something (RFC 9110, section 13; RFC 4918, section 10.4).
 
-WsgiDAV ignores them for missing files and for full addresses, and checks them some time before the change. A ``Guard``
-checks them in the same step as the change, while no other device can change the file.
+WsgiDAV checks them some time before the change. A ``Guard`` checks them in the same step as the change, while no other
+device can change the file.
 """
 
 from collections.abc import Collection, Mapping, Sequence

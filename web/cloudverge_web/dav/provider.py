@@ -98,10 +98,6 @@ class Provider(DAVProvider):  # type: ignore[misc]
         default_handler: Callable[..., Iterable[bytes]],
     ) -> Iterable[bytes]:
         """Take the conditions of a request away from WsgiDAV (see ``conditions``). It still checks locks."""
-        header = environ.get("HTTP_IF", "")
-        # WsgiDAV reads the rest of the header again from each bracket that is not closed.
-        if any(header.rpartition(end)[2].count(start) > 8 for start, end in ("<>", "()")):
-            raise DAVError(HTTP_BAD_REQUEST, "the If header has brackets that are not closed")
         util.parse_if_header_dict(environ)
         if any(name in environ for name in CONDITIONS):
             exists = self.exists(environ["PATH_INFO"], environ)

@@ -84,7 +84,7 @@ register_namespace("nc", NC.strip("{}"))
 
 
 def hidden(path: str) -> str:
-    """A path for WsgiDAV, which cuts destinations at ';', '?' and '#', and knows only UTF-8."""
+    """A path for WsgiDAV, which knows only UTF-8."""
     return quote(os.fsencode(path))
 
 

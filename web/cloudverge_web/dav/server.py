@@ -7,7 +7,6 @@ one. A file that is written is received first, and then goes through the checks 
 import io
 import re
 import sys
-import time
 from collections.abc import AsyncIterator, Awaitable, Callable, Mapping
 from contextlib import AsyncExitStack, asynccontextmanager
 from typing import Any, Final
@@ -20,7 +19,6 @@ from starlette.responses import Response
 from starlette.types import Message, Receive, Scope, Send
 from wsgidav.dav_error import HTTP_FORBIDDEN, DAVError
 from wsgidav.error_printer import ErrorPrinter
-from wsgidav.lock_man.lock_manager import normalize_lock_root
 from wsgidav.lock_man.lock_storage import LockStorageDict
 from wsgidav.request_resolver import RequestResolver
 from wsgidav.wsgidav_app import WsgiDAVApp
@@ -72,8 +70,10 @@ class Locks(LockStorageDict):  # type: ignore[misc]
 
     def create(self, path: str, lock: dict[str, Any]) -> dict[str, Any]:
         """Add a lock. Raises DAVError if there are too many."""
-        self._remove_expired()
-        if len(self._dict) > 2 * LOCKS_MAX:  # each has two entries
+        if len(self._dict) > 2 * LOCKS_MAX:  # each lock has two entries
+            # Listing the locks deletes the expired ones.
+            self.get_lock_list("/", include_root=True, include_children=True, token_only=True)
+        if len(self._dict) > 2 * LOCKS_MAX:
             raise DAVError(HTTP_FORBIDDEN, "there are too many locks")
         lock["timeout"] = _limited(float(lock["timeout"]))
         return super().create(path, lock)  # type: ignore[no-any-return]
@@ -81,24 +81,6 @@ class Locks(LockStorageDict):  # type: ignore[misc]
     def refresh(self, token: str, *, timeout: float) -> dict[str, Any]:
         """Prolong a lock."""
         return super().refresh(token, timeout=_limited(timeout))  # type: ignore[no-any-return]
-
-    def get_lock_list(self, path: str, **wanted: bool) -> list[Any]:
-        """The locks of a file or folder. WsgiDAV fails if it meets an expired one among them."""
-        if not wanted["include_children"] and f"URL2TOKEN:{normalize_lock_root(path)}" not in self._dict:
-            return []  # a list asks for each of its entries
-        self._remove_expired()
-        return super().get_lock_list(path, **wanted)  # type: ignore[no-any-return]
-
-    def _remove_expired(self) -> None:
-        self._lock.acquire_write()
-        try:
-            now = time.time()
-            locks = [entry for entry in self._dict.values() if isinstance(entry, dict)]
-            for lock in locks:
-                if lock["expire"] < now:
-                    self.delete(lock["token"])
-        finally:
-            self._lock.release()
 
 
 def _limited(timeout_s: float) -> float:

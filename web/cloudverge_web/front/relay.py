@@ -23,9 +23,6 @@ ANSWER_S: Final = 1.0
 IDLE_S: Final = 20.0  # proxies close connections that are silent for a minute
 UNREAD_S: Final = 120.0
 CLOSE_S: Final = 5.0
-# Browsers send the first: no page may use the relay. The second asks for compression, which Hypercorn would accept,
-# and with which a small message can fill the memory.
-_REFUSED_HEADERS: Final = (b"origin", b"sec-websocket-extensions")
 _BROKEN: Final = (OSError, trio.TooSlowError, trio.BrokenResourceError, trio.ClosedResourceError)
 
 _log = structlog.get_logger("cloudverge.web")
@@ -46,9 +43,8 @@ class Relay:
     async def __call__(self, scope: Scope, receive: Receive, send: Send) -> None:
         """Serve one WebSocket."""
         key, client = scope["path"].removeprefix(PATH).lower(), scope["client"][0]
-        is_plain = scope["http_version"] == "1.1" and not any(
-            name in _REFUSED_HEADERS for name, _ in scope["headers"]
-        )
+        # Browsers send an Origin, and no page may use the relay.
+        is_plain = scope["http_version"] == "1.1" and b"origin" not in dict(scope["headers"])
         target = await self._targets.find(key) if is_plain else None
         if target is None:
             return await refuse_websocket(send)
