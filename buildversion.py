@@ -1,4 +1,4 @@
-"""The version of the package: SERIES.TIME.COUNT, such as 0.3.20270105120000.2300. The build calls ``version``.
+"""The version of the package: SERIES.TIME.COUNT, such as 0.4.20270105120000.2300. The build calls ``version``.
 
 pip upgrades only to a higher version, so each commit needs one. TIME is that of the newest commit, in UTC; shallow
 clones and archives know it, too. COUNT is the number of commits. It orders those of one second, and those made with a
@@ -11,7 +11,7 @@ import time
 from pathlib import Path
 from typing import Final
 
-SERIES: Final = "0.3"
+SERIES: Final = "0.4"
 ARCHIVED_AT: Final = "$Format:%ct$"  # git archive replaces this, see .gitattributes
 
 

@@ -84,7 +84,7 @@ def test_a_tree_without_git_builds_and_ignores_a_repository_above_it(tree, tmp_p
 
 def test_even_a_tree_without_git_is_above_each_version_of_the_series_before(tree):
     shutil.rmtree(tree / ".git")
-    version, earlier = built_version(tree), "0.2.99991231235959.99999"
+    version, earlier = built_version(tree), "0.3.99991231235959.99999"
     assert version > Version(earlier)
     assert (
         subprocess.run(["dpkg", "--compare-versions", str(version), "gt", earlier], check=False).returncode
