@@ -14,9 +14,11 @@ import pytest
 import trustme
 
 from cloudverge_embedded.ports import Reserved
+from tests.fixtures.device import PASSWORD, Device
 from tests.fixtures.needs import needs
 from tests.fixtures.waiting import wait_until
-from tests.releases.installed import CURRENT, PASSWORD, ROOT, Device
+
+ROOT = Path(__file__).parents[2]
 
 pytestmark = [pytest.mark.timeout(2400), *map(needs, ("podman", "runc", "slirp4netns", "caddy"))]
 
@@ -157,10 +159,8 @@ def test_a_new_container_on_the_same_volume_has_all_files(podman, proxy, tmp_pat
     assert set(podman("exec", "server", "ps", "-eo", "uid=").split()) == {"7420"}
     second = podman.attempt(*RUN, "--rm", "--network=none", "--volume=server:/data", "cloudverge", "cv", "up")
     assert "another container uses the volume" in second.stderr
-    device, files = (
-        Device(tmp_path / "ann", CURRENT),
-        {"stopped": os.urandom(3 << 20), "killed": os.urandom(999)},
-    )
+    device = Device(tmp_path / "ann")
+    files = {"stopped": os.urandom(3 << 20), "killed": os.urandom(999)}
     device.environment["SSL_CERT_FILE"] = str(tmp_path / "ca.pem")
     sign_up(podman, device, url)
     trusted = ssl.create_default_context(cafile=tmp_path / "ca.pem")
