@@ -6,6 +6,7 @@ from typing import Annotated, Final
 
 import msgspec
 import typer
+from humanize import naturalsize
 
 from cloudverge_embedded.operatorclient import ClusterFolder, RunningCluster
 from cloudverge_protocol.errors import Code, Unavailable
@@ -62,7 +63,7 @@ class LogCheck(msgspec.Struct):
 
 
 def _size(size_bytes: int) -> str:
-    return f"{size_bytes / 2**30:.1f} GiB" if size_bytes >= 1e9 else f"{size_bytes / 2**20:.1f} MiB"
+    return naturalsize(size_bytes, binary=True)
 
 
 def _progress(check: Check) -> str:

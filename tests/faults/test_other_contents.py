@@ -63,7 +63,7 @@ def test_a_check_says_whether_it_has_read_the_contents_and_finds_one_flipped_bit
     cluster = make_cluster(2, 2, QUICK | {"CLOUDVERGE_CHUNKSERVER_SCRUB_BYTES_PER_S": "0"})
     cluster.up()
     data, chunk = saved(cluster, "file")
-    assert "0.6 MiB on disks and 0.0 MiB in buckets were read" in fsck(cluster, "--read-data").stdout
+    assert "585.9 KiB on disks and 0 Bytes in buckets were read" in fsck(cluster, "--read-data").stdout
     first, second = holders_of(cluster, chunk)
     with next(first.glob(f"chunks/*/{chunk:016x}.data")).open("r+b") as file:
         os.pwrite(file.fileno(), bytes([data[SIZE // 2] ^ 1]), SIZE // 2)

@@ -4,7 +4,6 @@ It comes from the files that the supervisor and the daily backup write, and from
 asked with the cluster's join token.
 """
 
-import http.client
 import json
 import os
 import shlex
@@ -14,6 +13,7 @@ from contextlib import closing, suppress
 from pathlib import Path
 from typing import Any, Final, NamedTuple, cast
 from urllib.parse import urlsplit
+lazy import http.client  # only a machine with a cluster needs it
 
 from cloudverge_cli.commands.verdict import problems_of
 from cloudverge_client.account.clusteraddress import (

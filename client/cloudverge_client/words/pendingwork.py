@@ -4,22 +4,20 @@ The mount uses these words in its status report, and ``cv status`` prints them.
 """
 
 from collections.abc import Mapping
-from typing import Any, Final
+from typing import Any
+
+from humanize import naturalsize
 
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.translation import _, current_language
 
-UNITS: Final = ("B", "KiB", "MiB", "GiB", "TiB")
-
 
 def size_in_words(size_bytes: float) -> str:
     """The size in the unit that suits it, such as "1.5 MiB"."""
-    for unit in UNITS:
-        if size_bytes < 1024 or unit == UNITS[-1]:
-            break
-        size_bytes /= 1024
-    number = f"{size_bytes:.{0 if unit == 'B' else 1}f}".replace(".", current_language().decimal_mark)
-    return _("%(number)s %(prefix)sB", number=number, prefix=unit[:-1])
+    number, unit = naturalsize(size_bytes, binary=True).split()
+    prefix = "" if unit.startswith("Byte") else unit.removesuffix("B")
+    number = number.replace(".", current_language().decimal_mark)
+    return _("%(number)s %(prefix)sB", number=number, prefix=prefix)
 
 
 def pending_in_words(status: Mapping[str, Any]) -> str:

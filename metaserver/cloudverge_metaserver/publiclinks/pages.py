@@ -11,6 +11,8 @@ from html import escape
 from typing import Final
 from urllib.parse import quote
 
+from humanize import naturalsize
+
 from cloudverge_wire import linkrules
 from cloudverge_wire.mediatypes import is_shown, type_of
 
@@ -44,7 +46,6 @@ _LOGO: Final = (
 )
 TEXT_BYTES_MAX: Final = 1024 * 1024  # larger texts get no preview, because an iframe loads all of it
 _HASH: Final = base64.b64encode(hashlib.sha256(_STYLE.encode()).digest()).decode()
-_UNITS: Final = ("bytes", "KiB", "MiB", "GiB", "TiB")
 
 HEADERS: Final = {
     "content-security-policy": (
@@ -119,11 +120,8 @@ ABSENT: Final = trouble_page("Link not found", linkrules.ABSENT)
 
 def size_text(size_bytes: int) -> str:
     """A size for users, with the exact number of bytes."""
-    value, unit = float(size_bytes), 0
-    while value >= 1024 and unit < len(_UNITS) - 1:
-        value, unit = value / 1024, unit + 1
     exact = f"{size_bytes:,} bytes" if size_bytes != 1 else "1 byte"
-    return f"{value:.1f} {_UNITS[unit]} ({exact})" if unit else exact
+    return f"{naturalsize(size_bytes, binary=True)} ({exact})" if size_bytes >= 1024 else exact
 
 
 def shown_name(name: str) -> str:
