@@ -20,7 +20,7 @@ MAX_RING_KEYS = 64
 
 def to_b64(data: bytes) -> str:
     """base64url without padding, as in JWT."""
-    return base64.urlsafe_b64encode(data).rstrip(b"=").decode()
+    return base64.urlsafe_b64encode(data, padded=False).decode()
 
 
 def from_b64(text: str) -> bytes:

@@ -11,7 +11,6 @@ from abc import ABC, abstractmethod
 from collections.abc import Awaitable, Callable, Collection, Coroutine, Mapping
 from contextlib import suppress
 from pathlib import Path
-from types import MappingProxyType
 from typing import NamedTuple
 
 import structlog
@@ -77,7 +76,7 @@ class Member(ABC):
         member: Membership,
         server_ticket: str,
         hosts: Mapping[int, str] | None = None,
-        epochs: Mapping[int, int] = MappingProxyType({}),
+        epochs: Mapping[int, int] = frozendict(),
         removed: Collection[int] = (),
     ) -> None:
         """From now on, use these keys, this ticket and these hosts, and refuse older epochs and removed servers."""

@@ -14,7 +14,7 @@ from cloudverge_host.caps import cap
 
 IN_MEMORY: Final = cap(2_000, tiny=2)  # the most entries that stay in memory
 
-_ABSENT: Final = object()
+_ABSENT = sentinel("_ABSENT")
 
 
 class ScratchMap[K: (int, bytes), V](MutableMapping[K, V]):

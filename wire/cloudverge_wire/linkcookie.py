@@ -34,12 +34,12 @@ class LinkCookies:
         nonce = os.urandom(_NONCE_BYTES)
         inside = _EXPIRY.pack(int(now_s) + LIFE_S) + password.encode()
         sealed = self._sealer.encrypt(nonce, inside, secret.encode())
-        return base64.urlsafe_b64encode(nonce + sealed).decode().rstrip("=")
+        return base64.urlsafe_b64encode(nonce + sealed, padded=False).decode()
 
     def password_in(self, cookie: str, secret: str, now_s: float) -> str:
         """The password in a cookie; "" if the cookie is invalid, expired or for another link."""
         try:
-            sealed = base64.urlsafe_b64decode(cookie + "=" * (-len(cookie) % 4))
+            sealed = base64.urlsafe_b64decode(cookie)
             inside = self._sealer.decrypt(sealed[:_NONCE_BYTES], sealed[_NONCE_BYTES:], secret.encode())
             (expires_s,) = _EXPIRY.unpack_from(inside)
         except InvalidTag, ValueError, binascii.Error, struct.error:

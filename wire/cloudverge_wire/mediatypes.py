@@ -14,10 +14,7 @@ _POLICY: Final = "default-src 'none'; style-src 'unsafe-inline'; img-src 'self';
 
 def type_of(name: bytes | str) -> str:
     """The media type of a file, by its name."""
-    # Without "./", Python takes "Re: invoice #12.pdf" for a URL, and cuts it at the "#".
-    return (
-        mimetypes.guess_type(f"./{os.fsdecode(name).lower()}", strict=False)[0] or "application/octet-stream"
-    )
+    return mimetypes.guess_file_type(os.fsdecode(name).lower(), strict=False)[0] or "application/octet-stream"
 
 
 def is_shown(kind: str) -> bool:

@@ -103,7 +103,7 @@ class Ticket(msgspec.Struct, frozen=True):
 
     def _claim(self, name: str) -> str:
         try:
-            return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1] + "=="))[name])
+            return str(json.loads(base64.urlsafe_b64decode(self.ticket.split(".")[1]))[name])
         except ValueError, LookupError, TypeError:
             return ""
 

@@ -1,6 +1,7 @@
 """The HTTP routes of the metaserver for the holder of an identity ticket, with one method for each."""
 
 from collections.abc import Sequence
+from itertools import batched
 from types import TracebackType
 from typing import Any, Final, Self
 
@@ -57,8 +58,8 @@ class MetaRoutes:
     async def places(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, str]:
         """The current paths of these inodes below the ticket's root, without deleted ones."""
         found: dict[int, str] = {}
-        for at in range(0, len(inos), PLACES_AT_ONCE):
-            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+        for part in batched(inos, PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, part))}
             found |= (await self._ask_meta(ticket, "/v1/places", a.Places, asked)).paths
         return found
 
@@ -123,16 +124,16 @@ class MetaRoutes:
     async def inodes(self, ticket: Ticket, inos: Sequence[int]) -> a.Listed:
         """Those of these files and folders that lie below the ticket's root now."""
         found: list[a.ListedFile] = []
-        for at in range(0, len(inos), PLACES_AT_ONCE):
-            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+        for part in batched(inos, PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, part))}
             found += (await self._ask_meta(ticket, "/v1/inodes", a.Listed, asked)).files
         return a.Listed(found)
 
     async def successors(self, ticket: Ticket, inos: Sequence[int]) -> dict[int, int]:
         """For those of these inodes that are deleted, what has taken their place below the ticket's root."""
         found: dict[int, int] = {}
-        for at in range(0, len(inos), PLACES_AT_ONCE):
-            asked = {"inos": ",".join(map(str, inos[at : at + PLACES_AT_ONCE]))}
+        for part in batched(inos, PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, part))}
             found |= (await self._ask_meta(ticket, "/v1/successors", a.Successors, asked)).successors
         return found
 
@@ -146,8 +147,8 @@ class MetaRoutes:
 
     async def _numbers(self, ticket: Ticket, path: str, field: str, numbers: Sequence[int]) -> dict[int, int]:
         found: dict[int, int] = {}
-        for at in range(0, len(numbers), PLACES_AT_ONCE):
-            asked = {field: ",".join(map(str, numbers[at : at + PLACES_AT_ONCE]))}
+        for part in batched(numbers, PLACES_AT_ONCE):
+            asked = {field: ",".join(map(str, part))}
             found |= (await self._ask_meta(ticket, path, a.Numbers, asked)).numbers
         return found
 
@@ -159,8 +160,8 @@ class MetaRoutes:
     async def sizes(self, ticket: Ticket, folders: Sequence[int], *, whole: bool = False) -> a.Sizes:
         """The bytes below each of these folders. Counting large ones to the end is slow, and needs ``whole``."""
         found, partial = dict[int, int](), list[int]()
-        for at in range(0, len(folders), PLACES_AT_ONCE):
-            asked = {"inos": ",".join(map(str, folders[at : at + PLACES_AT_ONCE])), "whole": str(whole)}
+        for part in batched(folders, PLACES_AT_ONCE):
+            asked = {"inos": ",".join(map(str, part)), "whole": str(whole)}
             answer = await self._ask_meta(ticket, "/v1/sizes", a.Sizes, asked)
             found |= answer.sizes
             partial += answer.partial

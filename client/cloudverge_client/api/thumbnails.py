@@ -30,7 +30,7 @@ _AS_THEY_ARE: Final = "!$&'()*+,-./:=@_~"  # characters that GLib does not escap
 
 def is_picture(name: bytes) -> bool:
     """Whether the web server makes thumbnails for files with this name."""
-    return mimetypes.guess_type(f"./{os.fsdecode(name)}")[0] in TYPES  # with "./", no name is read as a URL
+    return mimetypes.guess_file_type(os.fsdecode(name))[0] in TYPES
 
 
 def version_of(size: int, mtime_ns: int, ctime_ns: int) -> str:

@@ -42,7 +42,7 @@ class _Unknown:
 
 
 UNKNOWN: Final = _Unknown()
-_MISSING: Final = object()
+_MISSING = sentinel("_MISSING")
 
 
 class _YoungNodes(dict[int, Node]):

@@ -14,6 +14,7 @@ with the next siblings. In a folder that is too large for one reply, single name
 from bisect import bisect_left
 from collections.abc import Awaitable, Callable, Collection, Iterable, Mapping, Sequence
 from contextlib import suppress
+from itertools import batched
 from typing import Final, Protocol
 
 import trio
@@ -130,8 +131,8 @@ class Loader:
 
     async def names(self, keys: Sequence[tuple[int, bytes]]) -> None:
         """Load single names."""
-        for start in range(0, len(keys), LOAD_MAX):
-            part = tuple((InodeId(parent), name) for parent, name in keys[start : start + LOAD_MAX])
+        for some in batched(keys, LOAD_MAX):
+            part = tuple((InodeId(parent), name) for parent, name in some)
             generation, reply = self.generation, await self._load(Load(self._space, dentries=part))
             if generation != self.generation:
                 return
@@ -403,8 +404,8 @@ class Loader:
 
     async def xattrs(self, inos: Sequence[int]) -> None:
         """Load the extended attributes of inodes."""
-        for start in range(0, len(inos), LOAD_MAX):
-            part = tuple(InodeId(ino) for ino in inos[start : start + LOAD_MAX])
+        for some in batched(inos, LOAD_MAX):
+            part = tuple(InodeId(ino) for ino in some)
             generation, reply = self.generation, await self._load(Load(self._space, xattrs=part))
             if generation != self.generation:
                 return

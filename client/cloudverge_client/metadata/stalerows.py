@@ -5,6 +5,7 @@ Their keys are stored compressed, and are read in parts.
 
 import zlib
 from collections.abc import Iterator
+from itertools import batched
 from typing import Final
 
 from cloudverge_client.metadata.database import Replica
@@ -43,8 +44,7 @@ class StaleRows:
             yield from map(Touched._make, replica.rows_in_parts(PART_ROWS))
         for packed in self._packed:
             inodes, names = decode(tuple[list[int], list[tuple[int, bytes]]], zlib.decompress(packed))
-            for start in range(0, len(names), PART_ROWS):
-                some = set(names[start : start + PART_ROWS])
-                yield Touched({parent for parent, _ in some}, some)
-            for start in range(0, len(inodes), PART_ROWS):
-                yield Touched(set(inodes[start : start + PART_ROWS]), set())
+            for some in batched(names, PART_ROWS):
+                yield Touched({parent for parent, _ in some}, set(some))
+            for part in batched(inodes, PART_ROWS):
+                yield Touched(set(part), set())

@@ -2,6 +2,7 @@
 
 from collections import defaultdict
 from collections.abc import Callable, Sequence
+from itertools import batched
 from typing import Final
 
 import trio
@@ -39,12 +40,12 @@ class TreeRows:
         """Store the names in steps. Other tasks run between two steps, and can make the reply stale."""
         if folder.ino in self._inodes and self._rows.node(folder.ino) is None:
             self._put_inode(folder.ino)
-        for start in range(0, len(folder.dentries), STRIDE):
+        for part in batched(folder.dentries, STRIDE):
             node = self._rows.node(folder.ino)
             if node is None or node.known & LISTED or not still_right():
                 return  # the reply is stale, or the folder is complete and must not regain deleted names
-            self._put_some(folder.ino, folder.dentries[start : start + STRIDE])
-            self._since_turn += min(STRIDE, len(folder.dentries) - start)
+            self._put_some(folder.ino, part)
+            self._since_turn += len(part)
             if self._since_turn >= STRIDE:
                 self._since_turn = 0
                 await trio.lowlevel.checkpoint()

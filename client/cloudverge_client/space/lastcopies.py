@@ -17,6 +17,7 @@ import time
 from collections import defaultdict
 from collections.abc import Awaitable, Callable, Mapping, Sequence
 from contextlib import aclosing, suppress
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -54,9 +55,9 @@ class Shortage(OSError):
 async def lacking_on_servers(held: HeldFiles, ask: Ask, space: SpaceId) -> list[HeldFile]:
     """The files that the servers lack or have in another state, with all files of their pins."""
     files, differing = await held.listed(), set[HeldFile]()
-    for start in range(0, len(files), FILES_AT_ONCE):
+    for part in batched(files, FILES_AT_ONCE):
         try:
-            differing.update(await _differing(held, files[start : start + FILES_AT_ONCE], ask, space))
+            differing.update(await _differing(held, part, ask, space))
         except CloudVergeError as error:
             if error.code != Code.NOT_FOUND:
                 raise

@@ -5,6 +5,7 @@ statement, so no query ever takes the outdated expiry for true.
 """
 
 from collections.abc import Callable, Mapping, Sequence
+from itertools import batched
 from typing import Final
 
 from cloudverge_metaserver.database.database import Database
@@ -67,6 +68,6 @@ class IdleRows:
         await self._end(own + [(run, number, -SILENT_S) for run, number in rows if run != self._run])
 
     async def _end(self, rows: Sequence[tuple[str, int, float]]) -> None:
-        for start in range(0, len(rows), ROWS_AT_ONCE):
+        for part in batched(rows, ROWS_AT_ONCE):
             async with self._database.connection() as connection:
-                await connection.execute(_END, *zip(*rows[start : start + ROWS_AT_ONCE], strict=True))
+                await connection.execute(_END, *zip(*part, strict=True))

@@ -10,7 +10,7 @@ page has a correct hash, and is linked to both neighbours. ``AuditLog.check`` ch
 from collections.abc import AsyncGenerator, Sequence
 from contextlib import aclosing
 from dataclasses import dataclass
-from itertools import takewhile
+from itertools import batched, takewhile
 from typing import Final
 
 import asyncpg
@@ -263,8 +263,8 @@ class _Reading:
     async def _visible(
         self, rows: Sequence[asyncpg.Record]
     ) -> AsyncGenerator[tuple[asyncpg.Record, LogLine]]:
-        for at in range(0, len(rows), AT_ONCE):
-            for told in await self._lines(rows[at : at + AT_ONCE]):
+        for part in batched(rows, AT_ONCE):
+            for told in await self._lines(part):
                 yield told
 
     async def _some(self, ino: InodeId, below: bool, before: int) -> list[asyncpg.Record]:

@@ -9,6 +9,7 @@ out at the end, and the mount asks for them again.
 """
 
 from collections.abc import Iterable, Sequence
+from itertools import batched
 from typing import Final
 
 from cloudverge_auth.tokens import Identity
@@ -89,8 +90,7 @@ class RangeTickets:
         self, identity: Identity, chunk: ChunkId, places: Sequence[Place], runs: Sequence[Range], now_s: float
     ) -> Iterable[tuple[Range, str]]:
         servers = [place.server for place in places]
-        for first in range(0, len(runs), RANGES_PER_TICKET):
-            part = tuple(runs[first : first + RANGES_PER_TICKET])
+        for part in batched(runs, RANGES_PER_TICKET):
             ticket = self._desk.ranges(identity, chunk, servers, part, now_s)
             yield from ((run, ticket) for run in part)
 

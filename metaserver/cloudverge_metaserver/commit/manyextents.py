@@ -11,6 +11,7 @@ entries until it finds the entry that is refused.
 import time
 from collections.abc import Callable, Iterator, Mapping, Sequence
 from dataclasses import replace
+from itertools import batched
 from typing import Final
 
 import msgspec
@@ -92,8 +93,7 @@ def in_parts(write: Write) -> Iterator[Write]:
     regions = sorted(by_region(write.extents).items())
     if not regions:
         yield write
-    for start in range(0, len(regions), REGIONS_AT_ONCE):
-        part = regions[start : start + REGIONS_AT_ONCE]
+    for part in batched(regions, REGIONS_AT_ONCE):
         yield msgspec.structs.replace(
             write, extents=tuple(extent for _, extents in part for extent in extents)
         )

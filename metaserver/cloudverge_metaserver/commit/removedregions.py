@@ -7,6 +7,7 @@ because SQL cannot read the encodings of extents.
 
 import asyncio
 from collections import Counter
+from itertools import batched
 from typing import Final
 
 from cloudverge_metaserver.commit.history import Past
@@ -53,11 +54,11 @@ async def remove_regions(connection: Connection, space: SpaceId, ws: BatchSet, p
         (*key, *past.regions.get(key, (None, False))) for key in sorted(ws.sized) if key in ws.changed_regions
     ]
     freed, kept = Counter[ChunkId](), Counter[ChunkId]()
-    for start in range(0, len(rows), REGIONS_AT_ONCE):
-        gone = await connection.fetch(_MOVE, space, *zip(*rows[start : start + REGIONS_AT_ONCE], strict=True))
+    for part in batched(rows, REGIONS_AT_ONCE):
+        gone = await connection.fetch(_MOVE, space, *zip(*part, strict=True))
         for sums, is_kept in ((freed, False), (kept, True)):
             packed = [row["packed"] for row in gone if row["is_kept"] == is_kept]
             sums.update(await asyncio.to_thread(by_chunk, packed))
     changes = [(chunk, freed[chunk], kept[chunk]) for chunk in sorted({*freed, *kept})]
-    for start in range(0, len(changes), CHUNKS_AT_ONCE):
-        await connection.execute(_COUNT, space, *zip(*changes[start : start + CHUNKS_AT_ONCE], strict=True))
+    for part in batched(changes, CHUNKS_AT_ONCE):
+        await connection.execute(_COUNT, space, *zip(*part, strict=True))

@@ -35,7 +35,7 @@ Region = tuple[InodeId, int]
 Attribute = tuple[InodeId, bytes]
 # The most extents in a region (64 MiB of a file): one for each 512 bytes, and as many as fit the reply to a LOAD.
 PIECES_PER_REGION: Final = 131_072
-_ABSENT: Final = object()
+_ABSENT = sentinel("_ABSENT")
 _ROW_BYTES: Final = 300
 _EXTENT_BYTES: Final = 200
 _NOTHING: Final[Mapping[Any, Any]] = {}

@@ -5,6 +5,7 @@ out what is in a vault.
 """
 
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 import asyncpg
@@ -279,8 +280,7 @@ async def _placed(
     """
     folders: dict[int, list[bytes] | None] = {}
     found = _Placed()
-    for start in range(0, len(rows), FOUND_MAX):
-        part = rows[start : start + FOUND_MAX]
+    for part in batched(rows, FOUND_MAX):
         if new := list({row["parent"] for row in part} - folders.keys()):
             above = await shown_names(connection, identity, new)
             hidden = set() if with_vaults else await in_vaults(connection, identity, above)

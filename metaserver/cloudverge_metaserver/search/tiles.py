@@ -13,6 +13,7 @@ No folder above the caller's root counts. Else a guest would learn of a ``.nomed
 import calendar
 import time
 from collections.abc import Awaitable, Callable, Iterable, Sequence
+from itertools import batched
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -134,8 +135,8 @@ class Tiles:
         while True:
             rows = await self._older(before, size)
             names = await self._shown_names([ino for _, ino in rows])
-            for start in range(0, len(names), count):
-                tiles += await self._tiles_of(names[start : start + count])
+            for part in batched(names, count):
+                tiles += await self._tiles_of(part)
                 if len(tiles) >= count:
                     return tiles[:count], None
             if len(rows) < size:

@@ -6,6 +6,7 @@ these two decisions of the operator, a chunk that the database does not know is 
 """
 
 import time
+from itertools import batched
 from typing import Final
 
 import structlog
@@ -84,11 +85,9 @@ class LostChunks:
         request = ReplicaList(self._desk.control(place.server, time.time()), part)
         held = await self._links.call(place, FrameType.REPLICA_LIST, request, ReplicaListed, ANSWER_WITHIN_S)
         count = 0
-        for at in range(0, len(held.chunks), AT_ONCE):
+        for chunks in batched(held.chunks, AT_ONCE):
             async with self._database.connection() as connection:
-                unknown = tuple(
-                    row[0] for row in await connection.fetch(_UNKNOWN, held.chunks[at : at + AT_ONCE])
-                )
+                unknown = tuple(row[0] for row in await connection.fetch(_UNKNOWN, chunks))
             if unknown:
                 order = ReplicaDelete(self._desk.control(place.server, time.time()), unknown)
                 await self._links.call(place, FrameType.REPLICA_DELETE, order, Empty, ANSWER_WITHIN_S)

@@ -2,6 +2,7 @@
 
 import time
 from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 from cloudverge_metaserver.access.tickets import TicketDesk
@@ -39,8 +40,8 @@ class Calls:
     async def states(self, place: Place, chunks: Sequence[ChunkId]) -> list[ReplicaState]:
         """What a server has of these chunks."""
         found = list[ReplicaState]()
-        for at in range(0, len(chunks), OBJECTS_AT_ONCE):
-            request = ReplicaStat(self._ticket(place), tuple(chunks[at : at + OBJECTS_AT_ONCE]))
+        for part in batched(chunks, OBJECTS_AT_ONCE):
+            request = ReplicaStat(self._ticket(place), part)
             reply = await self.links.call(place, FrameType.REPLICA_STAT, request, ReplicaStates, ASK_WITHIN_S)
             found += reply.states
         return found

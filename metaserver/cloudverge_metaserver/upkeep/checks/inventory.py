@@ -7,6 +7,8 @@ marked BAD, and ``repair`` replaces them.
 
 import time
 from collections import defaultdict
+from collections.abc import Sequence
+from itertools import batched
 from typing import Final
 
 import asyncpg
@@ -69,14 +71,14 @@ class Inventory:
         for row in rows:
             by_server[Place(ServerId(row["server"]), row["host"], row["frame_port"])].append(row)
         for place, listed in by_server.items():
-            for at in range(0, len(listed), REPLICAS_AT_ONCE):
-                if not await self._compare(place, listed[at : at + REPLICAS_AT_ONCE]):
+            for part in batched(listed, REPLICAS_AT_ONCE):
+                if not await self._compare(place, part):
                     break
         goes_on = len(rows) == AT_ONCE
         self._after = (rows[-1]["chunk"], rows[-1]["server"]) if goes_on else (0, 0)
         return goes_on
 
-    async def _compare(self, place: Place, listed: list[asyncpg.Record]) -> bool:
+    async def _compare(self, place: Place, listed: Sequence[asyncpg.Record]) -> bool:
         """Set the listed replicas that a server lacks to BAD. Returns whether the server has answered."""
         ticket = self._desk.control(place.server, time.time())
         question = ReplicaStat(ticket, tuple(row["chunk"] for row in listed))

@@ -26,7 +26,6 @@ import math
 from bisect import bisect_left
 from collections import Counter, defaultdict, deque
 from collections.abc import AsyncIterator, Container, Iterable, Mapping, Sequence
-from types import MappingProxyType
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -135,7 +134,7 @@ class Selection(NamedTuple):
     size_bytes: int = 0
     until_s: float = 0.0
     freed_bytes: int = 0
-    freed: Mapping[ChunkId, int] = MappingProxyType({})
+    freed: Mapping[ChunkId, int] = frozendict()
 
 
 async def find_exclusive(connection: Connection, servers: Sequence[ServerId], space: SpaceId) -> Exclusive:

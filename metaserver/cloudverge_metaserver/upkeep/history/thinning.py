@@ -15,6 +15,7 @@ free space. All that is removed early is recorded (``database.earlylosses``).
 
 import asyncio
 from functools import partial
+from itertools import batched
 from typing import Final
 
 import asyncpg
@@ -202,9 +203,9 @@ class Thinning:
         return True
 
     async def _end_files(self, space: SpaceId, files: list[InodeId]) -> None:
-        for start in range(0, len(files), AT_ONCE):
+        for part in batched(files, AT_ONCE):
             for table in TABLES:
-                await self._end_trash(table, _OF_FILES[table], space, files[start : start + AT_ONCE])
+                await self._end_trash(table, _OF_FILES[table], space, part)
 
     async def forget(self, space: SpaceId, kept: Retention, now_s: float, *, is_urgent: bool = False) -> bool:
         """Remove what has expired under the retention ``kept``. Returns False if the work must wait for a restore."""

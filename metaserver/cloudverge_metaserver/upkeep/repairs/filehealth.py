@@ -17,6 +17,7 @@ from bisect import bisect_right
 from collections import Counter, defaultdict
 from collections.abc import AsyncIterator, Collection, Iterable, Mapping, Sequence
 from functools import reduce
+from itertools import batched
 from typing import Final, Literal, NamedTuple
 
 import asyncpg
@@ -324,8 +325,7 @@ class FileHealth:
         self, place: Place, asked: list[asyncpg.Record], away: set[ServerId]
     ) -> list[tuple[ChunkId, Copy]]:
         copies, at_once = [], OBJECTS_AT_ONCE if asked[0].get("bucket") else REPLICAS_AT_ONCE
-        for at in range(0, len(asked), at_once):
-            part = asked[at : at + at_once]
+        for part in batched(asked, at_once):
             states = await self._states(place, [row["chunk"] for row in part], away)
             copies += [
                 (row["chunk"], _copy(place, row, state)) for row, state in zip(part, states, strict=True)
@@ -375,10 +375,10 @@ class FileHealth:
     ) -> tuple[list[FileOut], bool]:
         """The affected files below the path ``above``, the worst first, and whether these are all."""
         worst, found = sorted(affected, key=lambda ino: -affected[ino]), list[FileOut]()
-        for at in range(0, len(worst), NAMED_AT_ONCE):
+        for part in batched(worst, NAMED_AT_ONCE):
             if len(found) >= FILES_MAX:
                 return sorted(found, key=lambda file: -file.lost_bytes), False
-            shown = {shown_ino(identity, ino): affected[ino] for ino in worst[at : at + NAMED_AT_ONCE]}
+            shown = {shown_ino(identity, ino): affected[ino] for ino in part}
             paths = await self._paths.places(identity, list(shown))
             found += [
                 FileOut(path=path, lost_bytes=shown[ino])

@@ -8,6 +8,7 @@ the replicas that the database lists are removed only after the object is verifi
 
 import time
 from collections.abc import Collection, Sequence
+from itertools import batched
 from typing import Final
 
 import asyncpg
@@ -121,8 +122,8 @@ class MovedCopies:
                 if self._due_s.get((server.state.server, row["chunk"]), now_s) <= now_s
                 and row["bucket"] != server.bucket
             ]
-            for at in range(0, len(due), at_once):
-                if not await self._ask(server.state, server.bucket, due[at : at + at_once], found):
+            for part in batched(due, at_once):
+                if not await self._ask(server.state, server.bucket, part, found):
                     break
         return found
 
