@@ -17,13 +17,13 @@ from cloudverge_web.workerpipe import CONFINED
 FOLDER: Final = "/packages"
 MODULES: Final = (
     "cloudverge_web", "cloudverge_protocol", "PIL", "pillow_heif", "_pillow_heif", "pypdfium2",
-    "pypdfium2_raw", "pypdfium2_cfg", "charset_normalizer", "markdown_it", "mdit_py_plugins", "mdurl", "babel",
+    "pypdfium2_raw", "pypdfium2_cfg", "chardet", "markdown_it", "mdit_py_plugins", "mdurl", "babel",
 )  # fmt: skip
 # Wheels keep compiled libraries beside their package.
 BESIDE: Final = {
     "PIL": "[Pp]illow.libs",
     "_pillow_heif": "pillow_heif.libs",
-    "charset_normalizer": "*__mypyc.*.so",
+    "chardet": "*__mypyc.*.so",
 }
 
 

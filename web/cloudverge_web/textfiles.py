@@ -3,33 +3,19 @@
 A text field knows no encoding and only one line end. So a file is editable only if its text gives its bytes again.
 """
 
-import codecs
 import re
 from typing import Final, NamedTuple
 
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _
-from cloudverge_protocol.typed import encoding_of
 from cloudverge_web.download import type_of
+from cloudverge_web.extractor.plaintext import BOM, ENCODINGS, text_in
 
 TEXT_BYTES: Final = 256 * 1024
 LINE_ENDS: Final = {"LF": "\n", "CRLF": "\r\n", "CR": "\r"}
-ENCODINGS: Final = {
-    "utf-8": "UTF-8", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16 BE", "utf-32-le": "UTF-32", "utf-32-be": "UTF-32 BE",
-    "cp1251": "Windows-1251", "cp1252": "Windows-1252", "cp1253": "Windows-1253", "cp1255": "Windows-1255",
-    "cp1256": "Windows-1256", "koi8_r": "KOI8-R", "cp932": "Shift JIS", "euc_jp": "EUC-JP", "gb18030": "GB 18030",
-    "big5": "Big5", "cp949": "Windows-949", "cp1250": "Windows-1250", "cp1254": "Windows-1254",
-    "iso8859_2": "ISO 8859-2",
-}  # fmt: skip
-_BOM: Final = "\ufeff"
-_MARKED: Final = (
-    "utf-32-le",
-    "utf-32-be",
-    "utf-16-le",
-    "utf-16-be",
-    "utf-8",
-)  # the first mark begins with the third
+# The encodings that have a byte order mark. The mark of the first one begins with that of the third.
+_MARKED: Final = ("utf-32-le", "utf-32-be", "utf-16-le", "utf-16-be", "utf-8")
 _CONTROL: Final = bytes((*range(7), *range(0x0E, 0x1A), *range(0x1C, 0x20)))
 _ENDINGS: Final = re.compile(rb"\.(md|markdown|json|ya?ml|toml|ini|conf|cfg|log|xml|sh|sql)$", re.IGNORECASE)
 
@@ -56,7 +42,7 @@ class Format(NamedTuple):
 
     def encode(self, text: str) -> bytes:
         """The bytes of a text with any line ends. Raises UnicodeEncodeError."""
-        return (_BOM * self.has_bom + with_lf(text).replace("\n", LINE_ENDS[self.line_end])).encode(
+        return (BOM * self.has_bom + with_lf(text).replace("\n", LINE_ENDS[self.line_end])).encode(
             self.encoding
         )
 
@@ -86,25 +72,9 @@ def is_text(text: str) -> bool:
     return "\0" not in text and len(data) - len(data.translate(None, _CONTROL)) <= len(text) // 100
 
 
-def unicode_encoding(data: bytes, *, is_whole: bool) -> str:
-    """The encoding with its byte order; empty if the bytes are not valid Unicode."""
-    marked = (each for each in _MARKED if data.startswith(_BOM.encode(each)))
-    encoding = next(marked, encoding_of(data).removesuffix("-sig"))
-    try:
-        codecs.getincrementaldecoder(encoding)().decode(data, final=is_whole)
-    except UnicodeError:
-        return ""
-    return encoding
-
-
-def shown_text(data: bytes, encoding: str, *, is_whole: bool) -> str:
-    """The text with marks for damaged bytes, and without a letter that was cut."""
-    return codecs.getincrementaldecoder(encoding)("replace").decode(data, final=is_whole).removeprefix(_BOM)
-
-
 def editable(data: bytes, encoding: str) -> tuple[str, Format]:
     """The text and format of a whole file. Raises Refused if a save would change more than the user has."""
-    if encoding not in ENCODINGS or not is_text(text := shown_text(data, encoding, is_whole=True)):
+    if not encoding or not is_text(text := text_in(data, encoding)):
         raise Refused(
             Code.INVALID,
             "this file cannot be edited here, because it is not plain text. Download it to edit it",
@@ -116,12 +86,19 @@ def editable(data: bytes, encoding: str) -> tuple[str, Format]:
             "this file cannot be edited here, because it has several kinds of line ends, "
             "which a browser would change. Download it to edit it",
         )
-    found = Format(encoding, line_end, data[:4].decode(encoding, "ignore").startswith(_BOM))
-    is_misread = data.startswith(tuple(_BOM.encode(each) for each in _MARKED)) and not found.has_bom
-    if is_misread or (_BOM * found.has_bom + text).encode(encoding, "ignore") != data:
+    marked = next((each for each in _MARKED if data.startswith(BOM.encode(each))), "")
+    found = Format(marked or encoding, line_end, has_bom=bool(marked))
+    if (BOM * found.has_bom + text).encode(found.encoding, "ignore") != data or _is_damaged_utf8(data, found):
         raise Refused(
             Code.INVALID,
             "this file cannot be edited here, because some of its bytes do not fit its encoding, "
             "and a save would change them. Download it to edit it",
         )
     return with_lf(text), found
+
+
+def _is_damaged_utf8(data: bytes, found: Format) -> bool:
+    """Such a file can fit an encoding of single bytes, but a save would then mix the two encodings."""
+    valid = data.decode(errors="ignore")
+    letters = len(valid) - len(valid.encode("ascii", "ignore"))
+    return not found.encoding.startswith("utf") and letters > len(data) - len(valid.encode())

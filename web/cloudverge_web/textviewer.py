@@ -1,8 +1,8 @@
 """Guesses the encoding of a text, turns Markdown into HTML, and reads spreadsheets. It is a program of ``workers``.
 
 A request has two lengths of four bytes, an address, and the text. With the address of a Markdown file, the answer is
-HTML, or empty if that would be too large. Without one, it is the name of the encoding. With the word "sheets" as the
-address and a file's size as the text, it is the result of ``sheets_of`` in JSON, or empty.
+HTML, or empty if that would be too large. Without one, it is the result of ``encoding_of``. With the word "sheets"
+as the address and a file's size as the text, it is the result of ``sheets_of`` in JSON, or empty.
 """
 
 import io
@@ -17,7 +17,7 @@ from markdown_it import MarkdownIt
 from mdit_py_plugins.tasklists import tasklists_plugin
 
 from cloudverge_web import workerpipe
-from cloudverge_web.extractor.encodings import legacy_encoding
+from cloudverge_web.extractor.plaintext import encoding_of
 from cloudverge_web.extractor.sheets import sheets_of
 
 HEADER: Final = struct.Struct("<LL")
@@ -64,7 +64,7 @@ def main() -> None:
         if raw == b"sheets":
             made = _sheets(int(data))
         else:
-            made = html_of(data.decode(), raw.decode()) if raw else legacy_encoding(data).encode()
+            made = html_of(data.decode(), raw.decode()) if raw else encoding_of(data).encode()
         workerpipe.answer(made)
 
 

@@ -3,8 +3,9 @@
 A request has the file's size, two lengths, the file's ending and a query. The answer is JSON: the context of the query,
 or without one the words, date, width and height. It is empty if the file cannot be read.
 
-Reading order: ``encodings``, ``zippedxml``, ``numberformats``, ``cellwords``, ``sheets``, ``opendocument``, ``office``,
-``pdftext``, ``documents``; ``xmp``, ``photos``, ``videos``; ``__main__``. ``textviewer`` uses ``sheets``, too.
+Reading order: ``plaintext``, ``zippedxml``, ``numberformats``, ``cellwords``, ``sheets``, ``opendocument``, ``office``,
+``pdftext``, ``documents``; ``xmp``, ``photos``, ``videos``; ``__main__``.
+``textviewer`` uses ``plaintext`` and ``sheets``, too.
 """
 
 import struct

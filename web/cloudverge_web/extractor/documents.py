@@ -1,15 +1,13 @@
 """The text of a document. Of a very long one, only the beginning is read."""
 
-import codecs
 import re
 import time
 from collections.abc import Iterator
 from typing import BinaryIO, Final
 
-from cloudverge_protocol.typed import encoding_of
-from cloudverge_web.extractor.encodings import legacy_encoding
 from cloudverge_web.extractor.office import ENDINGS, office_text
 from cloudverge_web.extractor.pdftext import pdf_text
+from cloudverge_web.extractor.plaintext import encoding_of, text_in
 
 CHARS_MAX: Final = 1024 * 1024
 ENOUGH_S: Final = (
@@ -32,11 +30,8 @@ def text_of(file: BinaryIO, ending: str) -> str:
 
 def _plain_text(file: BinaryIO) -> Iterator[str]:
     data = file.read(4 * CHARS_MAX)
-    encoding = encoding_of(data)
-    try:
-        text = codecs.getincrementaldecoder(encoding)().decode(data, final=len(data) < 4 * CHARS_MAX)
-    except UnicodeError:
-        text = data.decode(legacy_encoding(data) if encoding == "utf-8-sig" else encoding, "replace")
-    if text.rstrip("\0").count("\0") > 1 + len(text) // 1000:
+    if not (encoding := encoding_of(data)):
         raise ValueError("the file is not a text")
-    yield re.sub(r"\x1b\[[\d;]*m", "", text)  # the colours in the saved output of a terminal
+    yield re.sub(
+        r"\x1b\[[\d;]*m", "", text_in(data, encoding)
+    )  # the colours in the saved output of a terminal

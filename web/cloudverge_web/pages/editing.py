@@ -14,15 +14,16 @@ from starlette.responses import Response
 
 from cloudverge_client.api.files import Files, Path, checked_name
 from cloudverge_client.pacing import paced
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
 from cloudverge_protocol.translation import N_, _, translated
 from cloudverge_web.devices import Place
 from cloudverge_web.download import status_for
+from cloudverge_web.extractor.plaintext import ENCODINGS
 from cloudverge_web.pages.forms import Form, fields_in, outdated
 from cloudverge_web.pages.previews import encoding_in
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.pages.textsaving import OtherVersion, name_in_use, path_of_copy, read_version, save
-from cloudverge_web.textfiles import ENCODINGS, TEXT_BYTES, Format, editable, format_of, with_lf
+from cloudverge_web.textfiles import TEXT_BYTES, Format, editable, format_of, with_lf
 from cloudverge_web.views import crumbs, url_of, where
 from cloudverge_web.visits import Visit, pieces_of, visit_of
 from cloudverge_web.workers import Worker
@@ -68,7 +69,11 @@ async def _opened(texts: Worker, files: Files, path: Path) -> Draft:
     if inode.is_dir:
         return Draft(path)
     data, version = await read_version(files, inode)
-    return Draft(path, *editable(data, await encoding_in(texts, files, data, is_whole=True)), version)
+    if (encoding := await encoding_in(texts, files, data)) is None:
+        raise Unavailable(
+            Code.UNAVAILABLE, "the server cannot send this file right now. Try again in a moment"
+        )
+    return Draft(path, *editable(data, encoding), version)
 
 
 async def _saved(visit: Visit, files: Files, draft: Draft, form: Form) -> Draft:

@@ -11,10 +11,10 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import translated
 from cloudverge_web.converters import PAGES_MAX, recipe_for
 from cloudverge_web.download import is_shown, type_of
+from cloudverge_web.extractor.plaintext import text_in
 from cloudverge_web.pages.tables import table_of
 from cloudverge_web.readable import Readable
-from cloudverge_web.textfiles import TEXT_BYTES as TEXT_BYTES  # released here
-from cloudverge_web.textfiles import editable, is_text, may_be_editable, shown_text, unicode_encoding
+from cloudverge_web.textfiles import TEXT_BYTES, editable, is_text, may_be_editable
 from cloudverge_web.thumbnails import has_thumbnail, thumbnail_version
 from cloudverge_web.workers import FileParts, Read, Worker
 
@@ -55,9 +55,8 @@ async def preview_of(texts: Worker, files: Readable, inode: Inode, name: bytes, 
     if (recipe := recipe_for(name, inode)) and data.startswith(recipe.starts):
         return Preview("document", version=thumbnail_version(inode))
     is_whole = inode.size <= len(data)
-    encoding = await encoding_in(texts, files, data, is_whole=is_whole)
-    text = shown_text(data, encoding or "cp1252", is_whole=is_whole)
-    if not is_text(text):
+    encoding = await encoding_in(texts, files, data)
+    if not encoding or not is_text(text := text_in(data, encoding)):
         return Preview()
     plain = Preview("text", text, not is_whole)
     try:
@@ -70,7 +69,7 @@ async def preview_of(texts: Worker, files: Readable, inode: Inode, name: bytes, 
 async def _spreadsheet(texts: Worker, files: Readable, fh: int, size: int) -> Preview | None:
     answer = await _ask(texts, files, "sheets", b"%d" % size, FileParts(files, fh, size).read)
     try:
-        sheets, is_cut = msgspec.json.decode(answer, type=tuple[dict[str, list[list[str]]], bool])
+        sheets, is_cut = msgspec.json.decode(answer or "", type=tuple[dict[str, list[list[str]]], bool])
     except msgspec.DecodeError:
         return None
     return Preview("table", sheets=list(sheets.items()), is_cut=is_cut) if sheets else None
@@ -85,12 +84,14 @@ async def _formatted(texts: Worker, files: Readable, plain: Preview, name: bytes
     return plain._replace(kind="markdown", text=html) if html else plain
 
 
-async def encoding_in(texts: Worker, files: Readable, data: bytes, *, is_whole: bool) -> str:
-    """The encoding of a text, which is a guess unless it is Unicode; empty if none is found."""
-    found = unicode_encoding(data, is_whole=is_whole)
-    return found if found or b"\0" in data else await _ask(texts, files, "", data)
+async def encoding_in(texts: Worker, files: Readable, data: bytes) -> str | None:
+    """The encoding of a text; empty if the bytes are no text, and None if the worker has failed."""
+    return await _ask(texts, files, "", data)
 
 
-async def _ask(texts: Worker, files: Readable, address: str, content: bytes, read: Read | None = None) -> str:
+async def _ask(
+    texts: Worker, files: Readable, address: str, content: bytes, read: Read | None = None
+) -> str | None:
     request = struct.pack("<LL", len(address), len(content)), address.encode("ascii"), content
-    return (await texts.ask(files.payer, WITHIN_S, *request, read=read) or b"").decode()
+    answer = await texts.ask(files.payer, WITHIN_S, *request, read=read)
+    return None if answer is None else answer.decode()

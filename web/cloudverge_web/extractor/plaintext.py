@@ -1,0 +1,40 @@
+"""Turns the bytes of a text file into text, for previews, the search and the editor."""
+
+import codecs
+from typing import Final
+
+lazy import chardet  # the web server needs only the rest of this module
+
+BOM: Final = "\ufeff"
+# Python's names, and those for people. Among all that chardet knows, short texts would often get a code page of DOS.
+ENCODINGS: Final = {
+    "utf-8": "UTF-8", "utf-16-le": "UTF-16", "utf-16-be": "UTF-16 BE", "utf-32-le": "UTF-32", "utf-32-be": "UTF-32 BE",
+    "cp1250": "Windows-1250", "cp1251": "Windows-1251", "cp1252": "Windows-1252", "cp1253": "Windows-1253",
+    "cp1254": "Windows-1254", "cp1255": "Windows-1255", "cp1256": "Windows-1256", "cp1257": "Windows-1257",
+    "cp874": "Windows-874", "cp949": "Windows-949", "iso8859-2": "ISO 8859-2", "koi8-r": "KOI8-R",
+    "cp932": "Shift JIS", "euc_jis_2004": "EUC-JP", "gb18030": "GB 18030", "big5hkscs": "Big5",
+}  # fmt: skip
+_CANDIDATES: Final = (
+    *ENCODINGS,
+    "ascii",
+    "utf-8-sig",
+    "utf-16",
+    "utf-32",
+)  # the last three have a byte order mark
+
+
+def encoding_of(data: bytes) -> str:
+    """The likeliest encoding; empty if the bytes are no text. ASCII counts as UTF-8, so that it can get any letter."""
+    found = chardet.detect(
+        data,
+        max_bytes=len(data) + 1,
+        include_encodings=_CANDIDATES,
+        compat_names=False,
+        prefer_superset=False,
+    )["encoding"]
+    return "utf-8" if found == "ascii" else found or ""
+
+
+def text_in(data: bytes, encoding: str) -> str:
+    """The text with marks for damaged bytes, and without a last letter that was cut."""
+    return codecs.getincrementaldecoder(encoding)("replace").decode(data).removeprefix(BOM)
