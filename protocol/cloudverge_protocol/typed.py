@@ -4,12 +4,14 @@ Pure, except that it uses the local time zone. For a text that cannot be read, a
 examples of valid forms. If a text has two meanings, the error names both. Units of sizes are powers of 1024.
 """
 
-import codecs
 import re
 import time
 import unicodedata
 from datetime import UTC, datetime, timedelta
 from typing import Final
+lazy import json
+
+lazy from dateutil import parser
 
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import ID_MAX
@@ -101,27 +103,15 @@ def fingerprint_of(text: str) -> str:
 # --- text files ----------------------------------------------------------------------------------------------
 
 
-def encoding_of(first: bytes) -> str:
-    """The encoding of a text that begins with these bytes. Decoding with it drops a byte order mark."""
-    if first.startswith((codecs.BOM_UTF32_LE, codecs.BOM_UTF32_BE)):
-        return "utf-32"
-    if first.startswith((codecs.BOM_UTF16_LE, codecs.BOM_UTF16_BE)):
-        return "utf-16"
-    is_zero = [byte == 0 for byte in first[:4]]
-    if is_zero in ([False, True, False, True], [True, False, True, False]):
-        return "utf-16-be" if is_zero[0] else "utf-16-le"
-    return "utf-8-sig"
-
-
 def pem_of(data: bytes) -> bytes:
     """A certificate or a key as OpenSSL takes it, whatever editor has saved it."""
-    text = data.decode(encoding_of(data), errors="replace")
+    text = data.decode(json.detect_encoding(data), errors="replace")
     return "".join(f"{line.strip()}\n" for line in text.splitlines()).encode("ascii", "ignore")
 
 
 def text_of(data: bytes) -> str:
     """The text of a file in UTF-8 or UTF-16, as editors and shells of any system save it. Raises ValueError."""
-    return data.decode(encoding_of(data)).replace("\r\n", "\n").replace("\r", "\n")
+    return data.decode(json.detect_encoding(data)).replace("\r\n", "\n").replace("\r", "\n")
 
 
 # --- sizes and counts ----------------------------------------------------------------------------------------
@@ -320,8 +310,6 @@ def _day(text: str, found: re.Match[str]) -> str:
 
 def _completed(plain: str, now: datetime, direction: int) -> datetime:
     """A time in words. What it leaves out is filled in from the present. Raises ValueError."""
-    from dateutil import parser  # the import takes 30 ms, and most commands parse no time
-
     # dateutil gives "UTC+2" the sign of POSIX, which is the opposite of what people mean.
     plain = re.sub(r"\b(?:utc|gmt)(?=[+-])", "", plain)
     weekday = _WEEKDAY.search(plain)

@@ -2,6 +2,7 @@
 
 import codecs
 import time
+import traceback
 from unittest.mock import Mock
 
 import pytest
@@ -125,6 +126,11 @@ def test_copies_go_to_different_disks_that_have_room():
         '{"AccessKeyId": "ID", "SecretAccessKey": "a/b+c"}',
         "access_key = ID\nsecret_key = a/b+c",
         "ID:a/b+c\n",
+        "aws_access_key_id=ID\n    aws_secret_access_key=a/b+c\n",
+        "AWSAccessKeyId=ID\r\nAWSSecretKey=a/b+c",
+        "sep=;\nAccess key ID;Secret access key\n\nID;a/b+c\n;\n",
+        '{"Credentials": {"AccessKeyId": "ID", "SecretAccessKey": "a\\/b\\u002bc", "SessionToken": null}}',
+        "; of Ann\n[profile backups]\naws_access_key_id = ID # new\naws_secret_access_key = a/b+c",
         "User name,Password,Access key ID,Secret access key,Console login link\nann,,ID,a/b+c,https://x.example\n",
         '"Secret access key";"Access key ID"\r"a/b+c";"ID"\r',
         '{"AccessKey": {\n "UserName": "ann",\n "AccessKeyId": "ID",\n "SecretAccessKey": "a/b+c"}}',
@@ -144,12 +150,32 @@ def test_access_keys_are_read_as_tools_and_consoles_save_them(tmp_path, text, en
         ("access_key=ID\nsecret_key=S\naws_session_token=T", "temporary"),
         ('{"Credentials": {"AccessKeyId": "I", "SecretAccessKey": "S", "SessionToken": "T"}}', "temporary"),
         ("Access key ID,Secret access key\nA,B\nC,D", "several"),
+        ("access_key=A\nsecret_key=hunter2\naccess_key=B", "several"),
+        ("[default]\naccess_key='ID'\nsecret_key='hunter2'", "quotes"),
+        ("[default]\naccess_key=ID\nhunter2", "not a valid"),
+        ('{"AccessKeyId": "ID", "SecretAccessKey": "hunter2', "not a valid"),
+        ("secret_key=hunter2", "no complete"),
     ],
 )
 def test_an_access_key_that_cannot_work_is_refused_with_the_cause(tmp_path, text, fault):
     (tmp_path / "file").write_text(text)
-    with pytest.raises(Refused, match=fault):
+    with pytest.raises(Refused, match=fault) as refusal:
         read_credentials(tmp_path / "file")
+    assert "hunter2" not in "".join(traceback.format_exception(refusal.value))
+
+
+@pytest.mark.parametrize(
+    "text",
+    [
+        "aws_access_key_id=ID\naws_secret_access_key=a,b;c'd%e$f#g h",
+        "[default]\naws_access_key_id=ID\naws_secret_access_key=a,b;c'd%e$f#g h",
+        '{"AccessKeyId": "ID", "SecretAccessKey": "a,b;c\'d%e$f#g h"}',
+        'Access key ID,Secret access key\nID,"a,b;c\'d%e$f#g h"',
+    ],
+)
+def test_a_secret_with_punctuation_is_read_whole(tmp_path, text):
+    (tmp_path / "file").write_text(text)
+    assert read_credentials(tmp_path / "file") == ("ID", "a,b;c'd%e$f#g h")
 
 
 def test_a_file_with_two_access_keys_is_refused(tmp_path):

@@ -15,7 +15,7 @@ from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
-from cloudverge_protocol.typed import encoding_of, invitation_in, user_of
+from cloudverge_protocol.typed import invitation_in, user_of
 
 MARK: Final = "\ufeff"
 
@@ -92,7 +92,7 @@ def line_of_stdin(what: str) -> str:
     if isinstance(stdin, io.TextIOWrapper) and isinstance(stdin.buffer, io.BufferedReader):
         with contextlib.suppress(io.UnsupportedOperation):  # a line was read already, and has decided
             stdin.reconfigure(encoding=stdin.encoding, errors=stdin.errors)
-            if (encoding := encoding_of(stdin.buffer.peek(4))) != "utf-8-sig":
+            if not (encoding := json.detect_encoding(stdin.buffer.peek(4))).startswith("utf-8"):
                 stdin.reconfigure(encoding=encoding)
     try:
         line = stdin.readline(SECRET_BYTES_MAX).rstrip("\r\n")
