@@ -8,7 +8,7 @@ from urllib.parse import urlsplit, urlunsplit
 import asyncpg
 import pytest
 
-from cloudverge_protocol.errors import Code, ProtocolFault, Unavailable
+from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
 from cloudverge_wire.database import (
     close_pool,
     connect,
@@ -18,6 +18,7 @@ from cloudverge_wire.database import (
     read_dsn,
     transaction,
 )
+from cloudverge_wire.dsn import for_asyncpg
 from cloudverge_wire.jointoken import read_join_token
 
 pytestmark = pytest.mark.anyio
@@ -158,3 +159,11 @@ def test_the_files_of_a_server_may_be_saved_on_windows(tmp_path, encoding):
     path.touch(0o600)
     path.write_bytes(f"{dsn}\r\n".encode(encoding))
     assert read_dsn(path) == read_join_token(path) == dsn
+
+
+@pytest.mark.parametrize("mark", "/?#@[")
+def test_a_password_that_breaks_its_url_is_refused_and_not_shown(mark):
+    with pytest.raises(Refused, match="%2F") as refusal:
+        for_asyncpg(f"postgresql://ann:hunter{mark}hunter@db/cloudverge")
+    assert "hunter" not in refusal.value.message
+    assert for_asyncpg(f"host=db user=ann password=a{mark}b") == f"postgresql://ann:a%{ord(mark):X}b@db/"

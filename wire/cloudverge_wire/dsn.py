@@ -7,9 +7,10 @@ refuses them.
 import itertools
 import re
 from typing import Final
-from urllib.parse import quote, unquote
+from urllib.parse import quote, unquote, urlsplit
 
 from cloudverge_host import systemcas
+from cloudverge_protocol.errors import Code, Refused
 
 # The servers have time limits and checks of their own. asyncpg cannot bind a password to its TLS connection.
 _ONLY_OF_LIBPQ: Final = (
@@ -54,11 +55,28 @@ def for_libpq(dsn: str) -> str:
 
 
 def for_asyncpg(dsn: str) -> str:
-    """Without the parameters that it lacks."""
+    """Without the parameters that it lacks. Raises Refused."""
+    if not _has_clear_login(as_url(dsn)):
+        raise Refused(
+            Code.INVALID,
+            "the password in the DSN has a character that a URL reserves: write / as %2F, ? as %3F, # as %23, "
+            "@ as %40, [ as %5B and ] as %5D",
+        )
     start, given = _split(dsn)
     if given.get("channel_binding") == "require" and given.get("sslmode", "prefer") in ("prefer", "allow"):
         given["sslmode"] = "require"
     return _joined(start, {key: value for key, value in given.items() if key not in _ONLY_OF_LIBPQ})
+
+
+def _has_clear_login(url: str) -> bool:
+    """Otherwise asyncpg takes a part of the password for the host or the port, and prints it in its error."""
+    try:
+        parts = urlsplit(url)
+    except ValueError:
+        return False
+    if "@" in parts.netloc:
+        return parts.netloc.count("@") == 1
+    return "@" not in parts.path + parts.query.partition("=")[0] + parts.fragment
 
 
 def _split(dsn: str) -> tuple[str, dict[str, str]]:
