@@ -7,7 +7,7 @@ refuses them.
 import itertools
 import re
 from typing import Final
-from urllib.parse import quote, unquote, urlsplit
+from urllib.parse import quote, unquote
 
 from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Refused
@@ -70,13 +70,9 @@ def for_asyncpg(dsn: str) -> str:
 
 def _has_clear_login(url: str) -> bool:
     """Otherwise asyncpg takes a part of the password for the host or the port, and prints it in its error."""
-    try:
-        parts = urlsplit(url)
-    except ValueError:
-        return False
-    if "@" in parts.netloc:
-        return parts.netloc.count("@") == 1
-    return "@" not in parts.path + parts.query.partition("=")[0] + parts.fragment
+    start, _, query = url.partition("://")[2].partition("?")
+    login, at, _ = start.rpartition("@")
+    return not {*login} & {*"/#@[]"} if at else "@" not in query.partition("=")[0]
 
 
 def _split(dsn: str) -> tuple[str, dict[str, str]]:
