@@ -26,6 +26,7 @@ from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.ids import ServerId
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
 from cloudverge_protocol.refusals import read_refusal
+from cloudverge_protocol.versions import HEADERS, check_answer
 from cloudverge_wire.enrolment import Renewal
 from cloudverge_wire.marks import Mark
 
@@ -186,10 +187,14 @@ class Registration:
             pass
 
     async def _post(self, path: str, body: bytes, **headers: str) -> httpx.Response:
-        headers |= {"authorization": f"Bearer {self._join_token()}", "content-type": "application/json"}
+        headers |= HEADERS | {
+            "authorization": f"Bearer {self._join_token()}",
+            "content-type": "application/json",
+        }
         url, *others = self._metaservers
         timeout = HURRIED_TIMEOUT_S if others else self._client.timeout
         response = await self._client.post(url + path, content=body, headers=headers, timeout=timeout)
+        check_answer("the metaserver", response.headers)
         said = read_refusal(response.content)
         if said.code == Code.WRONG_CLUSTER:
             raise ProtocolFault(

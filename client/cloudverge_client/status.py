@@ -1,7 +1,7 @@
 """What a mount reports about itself. The keys are those of ``cv status --json``.
 
-The reports are typed dictionaries, not classes, because a command also prints the keys that a mount of an older or
-newer release sends. This module must import quickly.
+The reports are typed dictionaries, not classes, because each part of a mount supplies some of the keys, and
+``cv status --json`` prints them as they are. This module must import quickly.
 """
 
 from collections.abc import Iterable

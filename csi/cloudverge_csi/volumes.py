@@ -31,6 +31,7 @@ from cloudverge_mount.kernel.mounttable import unmount, unmount_if_dead
 from cloudverge_mount.process.controlclient import Status, ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, mount_at
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused, Unavailable
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 
 # Without innermounts, the kernel could detach a volume that a pod mounts inside this one.
 OPTIONS = "allow_other,preserve_owner,offline=strict,innermounts"
@@ -51,7 +52,7 @@ def _hash(text: str) -> str:
 
 
 def _status(mount: MountRecord) -> Status:
-    return next(ask(Path(mount.socket), "progress", ANSWER_S))
+    return next(ask(mount, "progress", ANSWER_S))
 
 
 def _plain(text: str) -> str:
@@ -79,15 +80,14 @@ def _is_same_cluster(folder: Path, access: Access) -> bool:
 
 
 def _is_useless(mount: MountRecord, access: Access) -> bool:
-    """Whether it has lost its right, or waits for a server that has another address or CA now."""
+    """Whether it has lost its right, or waits for a server that has another address, CA or protocol version now."""
     status, folder = _status(mount), Path(mount.cache_dir).parent
-    try:
-        used = (folder / "mounted").read_text()
-    except FileNotFoundError:  # the driver of a release has started the mount
-        used = "\n".join(_address_in(folder))
-    has_moved = used != f"{_plain(access.server)}\n{_plain(access.ca)}"
-    is_replaced = has_moved and status.get("is_away") and _is_same_cluster(folder, access)
-    return bool(status.get("right_ended") or is_replaced)
+    if status["right_ended"]:
+        return True
+    if not status["is_away"] or not _is_same_cluster(folder, access):
+        return False
+    wanted = f"{_plain(access.server)}\n{_plain(access.ca)}"
+    return mount.protocol != PROTOCOL_VERSION or (folder / "mounted").read_text() != wanted
 
 
 def _device_at(path: Path) -> str:
@@ -156,7 +156,13 @@ class Volume:
         if (mount := self._running()) is not None:
             if mount.mountpoint != str(staging):
                 return
-            self._unmount(staging, Path(mount.cache_dir))
+            try:
+                self._unmount(staging, Path(mount.cache_dir))
+            except Unavailable:
+                if (
+                    self._running() is not None
+                ):  # otherwise it has ended with unsent changes, which ``_finish`` sends
+                    raise
         unmount_if_dead(staging)
         if _device_at(staging) and mount_at(staging) is None:
             raise Unavailable(Code.UNAVAILABLE, f"the mount at {staging} is just starting or ending")

@@ -19,6 +19,7 @@ from cloudverge_host.clusterfolder import Folder, advice_for, chosen_folder
 from cloudverge_host.locks import holder_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable, make_error
 from cloudverge_protocol.refusals import read_answer
+from cloudverge_protocol.versions import HEADERS, check_answer
 
 TIMEOUT_S: Final = 10.0
 PROBE_WITHIN_S: Final = 2.0
@@ -39,10 +40,11 @@ def ask[T](
     if url.startswith("https:"):
         trusted = ssl.create_default_context(cafile=folder.ca_certificate)
     try:
-        with httpx.Client(verify=trusted, timeout=timeout_s, trust_env=False) as http:
+        with httpx.Client(headers=HEADERS, verify=trusted, timeout=timeout_s, trust_env=False) as http:
             answer = http.request(method, url, json=body, headers=headers)
     except httpx.HTTPError as error:
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
+    check_answer(url, answer.headers)
     try:
         return read_answer(url, answer.status_code, answer.content, reply)
     except CloudVergeError as error:

@@ -4,7 +4,8 @@ operations.
 Pure: no I/O, no clock, no event loop, no randomness. Time and bytes are passed in, and values are returned. Every
 package may import this one; it imports no other.
 
-Reading order: ``ids``, ``errors``; ``inodes``, ``moments``, ``operations``; ``workset``, ``rules``, ``memoryset``;
+Reading order: ``ids``, ``errors``, ``versions``; ``inodes``, ``moments``, ``operations``;
+``workset``, ``rules``, ``memoryset``;
 ``packedextents``, ``extents``, ``ranges``; ``keys``, ``touched``, ``tracking``; ``lockrules``; ``bufferpool``,
 ``frames``, ``messages``, ``codec``; ``checksum``, ``sidecar``, ``digests``, ``receipts``, ``databasekey``,
 ``refusals``, ``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,

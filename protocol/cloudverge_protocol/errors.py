@@ -88,6 +88,9 @@ class CloudVergeError(Exception):
     def __init__(self, code: Code, message: str = "") -> None:
         super().__init__(message or code.name)
         self.code = code
+        self.is_before_request = (
+            False  # the connection could not be made, so no server has judged the request
+        )
         self.retry_after_s = 0.0  # a hint for the caller; 0: none
         self.message = message or code.name.lower().replace("_", " ")
         self.suspicious: bool | None = (
@@ -117,7 +120,7 @@ class ChunkFault(CloudVergeError):
 
 
 class ProtocolFault(CloudVergeError):
-    """The other side violates the protocol: a wrong frame or field, another version or cluster."""
+    """The other side violates the protocol: a wrong frame or field, or another cluster."""
 
 
 class Unavailable(CloudVergeError):
@@ -129,6 +132,8 @@ _SUSPICIOUS = frozenset((Code.BAD_REQUEST, Code.FORBIDDEN, Code.NOT_YOURS))
 
 def class_of(code: Code) -> type[CloudVergeError]:
     """The class for this code."""
+    if code == Code.VERSION:  # the request was not wrong, and succeeds after an upgrade
+        return Unavailable
     for limit, kind in ((30, Refused), (40, Denied), (50, NoRoom), (70, ChunkFault), (80, ProtocolFault)):
         if code < limit:
             return kind

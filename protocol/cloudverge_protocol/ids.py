@@ -20,7 +20,9 @@ EntryNumber = NewType("EntryNumber", int)  # of a journal entry; 1, 2, ... withi
 Seq = NewType("Seq", int)  # position in a space's oplog; 1, 2, ...
 Epoch = NewType("Epoch", int)
 
-PROTOCOL_VERSION: Final = 2
+# Raise it when a frame, an HTTP body or a request on the control socket changes (see ``versions``).
+PROTOCOL_VERSION: Final = 3
+UNNAMED_VERSION: Final = 2  # of the releases up to 0.3, which name their version only in HELLO
 
 ID_MAX: Final = (1 << 63) - 1  # of every id
 RESTORE_JUMP: Final = 1 << 26  # a restore from a backup raises the seq of each space by at least so much

@@ -10,6 +10,7 @@ from cloudverge_protocol.errors import Code
 from cloudverge_protocol.ids import PROTOCOL_VERSION
 from cloudverge_protocol.messages import Append, ErrorReply, FrameType, Hello
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
+from cloudverge_protocol.versions import HEADERS
 from cloudverge_wire.jointoken import new_node_token
 from tests.fixtures.accounts import settle
 from tests.fixtures.cluster import program, wait_until
@@ -25,7 +26,7 @@ def test_the_token_and_the_server_ticket_of_a_removed_node_are_refused_everywher
     cluster.up()
     grant = settle(cluster, "ann").grant
     token = new_node_token((cluster.home / "secrets" / "join-token").read_text().strip(), "127.0.0.1")
-    headers = {"authorization": f"Bearer {token}", "content-type": "application/json"}
+    headers = {"authorization": f"Bearer {token}", "content-type": "application/json", **HEADERS}
     key, servers = secrets.token_bytes(32), cluster.server("metaserver-1")["url"] + "/v1/servers"
 
     def post(url, **options):

@@ -11,6 +11,7 @@ import pytest
 
 from cloudverge_protocol.errors import Code
 from cloudverge_protocol.messages import ErrorReply, FrameType, Purge, Snapshot
+from cloudverge_protocol.versions import HEADERS
 from cloudverge_wire import rights
 from cloudverge_wire.jointoken import INVALID_MESSAGE, new_node_token
 from cloudverge_wire.rights import Role
@@ -167,7 +168,9 @@ def test_the_token_of_the_chunkservers_adds_no_other_machine(site):
     body = {"server_uuid": "0" * 32, "frame_port": 1, "http_url": "", "capacity_bytes": 1, "free_bytes": 1}
     body |= {"host": "127.0.0.2", "receipt_key": "A" * 43}
     url = f"{site.report['metaserver_url']}/v1/servers/register"
-    assert httpx.post(url, json=body, headers=bearing(secret(site, "chunkserver"))).status_code == 403
+    assert (
+        httpx.post(url, json=body, headers=HEADERS | bearing(secret(site, "chunkserver"))).status_code == 403
+    )
 
 
 def test_the_log_of_a_guest_begins_with_the_grant(site):

@@ -1,7 +1,6 @@
 """A mount whose space records a moment with every commit."""
 
 from datetime import datetime
-from pathlib import Path
 from typing import Any
 
 import pytest
@@ -24,7 +23,7 @@ def space_of(mount: Mount) -> int:
 
 def ask(mount: Mount, do: str, **arguments: object) -> dict[str, Any]:
     """The last answer to a request through the control socket, as commands of ``cv`` send it."""
-    *_, answer = asked(Path(_record(mount).socket), do, arguments=arguments)
+    *_, answer = asked(_record(mount), do, arguments=arguments)
     return answer
 
 

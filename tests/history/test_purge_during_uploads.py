@@ -3,7 +3,6 @@
 import os
 import threading
 from concurrent.futures import ThreadPoolExecutor
-from pathlib import Path
 
 import pytest
 
@@ -50,7 +49,7 @@ def uploading(mount):
 
 def purge_around(mount, do, path, change):
     """Make the change while the request waits, and then let the upload finish."""
-    answers = answers_to(Path(mount_at(mount.path).socket), do, arguments={"path": path})
+    answers = answers_to(mount_at(mount.path), do, arguments={"path": path})
     next(each for each in answers if each.get("progress", {}).get("work") == "waiting for uploads")
     change()
     program("cv", "limit", "--path", mount.path, "upload=none")

@@ -79,12 +79,23 @@ async def test_a_caller_that_sends_nothing_is_refused_after_a_while(frames, monk
     await expect_refusal(caller)
 
 
-async def test_another_protocol_version_gets_a_clear_error(frames):
+@pytest.mark.parametrize(
+    ("version", "code", "side"),
+    [
+        (PROTOCOL_VERSION + 1, Code.VERSION, "that server"),
+        (
+            2,
+            Code.OLDER_STATE,
+            "this machine",
+        ),  # after VERSION, such a mount would set its unsent changes aside
+    ],
+)
+async def test_another_protocol_version_gets_a_clear_error(frames, version, code, side):
     caller = await frames.raw(await frames.serve(never))
-    reply = await caller.greet("whatever a later version calls a token", version=PROTOCOL_VERSION + 1)
+    reply = await caller.greet("whatever a later version calls a token", version=version)
     assert isinstance(reply, ErrorReply)
-    assert reply.code == Code.VERSION
-    assert "version" in reply.message
+    assert reply.code == code
+    assert f"upgrade CloudVerge on {side}" in reply.message
     assert await caller.frame() is None
 
 

@@ -11,6 +11,7 @@ from fastapi import FastAPI, Request
 from pydantic import BaseModel
 
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused, Unavailable, make_error
+from cloudverge_protocol.versions import HEADER, HEADERS
 from cloudverge_wire.bodylimit import LimitBody
 from cloudverge_wire.httperrors import UNAUTHORIZED_BODY, answer_errors, status_of
 from cloudverge_wire.httpserve import serve_http
@@ -85,6 +86,14 @@ async def test_each_answer_has_the_date_of_its_request(http, monkeypatch):
     for now_s, date in [(0, "Thu, 01 Jan 1970 00:00:00 GMT"), (86401, "Fri, 02 Jan 1970 00:00:01 GMT")]:
         monkeypatch.setattr("time.time", lambda now_s=now_s: now_s)
         assert (await http.get("/open")).headers.get_list("date") == [date]
+
+
+async def test_a_request_may_name_our_protocol_version_or_none(http):
+    for named in ({}, HEADERS):
+        answer = await http.get("/open", headers=named)
+        assert (answer.status_code, answer.headers[HEADER]) == (200, HEADERS[HEADER])
+    refused = await http.get("/open", headers={HEADER: "1"})
+    assert (refused.json()["code"], refused.headers[HEADER]) == ("VERSION", HEADERS[HEADER])
 
 
 INVALID_CREDENTIALS = [

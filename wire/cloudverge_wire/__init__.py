@@ -8,7 +8,7 @@ Reading order:
 1. ``frameserver``: the interface for servers; ``admission`` (HELLO), ``peer`` (one connection),
    ``limits``, ``backpressure``, ``misconduct``
 2. ``frameclient``: the client, for calls between servers
-3. ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
+3. ``versioncheck``, ``tokencheck``, ``bodylimit``, ``httperrors``, ``openapi``, ``httpserve``, ``boundedhttp``,
    ``httpranges``, ``mediatypes``, ``linkcookie``, ``lastbyte``,
    ``linkrules``, ``routers``:
    around a FastAPI application; ``rights`` (who may call what), ``routerights``

@@ -15,8 +15,9 @@ import structlog
 from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.frames import PREFIX, PREFIX_BYTES
-from cloudverge_protocol.ids import PROTOCOL_VERSION
+from cloudverge_protocol.ids import PROTOCOL_VERSION, UNNAMED_VERSION
 from cloudverge_protocol.messages import FrameType, Hello, HelloReply
+from cloudverge_protocol.versions import mismatch
 
 UNAUTHORIZED_MESSAGE: Final = "a valid token is required"
 HELLO_WITHIN_S: Final = 10.0
@@ -44,13 +45,13 @@ def is_small_hello(prefix: Buffer) -> bool:
 
 
 def check_version(hello: Hello) -> None:
-    """Raise ProtocolFault(VERSION) for a caller with another protocol version."""
-    if hello.version != PROTOCOL_VERSION:
-        raise ProtocolFault(
-            Code.VERSION,
-            f"this server speaks protocol version {PROTOCOL_VERSION}, the caller {hello.version}: "
-            "upgrade the older one",
-        )
+    """Raise Unavailable for a caller with another protocol version."""
+    if hello.version == PROTOCOL_VERSION:
+        return
+    refusal = mismatch(hello.version, PROTOCOL_VERSION)
+    # A mount of version 2 takes VERSION for a refusal of its changes, and sets them aside. After UNAVAILABLE, its file
+    # locks would wait for a failover. Only after OLDER_STATE does it work offline until a person acts.
+    raise Unavailable(Code.OLDER_STATE, refusal.message) if hello.version == UNNAMED_VERSION else refusal
 
 
 def check_same_cluster(hello: Hello, ours: HelloReply) -> None:

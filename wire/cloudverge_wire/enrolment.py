@@ -29,6 +29,7 @@ from cryptography.x509.oid import NameOID
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault, Unavailable
 from cloudverge_protocol.refusals import read_answer
+from cloudverge_protocol.versions import HEADERS, check_answer
 from cloudverge_wire.certificatenames import general_name, names_in
 from cloudverge_wire.listen import TlsFiles
 
@@ -116,10 +117,11 @@ def ask[T](
     """A node's request to its cluster: a POST if it has a body. It has no ``token`` before its enrolment."""
     headers = {"authorization": f"Bearer {token}"} if token else {}
     try:
-        with httpx.Client(verify=tls, timeout=TIMEOUT_S, trust_env=False) as http:
+        with httpx.Client(headers=HEADERS, verify=tls, timeout=TIMEOUT_S, trust_env=False) as http:
             answer = http.request("POST" if body else "GET", url, headers=headers, json=body)
     except httpx.HTTPError as error:
         raise Unavailable(Code.UNREACHABLE, f"{url} cannot be reached: {error}") from None
+    check_answer(url, answer.headers)
     if answer.status_code == httpx.codes.UNAUTHORIZED and not token:
         raise Denied(
             Code.UNAUTHORIZED,

@@ -16,6 +16,7 @@ from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_wire.accept import Acceptor, Leave
 from cloudverge_wire.boundedhttp import BoundedHttpProtocol
 from cloudverge_wire.listen import TlsFiles, bracketed, open_listener, server_tls
+from cloudverge_wire.versioncheck import CheckVersion
 
 START_WITHIN_S = 30.0
 KEEP_ALIVE_S = 7  # httpx closes idle connections after 5 s, and must be the first
@@ -70,7 +71,7 @@ class HttpServer:
 
 def _configure(app: ASGIApp, is_behind_proxy: bool) -> uvicorn.Config:
     return uvicorn.Config(
-        app,
+        CheckVersion(app),
         loop="none",
         http=BoundedHttpProtocol,
         ws="none",

@@ -237,7 +237,7 @@ def summary(config: MountConfig) -> str:
 def _offline(config: MountConfig) -> str:
     """A line for a mount that has started without the servers."""
     record = mount_at(config.mountpoint)
-    if record is None or not next(ask(Path(record.socket), "progress")).get("is_away"):
+    if record is None or not next(ask(record, "progress")).get("is_away"):
         return ""
     return (
         "The servers cannot be reached, or cannot be used: cv status says why. Pinned and cached files work, and your "

@@ -24,6 +24,7 @@ from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_a
 from cloudverge_mount.process.shares import siblingfolder
 from cloudverge_mount.process.statefolders import unmounted
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 
 PATIENT_S: Final = 1.0
 END_WAIT_S: Final = 30.0
@@ -52,6 +53,8 @@ def drain(record: MountRecord) -> None:
         for reason in synced(record).get("not_sent", ()):
             _warn(reason)
     except CloudVergeError as error:
+        if record.protocol != PROTOCOL_VERSION:
+            return  # upgraded servers refuse it for ever, and only the next mount can send the rest
         if reason := right_ended(record):
             _warn(reason)
             return
@@ -68,7 +71,7 @@ def drain(record: MountRecord) -> None:
 def right_ended(record: MountRecord) -> str:
     """The reason if the mount has lost its right to the space, and so cannot upload; else empty."""
     with contextlib.suppress(CloudVergeError):
-        return "".join(answer.get("right_ended", "") for answer in ask(Path(record.socket), "status"))
+        return "".join(answer.get("right_ended", "") for answer in ask(record, "status"))
     return ""
 
 
@@ -77,7 +80,7 @@ def wait_until_ended(record: MountRecord) -> None:
     if ends_within(record, PATIENT_S):
         return
     with contextlib.suppress(CloudVergeError):
-        list(ask(Path(record.socket), "end"))
+        list(ask(record, "end"))
     if not ends_within(record, END_WAIT_S):
         raise Unavailable(Code.TIMEOUT, f"unmounted, but process {record.pid} is still saving its changes")
 
@@ -145,8 +148,8 @@ def _check_unused(record: MountRecord) -> None:
 def _has_open_files(record: MountRecord) -> bool:
     """The kernel would unmount it although a container, which has a mount table of its own, has files open."""
     with contextlib.suppress(CloudVergeError):
-        status = next(ask(Path(record.socket), "progress"))
-        return bool(status.get("open_handles")) and not status["right_ended"]  # then it hears of no close
+        status = next(ask(record, "progress"))
+        return bool(status.get("open_handles")) and not status.get("right_ended")  # then it hears of no close
     return False
 
 

@@ -76,7 +76,5 @@ def not_mounted(path: Path | str, advice: str = "") -> Refused:
 def ask_about(path: Path, do: str, **arguments: object) -> dict[str, Any]:
     """The last answer of the mount to a request about ``path``."""
     record, below = located(path)
-    answers = ask(
-        Path(record.socket), do, arguments={"path": below, "mountpoint": record.mountpoint, **arguments}
-    )
+    answers = ask(record, do, arguments={"path": below, "mountpoint": record.mountpoint, **arguments})
     return with_bar(answers)

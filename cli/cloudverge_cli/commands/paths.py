@@ -92,7 +92,7 @@ def locate_here(text: str) -> Located:
     """``locate`` with the current mounts. It also sends the changes that the mount has not sent yet."""
     located = locate(text, all_mounts())
     if located.mount is not None:
-        show(ask(Path(located.mount.socket), "sync"))
+        show(ask(located.mount, "sync"))
     return located
 
 

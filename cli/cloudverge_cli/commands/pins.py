@@ -31,7 +31,7 @@ Paths = Annotated[
 
 
 def _ask(record: MountRecord, do: str, **arguments: object) -> dict[str, Any]:
-    *_, answer = ask(Path(record.socket), do, arguments=arguments)
+    *_, answer = ask(record, do, arguments=arguments)
     return answer
 
 

@@ -27,7 +27,7 @@ from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.openvaults import all_vaults
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_mount.process.statefolders import unmounted
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.errors import CloudVergeError, Code
 
 WATCH_EVERY_S: Final = 1.0
 CLEAR_SCREEN: Final = "\033[2J\033[H"
@@ -131,8 +131,11 @@ def _reasons_for_root(folders: list[Path]) -> list[str]:
 def status_of(record: MountRecord) -> MountStatus:
     """The status that a mount reports, or one that says that it does not answer."""
     try:
-        return cast("MountStatus", next(ask(Path(record.socket), "status", STATUS_TIMEOUT_S)))
+        return cast("MountStatus", next(ask(record, "status", STATUS_TIMEOUT_S)))
     except CloudVergeError as error:
+        advice = (
+            "" if error.code == Code.VERSION else "; if this lasts, run cvumount --force, then mount it again"
+        )
         return {
             "mountpoint": record.mountpoint,
             "pid": record.pid,
@@ -145,7 +148,7 @@ def status_of(record: MountRecord) -> MountStatus:
             "reused_bytes": 0,
             "servers": [],
             "is_silent": True,
-            "degraded": [f"{error}; if this lasts, run cvumount --force, then mount it again"],
+            "degraded": [f"{error}{advice}"],
         }
 
 
@@ -178,7 +181,7 @@ def _shares(mount: MountStatus, verbose: bool) -> Iterator[str]:
 
 
 def _space_in_words(label: str) -> str:
-    """Released clients parse the label of a shared folder, so auth cannot reword it."""
+    """The label of a shared folder is also the value of a JSON key, so auth cannot reword it."""
     if not (shared := re.fullmatch(r"(.*) of ([^ ]+)'s ([^/]+)", label, re.DOTALL)):
         return label
     path, owner, space = shared.groups()
@@ -227,8 +230,7 @@ def _details(mount: MountStatus) -> Iterator[str]:
         yield f"           {warning[1]}"
     if fuse := mount.get("fuse"):
         lacks = f"; this kernel lacks {', '.join(fuse['missing'])}" if fuse["missing"] else ""
-        reason = fuse.get("reason", "mounted by an older version")
-        yield f"fuse       {fuse['binding']} ({reason}){lacks}"
+        yield f"fuse       {fuse['binding']} ({fuse['reason']}){lacks}"
         if fuse.get("keeps_inner_mounts") == "no":
             yield "           to mount other filesystems inside this one, use -o innermounts"
 

@@ -73,7 +73,7 @@ def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> li
     """
     above = [str(each) for each in (path, *path.parents)]
     device = next((table[at] for at in above if at in table), "")
-    serving = [each for each in listed if device and device == (each.device or table.get(each.mountpoint))]
+    serving = [each for each in listed if device and device == each.device]
     if device and not serving:
         raise not_mounted(path)
     # A later mount at a folder above, as with -o nonempty, hides the deeper one and gets the writes.
@@ -83,7 +83,7 @@ def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> li
 
 
 def _is_ejected(record: MountRecord, table: dict[str, str]) -> bool:
-    return record.mountpoint not in table or record.device not in ("", table[record.mountpoint])
+    return table.get(record.mountpoint) != record.device
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:
@@ -102,7 +102,7 @@ def _sync(record: MountRecord) -> CloudVergeError | None:
 
 def synced(record: MountRecord) -> dict[str, Any]:
     """Wait until a mount or a share has uploaded everything, and show the progress. Returns its last answer."""
-    answers = ask(Path(record.socket), "sync")
+    answers = ask(record, "sync")
     first = next(answers)
     if record.is_idle and not first.get("degraded"):  # so that many of them do not flicker on a terminal
         return [first, *answers][-1]

@@ -94,7 +94,7 @@ async def auth_behind(url: str) -> str:
     """
     parts = urlsplit(url)
     try:
-        async with JsonHttp("page", url, _without_verification()) as page:
+        async with JsonHttp("page", url, _without_verification(), is_versioned=False) as page:
             port = await page.ask("GET", "/sign-in-port", int, timeout_s=ASKED_WITHIN_S)
     except CloudVergeError:
         return url

@@ -32,7 +32,7 @@ def upload(record: MountRecord) -> bool:
     give_up_at, left = time.monotonic() + UPLOAD_WITHIN_S, with_shares([record])
     for each in list(left):
         with contextlib.suppress(CloudVergeError):
-            answers = ask(Path(each.socket), "sync", ANSWER_WITHIN_S)
+            answers = ask(each, "sync", ANSWER_WITHIN_S)
             if time.monotonic() < give_up_at and all(time.monotonic() < give_up_at for _ in answers):
                 left.remove(each)
     return not left

@@ -314,7 +314,7 @@ def _prepare(folder: Path) -> None:
 
 
 def _progress(mount: MountRecord) -> dict[str, Any]:
-    return next(ask(Path(mount.socket), "progress", ANSWER_WITHIN_S))
+    return next(ask(mount, "progress", ANSWER_WITHIN_S))
 
 
 def _require_servers(mount: MountRecord, done: str) -> None:

@@ -76,8 +76,8 @@ def problems_of(mount: MountStatus) -> list[str]:
 
 
 def name_of(server: Status) -> str:
-    """As in ``cv nodes``. Earlier metaservers send no label."""
-    return str(server.get("label") or server.get("name"))
+    """As in ``cv nodes``."""
+    return str(server["label"])
 
 
 def _files_unreadable(mount: MountStatus) -> str:

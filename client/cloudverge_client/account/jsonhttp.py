@@ -15,12 +15,16 @@ from cloudverge_client.servers.httpways import way_to_servers
 from cloudverge_client.servers.transport import http_fault, reason_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.refusals import read_answer
+from cloudverge_protocol.versions import HEADERS, check_answer
 
 TIMEOUT_S: Final = 10.0
 
 
 class JsonHttp:
-    """One server at one URL; an async context manager over its connections. ``what`` names it in errors."""
+    """One server at one URL; an async context manager over its connections. ``what`` names it in errors.
+
+    ``is_versioned`` is false for the web server, which speaks to browsers and so has no protocol version.
+    """
 
     def __init__(
         self,
@@ -28,10 +32,14 @@ class JsonHttp:
         url: str,
         tls: ssl.SSLContext | None = None,
         transport: httpx.AsyncBaseTransport | None = None,
+        *,
+        is_versioned: bool = True,
     ) -> None:
+        self._is_versioned = is_versioned
         self._name, self._url = f"the {what} {url}", url
         self._http = httpx.AsyncClient(
             base_url=url,
+            headers=HEADERS,
             timeout=TIMEOUT_S,
             verify=tls if tls is not None else url.startswith("https:"),
             transport=transport or way_to_servers(tls),
@@ -82,6 +90,8 @@ class JsonHttp:
             raise await http_fault(error, self._url) or Unavailable(
                 Code.UNREACHABLE, f"{self._name} cannot be reached: {reason_of(error)}"
             ) from None
+        if self._is_versioned:
+            check_answer(self._name, answer.headers)
         try:
             return read_answer(self._name, answer.status_code, answer.content, reply)
         except CloudVergeError as error:

@@ -9,7 +9,8 @@ until all current entries are settled, as in an fsync.
 - Writes to a file with very many extents wait longer. Each commit replaces the whole list of extents, however little
   has changed, so the mount sends such Writes less often.
 - If the metaserver is unavailable, or the session lease is lost, the batch's entries are sent again later. They have
-  numbers, so the metaserver skips those that it has applied.
+  numbers, so the metaserver skips those that it has applied. The same holds for any error in making the connection,
+  such as a server of another cluster, or a full disk under the sign-in: it says nothing about the entries.
 - Batches are also repeated while the disk of the database is full (see ``fulldisk``). Barriers fail then, with NoRoom.
 - ``set_aside`` removes a refused entry with all that depend on it, and the rest is sent. If it cannot save them, the
   entry stays first, and is sent again.
@@ -311,8 +312,10 @@ class Shipper:
                 self._disk.refused()
                 self.progress.notify()
             raise
-        except CloudVergeError as error:  # the whole batch was refused: find the entry that caused this
-            if len(items) > 1:
+        except CloudVergeError as error:
+            if error.is_before_request:
+                raise Unavailable(Code.UNAVAILABLE, error.message) from error
+            if len(items) > 1:  # the whole batch was refused: find the entry that caused this
                 return await self._send(items[: len(items) // 2])
             _log.error("an entry makes the metaserver refuse its batch", reason=error.message)
             return BatchReply((), rights.seq, Incarnation(items[0].incarnation),
@@ -397,6 +400,8 @@ class Shipper:
             except Unavailable, Denied:
                 raise
             except CloudVergeError as error:
+                if error.is_before_request:
+                    raise Unavailable(Code.UNAVAILABLE, error.message) from error
                 _log.warning("an old incarnation cannot be closed", incarnation=old, reason=error.message)
             self.old.discard(old)
         self._close_after = None

@@ -32,6 +32,7 @@ from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailabl
 
 AWAY_AFTER_S: Final = 4.0
 GRACE_S: Final = 0.8  # reads from chunkservers get this much more time, because these may still answer
+UNTIL_A_PERSON_ACTS: Final = (Code.OLDER_STATE, Code.VERSION)
 
 _log = structlog.get_logger()
 
@@ -73,7 +74,7 @@ class Contact:
         self.away_since = 0.0  # in seconds since the epoch, for the user
         self.shortage = ""  # for the user: why a change was refused while the servers are away, or ""
         self.reason = ""
-        # True if the servers refuse this device until the operator decides about a rollback of their database.
+        # True if the servers refuse this device until a person upgrades one side, or decides about a rollback.
         self.needs_operator = False
 
     def on_change(self, listener: Callable[[bool], None]) -> None:
@@ -109,7 +110,7 @@ class Contact:
         return self.is_away and not self.is_failing_over
 
     def _lose(self, error: CloudVergeError) -> None:
-        self.reason, self.needs_operator = error.message, error.code == Code.OLDER_STATE
+        self.reason, self.needs_operator = error.message, error.code in UNTIL_A_PERSON_ACTS
         if not self.is_away:
             _log.warning("the servers are away", reason=error.message)
             self.away_since = time.time()

@@ -176,6 +176,13 @@ class Link:
         if connection is not None and not connection.closed and not self._greeting_due():
             return connection
         self._check(probes)
+        try:
+            return await self._greeted(probes=probes, ahead=ahead)
+        except CloudVergeError as error:
+            error.is_before_request = True
+            raise
+
+    async def _greeted(self, *, probes: bool, ahead: bool) -> Connection:
         async with self._opening:
             self._check(probes)
             connection = self._connection

@@ -49,7 +49,9 @@ START_WAIT_S: Final = 30.0  # how long ``open`` waits for servers that are start
 STARTING: Final = RetryPolicy(
     0.25,
     within_s=START_WAIT_S,
-    retries=lambda error: is_unavailable(error) and not isinstance(error, Untrusted),
+    retries=lambda error: (
+        is_unavailable(error) and not isinstance(error, Untrusted) and error.code != Code.VERSION
+    ),
 )
 TICKET_RETRY: Final = RetryPolicy(1.5)
 IN_USE_POLL_S: Final = 1.0

@@ -18,6 +18,7 @@ import msgspec
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.ids import GrantId, InodeId, SpaceId
 from cloudverge_protocol.refusals import read_answer
+from cloudverge_protocol.versions import HEADERS, check_answer
 from cloudverge_wire.listen import client_tls, trust_for
 
 ASK_WITHIN_S: Final = 5.0
@@ -82,7 +83,7 @@ class Authority:
         self._own, self._for_visitors = (
             httpx.AsyncClient(
                 base_url=self._url,
-                headers={"Authorization": f"Bearer {join_token}"},
+                headers=HEADERS | {"Authorization": f"Bearer {join_token}"},
                 timeout=ASK_WITHIN_S,
                 verify=trust_for(url, client_tls(ca) if ca else None),
                 trust_env=False,
@@ -158,6 +159,7 @@ class Authority:
         except httpx.HTTPError as error:
             raise Unavailable(Code.UNREACHABLE, f"auth at {self._url} cannot be reached: {error}") from None
         name = f"auth at {self._url}"
+        check_answer(name, answer.headers)
         try:
             return read_answer(name, answer.status_code, answer.content, reply)
         except CloudVergeError as error:

@@ -12,9 +12,10 @@ from cloudverge_metaserver.api.bodies import Bytes64, Greeting, HeartbeatBody, R
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.chunks.servers import Heartbeat, Registration
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, ProtocolFault
-from cloudverge_protocol.ids import ChunkId, ServerId
+from cloudverge_protocol.ids import PROTOCOL_VERSION, UNNAMED_VERSION, ChunkId, ServerId
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER
 from cloudverge_protocol.servertokens import CHUNKSERVER, GATEWAY, OwnServer
+from cloudverge_protocol.versions import HEADER, mismatch
 from cloudverge_wire.openapi import problems
 
 DAMAGED_MAX: Final = 1000  # the most damage reports that are taken from one heartbeat
@@ -37,6 +38,7 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
 
     @router.post(REGISTER, response_model=Registered, responses=_REFUSALS | problems(403))
     async def register(request: Request, body: RegisterBody) -> object:
+        _check_version(request)
         node = _node_of(request)
         _check_own(request.state.claims, body)
         if body.cluster and body.cluster != cluster.ids.cluster:
@@ -69,6 +71,7 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
         "/v1/servers/{server}/heartbeat", response_model=Greeting, responses=_REFUSALS | problems(403, 404)
     )
     async def heartbeat(request: Request, server: Bytes64, body: HeartbeatBody) -> object:
+        _check_version(request)
         if node := _node_of(request):
             await cluster.servers.check_node(node)
         proof = request.headers.get(HEARTBEAT_HEADER, "")
@@ -77,6 +80,14 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
         return await cluster.greeting(ServerId(server), body.hosts_version)
 
     return router
+
+
+def _check_version(request: Request) -> None:
+    """Unlike a script, a chunkserver must name the version. Otherwise it would get chunks that no mount can write."""
+    if HEADER not in request.headers:
+        address = request.client.host if request.client else "?"
+        _log.warning("a storage server is too old: upgrade CloudVerge on its machine", address=address)
+        raise mismatch(UNNAMED_VERSION, PROTOCOL_VERSION)
 
 
 async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBody) -> None:

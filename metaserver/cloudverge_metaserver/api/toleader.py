@@ -13,6 +13,7 @@ from starlette.responses import Response
 from starlette.types import ASGIApp, Receive, Scope, Send
 
 from cloudverge_metaserver.database.roster import Member, Roster
+from cloudverge_protocol import versions
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER
 from cloudverge_wire.httperrors import response_of
@@ -22,7 +23,7 @@ CONNECT_S: Final = 2.0
 # This header marks a forwarded request, which is not forwarded again. Otherwise it could loop between two metaservers
 # that take each other for the leader.
 _PASSED: Final = "x-passed-to-leader"
-_OF_REQUEST: Final = ("authorization", "content-type", HEARTBEAT_HEADER)
+_OF_REQUEST: Final = ("authorization", "content-type", HEARTBEAT_HEADER, versions.HEADER)
 _OF_ANSWER: Final = ("content-type", "retry-after", "www-authenticate")
 
 

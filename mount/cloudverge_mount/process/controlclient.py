@@ -4,29 +4,46 @@ Every ``cv status`` and ``cvumount`` imports this module. It must stay quick to 
 """
 
 import json
-import os
 import socket
 from collections.abc import Iterator, Mapping
-from pathlib import Path
 from typing import Any, Final
 
+from cloudverge_mount.process.runningmounts import MountRecord
 from cloudverge_protocol.errors import Code, Unavailable, make_error
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 
 ANSWER_TIMEOUT_S: Final = 30.0  # between two lines
+# A mount of any protocol version answers these requests, because ending it needs them. Their keys never change.
+FOR_ENDING: Final = ("progress", "sync", "end")
 
 Status = dict[str, Any]
 
 
+def other_version(mountpoint: str, version: int) -> Unavailable:
+    """The error for a request between a command and a mount whose protocol versions differ."""
+    return Unavailable(
+        Code.VERSION,
+        f"{mountpoint} was mounted by another version of CloudVerge (protocol version {version}): "
+        "unmount it with cvumount, and mount it again. Unsent changes are kept",
+    )
+
+
 def ask(
-    path: Path, do: str, timeout_s: float = ANSWER_TIMEOUT_S, arguments: Mapping[str, object] | None = None
+    mount: MountRecord,
+    do: str,
+    timeout_s: float = ANSWER_TIMEOUT_S,
+    arguments: Mapping[str, object] | None = None,
 ) -> Iterator[Status]:
-    """The answers of the mount whose control socket is ``path``. Raises its error, or Unavailable if it ends first."""
+    """The answers of a mount. Raises its error, or Unavailable if it ends first or has another version."""
+    if mount.protocol != PROTOCOL_VERSION and do not in FOR_ENDING:
+        raise other_version(mount.mountpoint, mount.protocol)
+    request = {"do": do, "protocol": PROTOCOL_VERSION, **(arguments or {})}
     answer: Status = {}
     with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as lines:
         client.settimeout(timeout_s)
         try:
-            client.connect(os.fspath(path))
-            client.sendall(json.dumps({"do": do, **(arguments or {})}).encode() + b"\n")
+            client.connect(mount.socket)
+            client.sendall(json.dumps(request).encode() + b"\n")
             for line in lines:
                 answer = json.loads(line)
                 if "error" in answer:

@@ -10,6 +10,8 @@ working. These are empty, or have only ``progress``, with the fields of ``progre
 - "end" asks a mount to end that is no longer in the mount table, but that another mount namespace or an open file
   still holds. A mount that is in the mount table refuses. A share ends unless it has open files.
 
+A request names its protocol version as "protocol". With another version, only those in ``FOR_ENDING`` are served.
+
 The mount answers only its own user and root. The socket is in a private folder, and the mount also checks the uid of
 the peer. ``controlclient`` has the function that asks.
 """
@@ -35,7 +37,9 @@ from cloudverge_client.status import (
     MountStatus,
 )
 from cloudverge_client.waiting import Rounds
+from cloudverge_mount.process.controlclient import FOR_ENDING, other_version
 from cloudverge_protocol.errors import CloudVergeError, Code
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 
 REQUEST_BYTES_MAX: Final = 64 * 1024
 PROGRESS_EVERY_S: Final = 0.25
@@ -96,7 +100,10 @@ class ControlServer:
 
     async def _answer(self, stream: trio.SocketStream) -> None:
         request = await _read_request(stream)
-        if request.get("do") == "status":
+        if request.get("protocol") != PROTOCOL_VERSION and request.get("do") not in FOR_ENDING:
+            error = other_version("this folder", PROTOCOL_VERSION)
+            await _say(stream, {"error": error.message, "code": int(error.code)})
+        elif request.get("do") == "status":
             await _say(stream, await self._status())
         elif request.get("do") == "progress":
             await _say(stream, self._progress())

@@ -20,9 +20,9 @@ from typing import Any, NamedTuple
 import platformdirs
 
 from cloudverge_host import strictpath
-from cloudverge_host.mounts import mountpoint_behind
 from cloudverge_host.processes import start_time
 from cloudverge_protocol.errors import Code, Refused
+from cloudverge_protocol.ids import PROTOCOL_VERSION, UNNAMED_VERSION
 
 SOCKET_PATH_BYTES_MAX = 107
 
@@ -52,7 +52,8 @@ class MountRecord(NamedTuple):
     shares: tuple[MountRecord, ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
-    device: str = ""  # MAJOR:MINOR in the mount table; earlier versions leave it empty
+    device: str = ""  # MAJOR:MINOR in the mount table
+    protocol: int = PROTOCOL_VERSION
 
 
 def encode_record(record: MountRecord) -> bytes:
@@ -78,7 +79,7 @@ def _record_of(fields: dict[str, Any]) -> MountRecord:
         kind = list if name in ("arguments", "shares") else MountRecord.__annotations__[name]
         if not isinstance(value, kind):
             raise TypeError(name)
-    record = MountRecord(**known)
+    record = MountRecord(**{"protocol": UNNAMED_VERSION} | known)
     return record._replace(
         arguments=tuple(known.get("arguments", ())), shares=tuple(map(_record_of, known.get("shares", ())))
     )
@@ -203,10 +204,7 @@ def _read(file: Path) -> MountRecord | None:
     if record is None:
         return None
     if is_alive(record):
-        if record.device:
-            return record
-        # Earlier versions noted the symlink that they were given.
-        return record._replace(mountpoint=str(mountpoint_behind(Path(record.mountpoint))))
+        return record
     # A container can have the folder at another path than the record names.
     if is_listening(record._replace(socket=str(file.with_suffix(".sock")))):
         return None

@@ -66,7 +66,7 @@ def _is_ending(holder: MountRecord) -> bool:
     It may if it is a share without open files, or if it is no longer in this mount table.
     """
     try:
-        return any(answer.get("done") for answer in ask(Path(holder.socket), "end"))
+        return any(answer.get("done") for answer in ask(holder, "end"))
     except Refused:
         return False
     except CloudVergeError:

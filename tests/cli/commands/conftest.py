@@ -4,6 +4,7 @@ import httpx
 import pytest
 
 from tests.fixtures.fakepeople import URL, Cv, FakePeople
+from tests.fixtures.otherversion import of_our_version
 
 
 @pytest.fixture
@@ -16,7 +17,7 @@ def people(monkeypatch):
 
     monkeypatch.setattr(
         "cloudverge_client.account.jsonhttp.httpx.AsyncClient",
-        lambda **settings: real(**settings | {"transport": httpx.MockTransport(answer)}),
+        lambda **settings: real(**settings | {"transport": of_our_version(answer)}),
     )
     return played
 

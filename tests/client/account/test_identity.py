@@ -12,6 +12,7 @@ from cloudverge_client.account.authserver import AuthClient
 from cloudverge_client.account.credentials import CredentialFile, Credentials
 from cloudverge_client.account.identity import Identity, MachineIdentity
 from cloudverge_protocol.errors import Denied, ProtocolFault, Unavailable
+from tests.fixtures.otherversion import of_our_version
 
 pytestmark = pytest.mark.trio
 
@@ -129,7 +130,7 @@ def file(tmp_path):
 
 @pytest.fixture
 async def client(auth):
-    async with AuthClient("http://auth", transport=httpx.MockTransport(auth)) as opened:
+    async with AuthClient("http://auth", transport=of_our_version(auth)) as opened:
         yield opened
 
 

@@ -11,6 +11,7 @@ from cloudverge_client.account.credentials import CredentialFile, Credentials
 from cloudverge_client.account.identity import Identity
 from cloudverge_client.space.cachefolder import Home, folder_names
 from cloudverge_protocol.errors import Denied
+from tests.fixtures.otherversion import of_our_version
 
 CLUSTER = "0123456789abcdef"
 
@@ -30,7 +31,7 @@ def identity_with(tmp_path, *accounts):
 
     file = CredentialFile(tmp_path / "user.json")
     file.save(Credentials(CLUSTER, "bob", refresh_token="r"))
-    auth = AuthClient("http://auth", transport=httpx.MockTransport(answer))
+    auth = AuthClient("http://auth", transport=of_our_version(answer))
     return Identity(auth, file, cluster=CLUSTER, user="bob", device="laptop")
 
 

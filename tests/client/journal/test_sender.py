@@ -1,10 +1,15 @@
 """What the mount sends from its journal, and when it closes old incarnations and trims the journal."""
 
+from functools import partial
+
 import pytest
+import trio
 
 from cloudverge_client.journal import sender as shipper
 from cloudverge_client.journal.refused import REASONS_MAX
-from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom
+from cloudverge_client.servers.metaserver import MetaClient
+from cloudverge_client.servers.reconnect import Link
+from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Unavailable, make_error
 from cloudverge_protocol.ids import ChunkId
 from tests.fixtures.fakespace import assert_same
 
@@ -23,6 +28,29 @@ async def test_an_old_incarnation_is_closed_after_its_entries_were_committed(mou
     await vfs.shipper.ship_once()
     assert mounts.server.applied == [(1, 1)]
     assert mounts.server.closed == [1]
+
+
+@pytest.mark.parametrize(
+    "code", [Code.VERSION, Code.WRONG_CLUSTER, Code.WRONG_HISTORY, Code.NO_SPACE, Code.INVALID]
+)
+async def test_an_error_in_connecting_sets_no_entry_aside(mounts, root, nursery, monkeypatch, code) -> None:
+    async def hello():
+        raise make_error(code, "no connection")
+
+    async def hold(stream):
+        await trio.sleep_forever()
+
+    listeners = await nursery.start(partial(trio.serve_tcp, hold, 0, host="127.0.0.1"))
+    meta = MetaClient(Link(listeners[0].socket.getsockname, hello, nursery))
+    vfs = await mounts.start()
+    await vfs.mkdir(1, b"a", 0o755, root)
+    await vfs.mkdir(1, b"b", 0o755, root)
+    with monkeypatch.context() as patch:
+        patch.setattr(mounts.meta, "batch", meta.batch)
+        with pytest.raises(Unavailable, match="no connection"):
+            await vfs.shipper.ship_once()
+    await mounts.ship()
+    assert mounts.server.applied == [(1, 1), (1, 2)]
 
 
 async def test_an_incarnation_with_unsent_entries_is_not_closed_together_with_an_older_one(

@@ -24,6 +24,7 @@ from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.routes import make_app
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.receipts import HEARTBEAT_HEADER, heartbeat_proof
+from cloudverge_protocol.versions import HEADER, HEADERS
 from cloudverge_wire.clusterid import ClusterIds
 from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.jointoken import new_node_token
@@ -107,7 +108,7 @@ async def http(world) -> AsyncIterator[httpx.AsyncClient]:
         backlog=None,
     )
     transport = httpx.ASGITransport(make_app(cluster, nobody))
-    headers = {"authorization": f"Bearer {JOIN_TOKEN}"}
+    headers = HEADERS | {"authorization": f"Bearer {JOIN_TOKEN}"}
     async with httpx.AsyncClient(transport=transport, base_url="http://meta", headers=headers) as client:
         yield client
 
@@ -263,3 +264,10 @@ async def test_after_a_start_the_state_is_not_known_until_each_server_has_report
     await victim.beat(victim.number, clock_ahead_s=-20)
     shown = (await http.get("/v1/servers")).json()["servers"][-1]
     assert (shown["state"], shown["clock_ahead_s"]) == ("up", -20)
+
+
+async def test_a_storage_server_that_names_no_protocol_version_is_told_to_upgrade(http):
+    del http.headers[HEADER]
+    refusal = (await Server(http).register()).json()
+    assert refusal["code"] == "VERSION"
+    assert "upgrade CloudVerge on this machine" in refusal["message"]

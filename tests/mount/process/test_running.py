@@ -22,12 +22,15 @@ from cloudverge_mount.process.controlsocket import ControlServer
 from cloudverge_mount.process.runningmounts import (
     MountRecord,
     all_mounts,
+    encode_record,
     mount_at,
+    read_record,
     registered,
     runtime_folder,
     start_time,
 )
 from cloudverge_protocol.errors import Code, NoRoom, Refused, Unavailable
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 
 STATUS = {"pending_files": 2, "pending_bytes": 3 << 20, "pending_entries": 5}
 
@@ -59,6 +62,10 @@ class Served:
         self.thread.join(5)
 
 
+def mount_behind(path):
+    return MountRecord("/cloud", 1, 1, "space", "/cache", str(path))
+
+
 async def full_status():
     return STATUS | {"servers": []}
 
@@ -77,8 +84,8 @@ async def full():
 
 def test_status_is_one_answer_and_sync_shows_progress_to_its_end(tmp_path):
     with Served(tmp_path / "c.sock", quick) as served:
-        assert list(ask(served.path, "status")) == [STATUS | {"servers": []}]
-        answers = list(ask(served.path, "sync"))
+        assert list(ask(mount_behind(served.path), "status")) == [STATUS | {"servers": []}]
+        answers = list(ask(mount_behind(served.path), "sync"))
         assert len(answers) >= 2
         assert answers[0] == STATUS
         assert answers[-1]["done"]
@@ -88,28 +95,53 @@ def test_status_is_one_answer_and_sync_shows_progress_to_its_end(tmp_path):
 
 def test_a_failed_sync_reports_the_reason(tmp_path):
     with Served(tmp_path / "c.sock", full) as served, pytest.raises(NoRoom, match="disks are full"):
-        show(ask(served.path, "sync"))
+        show(ask(mount_behind(served.path), "sync"))
 
 
 def test_an_active_mount_refuses_the_request_to_end(tmp_path):
     with Served(tmp_path / "c.sock", quick) as served, pytest.raises(Refused, match="still mounted"):
-        list(ask(served.path, "end"))
+        list(ask(mount_behind(served.path), "end"))
 
 
 def test_invalid_requests_on_the_control_socket_do_no_harm(tmp_path):
     with Served(tmp_path / "c.sock", quick) as served:
         with pytest.raises(Exception, match="unknown request"):
-            list(ask(served.path, "dance"))
+            list(ask(mount_behind(served.path), "dance"))
         for noise in (b"\n", b"[1]\n", b"\xff\xfe\n", b"x" * 100_000):
             with socket.socket(socket.AF_UNIX) as client:
                 client.connect(str(served.path))
                 client.sendall(noise)
-        assert list(ask(served.path, "status")) == [STATUS | {"servers": []}]
+        assert list(ask(mount_behind(served.path), "status")) == [STATUS | {"servers": []}]
+
+
+def test_a_mount_of_another_version_is_only_asked_what_its_end_needs(tmp_path):
+    with Served(tmp_path / "c.sock", quick) as served:
+        (tmp_path / "c.json").write_bytes(
+            encode_record(mount_behind(served.path)).replace(b'"protocol"', b'"x"')
+        )
+        other = read_record(tmp_path / "c.json")
+        with pytest.raises(Unavailable, match="/cloud was mounted by another version"):
+            list(ask(other, "status"))
+        assert next(ask(other, "progress")) == STATUS
+        assert list(ask(other, "sync"))[-1]["done"]
+
+
+@pytest.mark.parametrize("named", [{}, {"protocol": PROTOCOL_VERSION + 1}])
+def test_a_command_of_another_version_can_only_end_a_mount(tmp_path, named):
+    def answer_to(do):
+        with socket.socket(socket.AF_UNIX) as client, client.makefile() as lines:
+            client.connect(str(served.path))
+            client.sendall(json.dumps({"do": do} | named).encode() + b"\n")
+            return json.loads(lines.readlines()[-1])
+
+    with Served(tmp_path / "c.sock", quick) as served:
+        assert answer_to("status")["code"] == Code.VERSION
+        assert answer_to("sync")["done"]
 
 
 def test_a_mount_that_does_not_answer_is_reported_as_such(tmp_path):
     with pytest.raises(Unavailable, match="does not answer"):
-        list(ask(tmp_path / "none.sock", "status"))
+        list(ask(mount_behind(tmp_path / "none.sock"), "status"))
 
 
 def test_pending_changes_are_described_in_words():
@@ -158,7 +190,7 @@ def test_a_command_that_cannot_see_the_process_of_a_mount_leaves_its_files_alone
             other_namespace.setattr(runningmounts, "start_time", lambda _: 0)
             assert all_mounts() == []
         assert all_mounts() == [record]
-        assert next(ask(Path(record.socket), "status"))["servers"] == []
+        assert next(ask(record, "status"))["servers"] == []
 
 
 @pytest.mark.skipif(os.geteuid() != 0, reason="needs root")
@@ -311,7 +343,7 @@ def test_log_lines_are_json_and_carry_the_exception(capsys):
 
 def test_a_sync_fails_if_the_mount_ends_before_it_is_done(tmp_path):
     with Served(tmp_path / "c.sock", trio.sleep_forever) as served:
-        answers = ask(served.path, "sync")
+        answers = ask(mount_behind(served.path), "sync")
         next(answers)
     with pytest.raises(Unavailable, match="ended"):
         list(answers)

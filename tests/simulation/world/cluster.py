@@ -20,8 +20,10 @@ from cloudverge_chunkserver.settings import Settings
 from cloudverge_client.account.authserver import Ticket
 from cloudverge_metaserver import app as metaserver
 from cloudverge_metaserver.settings import MetaSettings
+from cloudverge_protocol.versions import HEADERS
 from cloudverge_wire import frameserver
 from cloudverge_wire.accept import Leave
+from cloudverge_wire.versioncheck import CheckVersion
 from tests.fixtures.postgres import USER
 from tests.simulation.world.database import CLUSTER, DatabaseSocket
 from tests.simulation.world.processes import Process
@@ -140,7 +142,7 @@ class Cluster:
         self._network.listen(port, asyncio.get_running_loop(), lambda: make(Leave(lambda: None)))
 
     async def _serve_http(self, app, host, port, **options):
-        self._apps[port] = asyncio.get_running_loop(), httpx.ASGITransport(app)
+        self._apps[port] = asyncio.get_running_loop(), httpx.ASGITransport(CheckVersion(app))
         self._network.listen(port, asyncio.get_running_loop(), asyncio.Protocol)
         return SimpleNamespace(url=f"http://{host}:{port}", port=port, close=partial(asyncio.sleep, 0))
 
@@ -150,7 +152,9 @@ class Cluster:
             nothing_revoked = {"spaces": {}, "links": [], "deleted": [], "version": "first"}
             if request.url.params.get("version"):
                 await asyncio.sleep(float(request.url.params["wait_s"]))
-            return httpx.Response(200, json=keys if request.url.path == "/v1/keys" else nothing_revoked)
+            return httpx.Response(
+                200, json=keys if request.url.path == "/v1/keys" else nothing_revoked, headers=HEADERS
+            )
         process, app = self._apps.get(request.url.port, (None, None))
         if process is None or process.is_dead:
             raise httpx.ConnectError("Connection refused")
