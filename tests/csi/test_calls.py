@@ -17,7 +17,8 @@ from grpc import StatusCode
 from cloudverge_csi import volumes
 from cloudverge_csi.health import DEAD
 from cloudverge_host.mounts import mounted_at, mounted_below
-from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_mount.process.runningmounts import is_alive, mount_at, write_record
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 from tests.csi.kubelet import Calls, call
 from tests.fixtures.cluster import PROGRAMS, detach, kill_process, program, try_program, wait_until
 from tests.fixtures.signups import ensure_account
@@ -389,6 +390,24 @@ def test_a_mount_that_waits_for_an_old_address_is_replaced_and_keeps_its_changes
     volume.stage()
     assert mount_at(volume.staging).pid != waiting
     assert (volume.staging / "file").read_text() == "unsent"
+
+
+@pytest.mark.parametrize("call", ["stage", "unstage"])
+def test_a_waiting_mount_from_before_an_upgrade_is_ended_and_keeps_its_changes(node, call):
+    volume = node.volume
+    volume.stage()
+    (volume.staging / "file").write_text("first")
+    try_program("cv", "sync", volume.staging)
+    node.cluster.down()
+    (volume.staging / "file").write_text("unsent")
+    assert try_program("cv", "sync", volume.staging).returncode  # it returns when the servers count as away
+    write_record(old := mount_at(volume.staging)._replace(protocol=PROTOCOL_VERSION - 1))
+    with fails(StatusCode.UNAVAILABLE):
+        getattr(volume, call)()
+    assert not is_alive(old)
+    node.cluster.up()
+    volume.unstage()
+    assert (node.outside() / "file").read_text() == "unsent"
 
 
 def test_an_existing_space_gets_a_token_only_on_request(node):
