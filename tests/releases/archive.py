@@ -38,7 +38,15 @@ from tests.fixtures.oneaddress import inside
 DATA = Path(__file__).with_name("data")
 RELEASES = ("311cf2d2", "056b1cea", "3aa67781", "df46313", "b9b78ce", "0ffb782")
 BUCKET_ACCESS = Access(3900, f"GK{'0' * 24}", "0" * 64)
-LEFT_OUT = re.compile(r"^c/(postgres|postgres-programs|logs|run)$|/mount\.log")
+LEFT_OUT = re.compile(r"^c/(postgres$|postgres-programs$|logs/|run/)|/mount\.log")
+NAMING_THE_PLACE = (
+    "database.sql",
+    "c/cluster.json",
+    "c/secrets/offsite.json",
+    "*/*/cloudverge/*/home",
+    "*/*/cloudverge/*/place",
+    "*/*/cloudverge/*/mount.json",
+)
 # initdb makes the first role, and older versions of psql do not know these commands.
 NOT_REPEATED = re.compile(r"^(CREATE ROLE cloudverge;|\\(un)?restrict \w+)$", re.MULTILINE)
 # Without this, the servers would take the database for a restored backup. cv upgrade-database does the same.
@@ -59,6 +67,7 @@ def since(release):
 def _with_database(cluster, program, *words, **options):
     """Run a program of PostgreSQL on the database of a stopped cluster, which is created if it is missing."""
     folder = Folder(cluster.home)
+    folder.make()
     account = postgres_account(folder.postgres)
     binaries = find_binaries(folder.postgres_data, account)
     create_data_folder(folder, binaries, account)
@@ -103,12 +112,12 @@ def unpack(name, folder):
         facts["machine"]: _machine(),
         '"host":"home"': f'"host":"{socket.gethostname()}"',
     }
-    for path in filter(Path.is_file, folder.rglob("*")):
-        data = old = path.read_bytes()
-        for then, now in names.items():
-            data = data.replace(then.encode(), now.encode())
-        if data != old:
-            path.write_bytes(data)
+    for pattern in NAMING_THE_PLACE:
+        for path in folder.glob(pattern):
+            text = path.read_text()
+            for then, here in names.items():
+                text = text.replace(then, here)
+            path.write_text(text)
     return facts
 
 
@@ -126,7 +135,7 @@ def thawed(name):
         clock_folder = Path(stack.enter_context(tempfile.TemporaryDirectory(prefix="cv-clock-", dir="/tmp")))
         clock_folder.chmod(0o711)
         clock = Clock(clock_folder)
-        patch.setenv("LD_PRELOAD", clock.environment["LD_PRELOAD"])
+        patch.setenv("LD_PRELOAD", clock.environment["LD_PRELOAD"], prepend=":")
         cluster = stack.enter_context(contextlib.closing(Cluster(2, 2)))
         facts = unpack(name, cluster.folder)
         clock.advance(facts["time"] + 60 - now(), only_the_date=True)

@@ -95,7 +95,7 @@ class Household:
 
     def device(self, name=""):
         """The device with this name, or a new one."""
-        self._devices.append(Device(self.folder / name if name else self.cluster.new_path("home")))
+        self._devices.append(Device(self.folder / (name or f"device-{os.urandom(4).hex()}")))
         return self._devices[-1]
 
     def accepts_carol(self, code):

@@ -12,10 +12,10 @@ async def write(folder):
     (folder / "laptop").mkdir(parents=True)
     mount, p, q = await prepared(folder / "laptop")
     vfs, server, disk = mount.vfs, mount.server, mount.disk
-    await vfs.core.writer.write()
+    await vfs.writer.write()
     new = (await vfs.mkdir(p, b"new", 0o755, ROOT)).ino
     await mount.file(new, b"uploaded", b"uploaded bytes")
-    await vfs.core.content.upload_all()
+    await vfs.content.upload_all()
     await mount.file(new, b"empty", b"")
     await mount.file(p, b"f", b"new")
     await mount.file(q, b"temporary", b"saved by rename")

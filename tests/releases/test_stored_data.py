@@ -109,6 +109,12 @@ def test_the_cluster_of_a_release_starts_without_a_listener_of_root_and_all_old_
         assert user in device.cv("devices") + device.cv("whoami")
 
 
+def test_the_database_history_of_a_release_goes_on(home):
+    """Otherwise these tests would look at a restore, and not at an upgrade."""
+    ((history,),) = home.cluster.sql("select history from public.cluster")
+    assert history in (home.folder / "database.sql").read_text()
+
+
 @with_history
 def test_a_browser_stays_signed_in(home):
     with httpx.Client(cookies=home.facts["cookies"], trust_env=False, timeout=60) as browser:
