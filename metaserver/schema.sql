@@ -613,9 +613,6 @@ create table meta.leases (
     promised_bytes bigint not null default 0,
     -- The value up to which grown_inodes may rise; 0: no reservation.
     promised_inodes bigint not null default 0,
-    -- True: the mount answers recalls, so other sessions can have leases at the same time. False: it needs the space
-    -- for itself.
-    shares boolean not null default false,
     -- By how much the commits under this lease have changed spaces.used_bytes.
     grown_bytes bigint not null default 0,
     -- By how much the commits under this lease have changed spaces.used_inodes.

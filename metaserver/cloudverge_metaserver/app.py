@@ -450,7 +450,6 @@ def _frame_routes(
         resolve_proposal=Proposals(database, links, cluster.desk).resolve,
     )
     purging = Purging(database, leasing.logged)
-    routes.add(FrameType.PURGE, purging.purge)
     routes.add(FrameType.PURGE_PREVIEW, purging.preview)
     routes.add(FrameType.PURGE_STEP, purging.step)
     return routes

@@ -19,7 +19,7 @@ MOMENT_MAX: Final = (1 << (63 - SHIFT)) - 3  # moments have the numbers 1, 2, ..
 DELETED: Final = MOMENT_MAX + 1
 VIRTUAL: Final = DELETED + 1  # for folders that a mount makes by itself; the metaserver does not know them
 VIRTUAL_START: Final = VIRTUAL << SHIFT
-# In the oplog after a purge: mounts forget what they know of the past. Earlier releases skip this operation.
+# In the oplog after a purge: mounts forget what they know of the past.
 PURGED: Final = ChunkDone(ChunkId(ID_MAX))
 
 

@@ -95,17 +95,13 @@ ROWS: dict[FrameType, tuple[Row, ...]] = {
         lambda a: m.Retention(a.other.space),
         lambda a: m.Retention(a.other.space, "none"),
     ),
-    FrameType.PURGE: (
-        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
-        lambda a: m.Purge(a.own.space, a.other.session, (1,)),
-    ),
     FrameType.PURGE_PREVIEW: (
-        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
-        lambda a: m.Purge(a.own.space, a.other.session, (1,)),
+        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,), True),
+        lambda a: m.Purge(a.own.space, a.other.session, (1,), True),
     ),
     FrameType.PURGE_STEP: (
-        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,)),
-        lambda a: m.Purge(a.own.space, a.other.session, (1,)),
+        lambda a: m.Purge(a.other.space, a.other.session, (a.other.ino,), True),
+        lambda a: m.Purge(a.own.space, a.other.session, (1,), True),
     ),
     FrameType.EVENTS: (lambda a: m.Events(*a.their_session()),),
     FrameType.ACQUIRE: (lambda a: m.Acquire(*a.their_session(), 1, 1, (m.WHOLE_SPACE,)),),

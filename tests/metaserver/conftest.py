@@ -163,12 +163,10 @@ class World:
         cache_id: bytes | None = None,
         *,
         read_only: bool = False,
-        shares: bool | None = None,
     ) -> Mount:
         who = who or identity()
         cache_id = cache_id or os.urandom(16)
-        shares = who.is_confined if shares is None else shares
-        wanted = SessionOpen(who.space, cache_id, who.device_name, "/home/one", read_only, shares)
+        wanted = SessionOpen(who.space, cache_id, who.device_name, "/home/one", read_only)
         opened = await self.sessions.open(who, wanted)
         return Mount(self, who, opened, cache_id)
 

@@ -224,7 +224,7 @@ METASERVER_FRAMES: Final[dict[Frame, Role]] = {
     **dict.fromkeys((Frame.VERSIONS, Frame.TRASH), MANAGERS | Role.GUEST),
     **dict.fromkeys((Frame.MOMENTS, Frame.CHANGED_BY, Frame.SNAPSHOT), MANAGERS),
     Frame.RETENTION: WRITERS,  # guests and machines may only ask whether there is a trash
-    **dict.fromkeys((Frame.PURGE, Frame.PURGE_PREVIEW, Frame.PURGE_STEP), Role.OWNER),
+    **dict.fromkeys((Frame.PURGE_PREVIEW, Frame.PURGE_STEP), Role.OWNER),
 }
 
 # The right that the chunk ticket in the request must name. Only metaservers have tickets with the right "control".

@@ -4,7 +4,6 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
-from cloudverge_client.history.trashpages import only_one_page
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchList
 from cloudverge_client.space.openspace import OpenSpace
@@ -45,10 +44,8 @@ class Past:
         while True:
             page = await self._past.trash(request)
             found.extend(page["deleted"])
-            if page["is_complete"]:
-                return found
             if not page["next"]:
-                raise only_one_page()
+                return found
             request = replace(request, before=page["next"])
 
     async def empty_trash(self, until: int = 0) -> None:

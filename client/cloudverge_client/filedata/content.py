@@ -91,7 +91,7 @@ class Content:
         kept: Kept | None = None,
         must_keep_cache: Callable[[], bool] = lambda: False,
         data_folders: DataFolders = dict,
-        reuses: Callable[[], bool] = lambda: False,
+        reuses: bool = False,
     ) -> None:
         self._sink, self._kept, self._cluster = sink, kept, cluster
         self.waiting_reads = 0  # the number of reads by programs that wait for the caches or the servers
@@ -141,7 +141,7 @@ class Content:
             is_third_copy=self._local.is_in_use,
         )
 
-    def _make_uploader(self, meta: MetaClient, reuses: Callable[[], bool]) -> tuple[Reuser, Uploader]:
+    def _make_uploader(self, meta: MetaClient, reuses: bool) -> tuple[Reuser, Uploader]:
         yard = ChunkYard(meta, self._rights, self._tickets)
         pins, index = ChunkPins(meta, self._rights, yard, self._sink), self._folders[1] / REUSE_INDEX
         reuser = Reuser(index, self._rights, pins, self._keeper, is_on=reuses, cache=self._disk.reused)

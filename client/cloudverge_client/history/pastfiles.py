@@ -9,7 +9,7 @@ import trio
 from msgspec.structs import replace
 
 from cloudverge_client.history.ownversions import is_other_file
-from cloudverge_client.history.trashpages import TrashPages, only_one_page
+from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.metadata.momentnames import (
@@ -382,8 +382,7 @@ class PastFiles:
             return None
         name, *below = path[len(way) - 1 :]
         reply = await self._meta.trash(Trash(self._space, way[-1], name=name))
-        # A metaserver of an earlier release lists the whole folder.
-        entry = next((each.inode for each in reply.deleted if each.name == name), None)
+        entry = reply.deleted[0].inode if reply.deleted else None
         found = await self.now(below, entry.ino) if entry is not None and below else entry
         return None if found is None or is_placeholder(found) else found
 
@@ -436,11 +435,9 @@ class PastFiles:
         return Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)
 
     async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> ScratchList[Source]:
-        deleted, pages = ScratchList[Deleted](), TrashPages(self._meta, Trash(self._space, folder))
-        async for page in pages:
+        deleted = ScratchList[Deleted]()
+        async for page in TrashPages(self._meta, Trash(self._space, folder)):
             deleted.extend(each.deleted for each in page)
-        if not pages.reply.is_complete:
-            raise only_one_page()
         if not deleted:
             earlier = await self.last(path)  # the folder was deleted, and made again
             if earlier is None:

@@ -27,7 +27,6 @@ Send = Callable[[Purge], Awaitable[None]]
 class PurgeSource(Protocol):
     """The part of the metaserver's client that is needed here."""
 
-    async def purge(self, request: Purge) -> object: ...
     async def purge_step(self, request: Purge) -> PurgeStep: ...
 
 
@@ -35,13 +34,7 @@ async def purge_in_steps(meta: PurgeSource, request: Purge, on_step: Callable[[P
     """Purge all that ``request`` names, by repeating it until the metaserver has done the last step."""
     after: Cursor | None = START
     while after is not None:
-        try:
-            step = await meta.purge_step(replace(request, after=after))
-        except ProtocolFault as error:
-            if "unknown frame type" not in error.message:
-                raise
-            await meta.purge(request)  # the metaserver is of an earlier release
-            return
+        step = await meta.purge_step(replace(request, after=after))
         on_step(step)
         after = step.last
 

@@ -85,9 +85,6 @@ from cloudverge_protocol.plurals import count_in_words
 
 TURN: Final = 50  # files restored before other tasks can run
 LOADED_AT_ONCE: Final = cap(500, tiny=3)
-MANY_LINKS: Final = (
-    "the trash cannot list so many hard links, but --at with a time before the deletion has all"
-)
 
 
 class LacksFiles(Refused):
@@ -275,9 +272,7 @@ class Restoring:
                 self._copies.update((ino, ino) for ino in found.values())
             missing, after = missing + reply.missing, reply.last
             self._total += reply.names if self._total else 0
-        if missing:
-            return LacksFiles(missing)
-        return None if reply.is_complete else Refused(Code.TOO_MANY_LINKS, MANY_LINKS)
+        return LacksFiles(missing) if missing else None
 
     async def _pass(self, waiting: list[Iterator[Job]], left: Leftovers) -> None:
         pace, refused = Pace(), dict[Place, CloudVergeError]()

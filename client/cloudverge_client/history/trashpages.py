@@ -6,7 +6,6 @@ from typing import NamedTuple, Protocol
 from msgspec.structs import replace
 
 from cloudverge_client.metadata.virtualfolders import path_of
-from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply
 
 
@@ -31,8 +30,8 @@ class TrashPages(AsyncIterator[list[Entry]]):
 
     def __init__(self, meta: TrashSource, request: Trash) -> None:
         self._meta = meta
-        self._request: Trash | None = replace(request, before=request.before or 0)
-        self.reply, self.seq = TrashReply((), False), 0
+        self._request: Trash | None = request
+        self.reply, self.seq = TrashReply(), 0
 
     async def __anext__(self) -> list[Entry]:
         if self._request is None:
@@ -41,10 +40,3 @@ class TrashPages(AsyncIterator[list[Entry]]):
         self._request = replace(self._request, before=reply.next) if reply.next else None
         self.seq, folders = self.seq or reply.seq, dict(reply.folders)
         return [Entry(path_of(folders, each.parent, each.name), each) for each in reply.deleted]
-
-
-def only_one_page() -> Refused:
-    """The error if the last page is not complete: a metaserver of an earlier release gives only the first one."""
-    return Refused(
-        Code.NOT_SUPPORTED, "the trash has more entries than these servers can list: upgrade them first"
-    )

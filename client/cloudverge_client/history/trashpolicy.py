@@ -116,8 +116,8 @@ class TrashPolicy:
         except Refused as error:
             if error.code != Code.NOT_FOUND or self._rights.read_only:
                 raise
-            return TrashReply((), True)
-        return TrashReply(tuple(deleted), pages.reply.is_complete, tuple(folders.items()))
+            return TrashReply()
+        return TrashReply(tuple(deleted), tuple(folders.items()), next=pages.reply.next)
 
     async def purge_if_own(self, entry: Deleted) -> None:
         """Purge an entry of the trash, if the user owns the space, and this device has deleted all that is in it."""
@@ -143,8 +143,10 @@ class TrashPolicy:
         while after is not None:
             try:
                 preview = await self._meta.purge_preview(replace(request, after=after))
-            except ProtocolFault:  # the metaserver is of an earlier release, or the folder is too large
-                return False
+            except ProtocolFault as error:
+                if error.code != Code.BAD_REQUEST:
+                    raise
+                return False  # the folder is too large
             except Denied as error:
                 if error.code != Code.FORBIDDEN:
                     raise
@@ -162,9 +164,8 @@ class TrashPolicy:
             return
         try:
             reply = await self._meta.retention(Retention(self._rights.space, dry_run=True))
-        except CloudVergeError as error:
-            # Servers of earlier releases answer a guest with NOT_FOUND.
-            if error.code == Code.NOT_FOUND or self._rights.contact.is_away:
+        except CloudVergeError:
+            if self._rights.contact.is_away:
                 return
             raise
         self._has_trash = retention_of(reply.policy).trash_s > 0

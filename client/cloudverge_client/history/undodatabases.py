@@ -10,11 +10,11 @@ from collections import defaultdict
 from collections.abc import Awaitable, Callable, Iterable, Mapping, Sequence
 
 from cloudverge_client.history.restoredlogs import may_be_database
+from cloudverge_client.history.undolog import Changes
 from cloudverge_client.history.undoplan import Place, Step
 from cloudverge_client.journal.merging.programfiles import INDEX, database_of, logs_of
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.messages import ChangedByReply
 from cloudverge_protocol.moments import present
 
 Span = tuple[float, float]
@@ -40,7 +40,7 @@ class Mismatches:
 
     def __init__(
         self,
-        changed: ChangedByReply,
+        changed: Changes,
         old_places: Mapping[int, Place],
         loader: Loader,
         named: Callable[[int, bytes], Awaitable[Inode | None]],
@@ -49,14 +49,13 @@ class Mismatches:
     ) -> None:
         self._old_places, self._loader, self._named = old_places, loader, named
         self._earlier, self._same_contents = earlier, same_contents
-        # Servers of earlier releases send no seqs.
         self._spans: dict[int, Span] = {
             ino: (start, end or math.inf)
-            for (ino, _, _), (start, end) in zip(changed.states, changed.spans, strict=False)
+            for (ino, _, _), (start, end) in zip(changed.states, changed.spans, strict=True)
         }
         self._names: dict[Place, tuple[int, float]] = {
             (parent, name): (ino, seq)
-            for (parent, name, ino), seq in zip(changed.before, changed.name_seqs, strict=False)
+            for (parent, name, ino), seq in zip(changed.before, changed.name_seqs, strict=True)
         }
         self._ended_logs: dict[Place, tuple[int, int]] = {
             (parent, name): (ino, seq) for parent, name, ino, seq in changed.ended_logs

@@ -18,17 +18,16 @@ from typing import Final, NamedTuple, Protocol
 import msgspec
 from msgspec.structs import replace
 
+from cloudverge_client.history.undolog import NONE, Changes, Name, UndoLog, changed_names, edited_by
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of
 from cloudverge_client.pacing import paced
 from cloudverge_client.progress import begin_work
 from cloudverge_client.scratch import ScratchMap
 from cloudverge_host.caps import cap
-from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.messages import ChangedBy, ChangedByReply
 from cloudverge_protocol.messages.past import PLACES_AT_ONCE
 from cloudverge_protocol.operations import Create, Link, Operation, Setattr
-from cloudverge_protocol.undolog import NONE, Name, UndoLog, changed_names, edited_by
 
 PART_GROUPS: Final = cap(2_000, tiny=2)
 FRAME: Final = 0  # the number of the frame, and of its first group
@@ -124,8 +123,8 @@ class UndoParts:
     """
 
     def __init__(self, meta: ChangeSource, request: ChangedBy) -> None:
-        self._meta, self._request = meta, replace(request, exact=True)
-        self.head = ChangedByReply(0, 0.0, (), (), ())
+        self._meta, self._request = meta, request
+        self.head = ChangedByReply()
         # The numbers of all parts except the frame, in the order of their first changes.
         self.others: list[int] = []
         self.groups = Groups()
@@ -135,14 +134,8 @@ class UndoParts:
 
     async def read(self) -> None:
         """Read the operations, up to the last one that is committed now."""
-        reply = await self._meta.changed_by(replace(self._request, after=0))
-        if not reply.now_s:
-            raise Refused(
-                Code.NOT_SUPPORTED, "the servers are older than this mount: upgrade them to use cv undo"
-            )
+        reply = await self._meta.changed_by(self._request)
         self.head = replace(reply, operations=())
-        if not reply.end:  # a metaserver of an earlier release has answered with the whole frame
-            return
         end, pages = reply.end, ScratchMap[int, list[Logged]](BLOCKS_IN_MEMORY)
         first = reply.operations[0][0] if reply.operations else end
         progress = begin_work("reading the changes", 2 * (end - first))
@@ -179,10 +172,8 @@ class UndoParts:
         self._blocks.update((_block_key(part, number), block) for part, block in blocks.items())
         return {part for part, block in blocks.items() if any(each.is_undone for each in block)}
 
-    async def part(self, number: int) -> ChangedByReply:
-        """The changes of one part, in the form of the metaserver's reply. It has no paths yet."""
-        if not self.head.end:
-            return self.head
+    async def part(self, number: int) -> Changes:
+        """The changes of one part."""
         replay = self._frame
         if number != FRAME:
             replay = _Replay()
@@ -193,12 +184,10 @@ class UndoParts:
         self.doubtful |= {ino: ino in replay.edited_elsewhere for ino in replay.doubtful}
         if self.groups.count >= PART_GROUPS:
             replay.drop_temporary_names()
-        return replay.log.told_in(self.head, self.head.moments)
+        return replay.log.changes(self.head.moments)
 
     async def places(self, inos: Iterable[InodeId]) -> dict[InodeId, bytes]:
         """The present paths of these inodes, as far as they exist."""
-        if not self.head.end:
-            return dict(self.head.places)
         wanted, found = tuple(set(inos)), dict[InodeId, bytes]()
         for start in range(0, len(wanted), PLACES_AT_ONCE):
             request = replace(self._request, places=wanted[start : start + PLACES_AT_ONCE])

@@ -15,6 +15,7 @@ from typing import NamedTuple
 from msgspec.structs import replace
 
 from cloudverge_client.history.undodatabases import Mismatches, places_of
+from cloudverge_client.history.undolog import Changes
 from cloudverge_client.history.undoplan import NamePlan, Place, Step, Wanted, as_links
 from cloudverge_client.history.undorows import UndoRows
 from cloudverge_client.journal.merging.programfiles import LOGS
@@ -23,7 +24,6 @@ from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode, root_inode
-from cloudverge_protocol.messages import ChangedByReply
 from cloudverge_protocol.moments import DELETED, at_moment
 
 Compare = Callable[[Inode, Inode], Awaitable[bool]]
@@ -110,7 +110,7 @@ class Planner:
         places: Callable[[Iterable[InodeId]], Awaitable[dict[InodeId, bytes]]],
         doubtful: Mapping[int, bool],
         scope: Scope,
-        changed: ChangedByReply,
+        changed: Changes,
         folders: Folders,
         emptied: Mapping[int, int] | None = None,
     ) -> None:

@@ -117,7 +117,7 @@ class VirtualFolders:
         # Inode -> the name in the trash to which a program has moved it.
         self.chosen: LRUCache[int, bytes] = LRUCache(CHOSEN_MAX)
         self.ask_trash: Callable[[], Awaitable[TrashReply | None]] = lambda: meta.trash(Trash(space))
-        self._last = TrashReply((), True)  # the last reply, which is used again if ``ask_trash`` returns None
+        self._last = TrashReply()  # the last reply, which is used again if ``ask_trash`` returns None
         self.owner = owner  # uid and gid of the trash
 
     def is_fresh(self, folder: int) -> bool:
@@ -189,7 +189,7 @@ class VirtualFolders:
             text = _info(path_of(folders, each.parent, each.name), each.at_s)
             infos[name + INFO_SUFFIX] = (self.put_info(name + INFO_SUFFIX, text), each.at_s)
         files = {name: (each.inode, each.at_s) for name, each in self.items.items()}
-        if not reply.is_complete:
+        if reply.next:
             note = self.put_info(MORE, f"{MORE_TEXT}\n".encode())
             text = _info(os.fsdecode(MORE), newest_s)
             files[MORE], infos[MORE + INFO_SUFFIX] = (

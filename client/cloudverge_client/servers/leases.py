@@ -489,7 +489,6 @@ class Leases(SoleUse):
                 request = Events(
                     ref.session, ref.incarnation, ref.lease_epoch, self.term, self._heard, self.seq, self._told_others,
                     tuple(self.known.held.items()), self.known.reads, opened=self._holder.opened(),
-                    knows_uploads=True,
                 )  # fmt: skip
                 try:
                     reply = await self._source.events(request)

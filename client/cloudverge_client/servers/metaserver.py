@@ -108,16 +108,12 @@ class MetaClient:
         """Get or set for how long automatic snapshots and the trash are kept."""
         return await self._ask(FrameType.RETENTION, request, m.RetentionReply)
 
-    async def purge(self, request: m.Purge) -> m.Empty:
-        """Remove files from the history."""
-        return await self._ask(FrameType.PURGE, request, m.Empty)
-
     async def purge_step(self, request: m.Purge) -> m.PurgeStep:
         """Do the next step of a purge."""
         return await self._ask(FrameType.PURGE_STEP, request, m.PurgeStep, timeout_s=PURGE_STEP_S)
 
     async def purge_preview(self, request: m.Purge) -> m.PurgePreview:
-        """What ``purge`` would remove."""
+        """What ``purge_step`` would remove."""
         return await self._ask(FrameType.PURGE_PREVIEW, request, m.PurgePreview, timeout_s=PURGE_STEP_S)
 
     async def feed(self, request: m.Feed) -> m.FeedReply:

@@ -358,7 +358,6 @@ class OpenSpace:
             host,
             readable(use.shown_as),
             use.read_only,
-            shares=True,
             wants_spare=bool(use.names),
         )
         session = self.session = Session(
@@ -394,12 +393,13 @@ class OpenSpace:
             self.content = Content(
                 meta, session, cluster, cache, sink, use.budgets, tls=tls, blocks=blocks, kept=store,
                 must_keep_cache=lambda: self._guard.is_due or self.eviction.is_lost, data_folders=use.data_folders,
-                reuses=lambda: use.reuses and session.can_pin,
+                reuses=use.reuses,
             )  # fmt: skip
             if self.room is not None:
                 self.room.cache_gives_way = self.content.give_way
             return self.content
 
+        sharing = Sharing(session, meta, meta, self._ticket.root or ROOT_INODE)
         self.vfs = await open_vfs(
             cache,
             session,
@@ -409,7 +409,7 @@ class OpenSpace:
             device_name=device,
             is_strict=use.is_strict,
             shows_past=use.shows_past and not session.confined,
-            sharing=None if session.alone else Sharing(session, meta, meta, self._ticket.root or ROOT_INODE),
+            sharing=None if session.alone else sharing,
             save_files=(lambda *each: save_files(self.content, *each)) if use.saves_refused else None,
             is_resumable=bool(use.names),
             spare_ids=spare_ids,

@@ -257,7 +257,7 @@ class PastRequests:
         found.sort(key=lambda each: -each["at"])
         return {
             "deleted": found,
-            "is_complete": pages.reply.is_complete,
+            "is_complete": not pages.reply.next,
             "next": pages.reply.next,
             "seq": pages.seq,
         }
@@ -501,7 +501,7 @@ class PastRequests:
         if root is None and not summary.names_top:
             raise Refused(Code.NOT_FOUND, f"there is no file or folder {shown(path)}: name a folder above it")
         answer: dict[str, object] = {
-            "moment_at": parts.head.at_s,
+            "moment_at": since_s,
             "theirs": summary.theirs,
             "staying": summary.staying,
             "count": summary.count,

@@ -155,15 +155,6 @@ class IdleSessions:
             self._sessions[key] = _Session(request, uptime_s())
         return renewed
 
-    async def store_expiries(self, space: SpaceId) -> bool:
-        """Store the true expiries of a space's idle sessions, for a caller that needs them exactly.
-
-        Returns whether the space had any idle session.
-        """
-        keys = [key for key, session in self._sessions.items() if key[0] == space and session.row]
-        await self._forget(keys)
-        return bool(keys)
-
     async def run(self) -> None:
         """Let the sessions expire that are not renewed any more, until cancelled."""
         looked_s = float("-inf")

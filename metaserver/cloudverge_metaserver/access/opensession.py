@@ -8,9 +8,6 @@ mount with the same cache folder), or for a year.
 A session that only reads has no lease, either because of the user's role or because the mount asked for read access
 only. Its lease epoch is 0, which no lease has.
 
-A mount that does not answer recalls (``shares`` is false) needs the space for itself. A guest's mount may not ask for
-that.
-
 The first session on a space creates the space.
 """
 
@@ -18,7 +15,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-import asyncpg
 from msgspec.structs import replace
 
 from cloudverge_auth.tokens import INVALID_MESSAGE, Identity
@@ -29,7 +25,6 @@ from cloudverge_metaserver.access.admission import (
     terms_of,
 )
 from cloudverge_metaserver.access.idlerows import EXPIRY
-from cloudverge_metaserver.access.leases import Held, fence, in_the_way, in_use, wait_to_open
 from cloudverge_metaserver.access.quotas import alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
 from cloudverge_metaserver.database.database import Database
@@ -61,15 +56,9 @@ _NEW_SPACE: Final = """
         atime_ns, mtime_ns, ctime_ns, btime_ns, parent, version)
     select space, $9, $10, 0, 0, 2, 0, $11, $11, $11, $11, $9, 0 from made
 """
-_STATE: Final = """
-    select membership_epoch, abs(extract(epoch from pg_catalog.now() - pg_postmaster_start_time()))::float8 as up_s
-    from meta.spaces where space = $1
-"""
-_LEASES: Final = f"""
-    select l.session, l.incarnation, ss.user_name, ss.device_name, ss.mountpoint,
-        extract(epoch from {EXPIRY} - clock_timestamp())::float8 as left_s, l.shares
-    from meta.leases l join meta.sessions ss on ss.session = l.session
-    where l.space = $1
+_MEMBERSHIP_EPOCH: Final = "select membership_epoch from meta.spaces where space = $1"
+_HAS_LEASE: Final = f"""
+    select exists (select from meta.leases l where space = $1 and session = $2 and {EXPIRY} > clock_timestamp())
 """  # noqa: S608  # our own text
 _LOCK: Final = "update meta.spaces set revision = revision + 1 where space = $1"
 _HOLD_LEASES: Final = "select 1 from meta.leases where space = $1 for update"
@@ -101,16 +90,16 @@ _END_EARLIER: Final = """
 """
 _TAKE_LEASE: Final = """
     with raised as (
-        update meta.spaces set lease_epoch = lease_epoch + 1, next_id = next_id + $5 + $13,
+        update meta.spaces set lease_epoch = lease_epoch + 1, next_id = next_id + $5 + $12,
             membership_epoch = greatest(membership_epoch, $6), quota_bytes = $7, quota_inodes = $8,
             owner = $9, owner_quota_bytes = $10, owner_quota_inodes = $11
         where space = $1 returning *
     ), granted as (
-        insert into meta.leases (space, session, incarnation, epoch, granted_at, expires_at, shares)
-        select space, $2, $3, lease_epoch, clock_timestamp(), clock_timestamp() + $4::float8 * interval '1 s', $12
+        insert into meta.leases (space, session, incarnation, epoch, granted_at, expires_at)
+        select space, $2, $3, lease_epoch, clock_timestamp(), clock_timestamp() + $4::float8 * interval '1 s'
         from raised
         on conflict (space, session) do update set incarnation = excluded.incarnation, epoch = excluded.epoch,
-            granted_at = excluded.granted_at, expires_at = excluded.expires_at, shares = excluded.shares
+            granted_at = excluded.granted_at, expires_at = excluded.expires_at
     ), ranged as (
         insert into meta.id_ranges (incarnation, first, count, session) select $3, next_id - $5, $5, $2 from raised
     )
@@ -155,7 +144,7 @@ class SessionOpener:
         self._spare_ids, self._skips, self._incarnations = spare_ids, skips, Jumps(database, INCARNATIONS)
 
     async def open(self, identity: Identity, message: SessionOpen) -> SessionReply:
-        """Open a session; raises Denied(SPACE_IN_USE) while another mount needs the space for itself."""
+        """Open a session. Raises Denied(UNAUTHORIZED) if a right to the space has ended since the ticket was made."""
         check_space(identity, message.space)
         if len(message.cache_id) != CACHE_ID_BYTES:
             raise ProtocolFault(Code.BAD_REQUEST, f"a cache id has {CACHE_ID_BYTES} bytes")
@@ -169,42 +158,32 @@ class SessionOpener:
         async with self._database.on_space(message.space, sharer_of(identity)) as connection:
             if is_limited(terms_of(identity)):
                 await alone_of(connection, identity.owner)
-            state = await self._state(connection, identity)
-            if identity.membership_epoch < state["membership_epoch"]:
+            if identity.membership_epoch < await self._membership_epoch(connection, identity):
                 raise Denied(Code.UNAUTHORIZED, INVALID_MESSAGE)
             if identity.is_confined:
                 await check_root(connection, identity)
             session = await self._session(connection, identity, message)
             if message.read_only or not identity.may_write:
                 return await self._open_reader(connection, identity, session)
-            if identity.is_confined and not message.shares:  # a guest could lock all members out
-                raise ProtocolFault(Code.BAD_REQUEST, "a mount of a granted folder must share the space")
-            held = [Held(*row) for row in await connection.fetch(_LEASES, identity.space)]
-            if others := in_the_way(held, session, shares=message.shares):
-                steady_s = min(state["up_s"], time.monotonic() - self._database.renewable_since_s)
-                if wait_s := wait_to_open(others, steady_s, self._lease_s):
-                    raise in_use(others[-1], wait_s, shares=message.shares)
-                await fence(connection, identity.space, [each.session for each in others])
-            keeps = any(each.session == session and each.left_s > 0 for each in held)
-            reply = await self._take(connection, identity, session, keeps=keeps, shares=message.shares)
+            reply = await self._take(connection, identity, session)
             if not message.wants_spare:
                 return reply
             (spare,) = await connection.fetch(_SPARE, identity.space, session, self._spare_ids(identity))
             return replace(reply, spare=Spare(*spare))
 
-    async def _state(self, connection: Connection, identity: Identity) -> asyncpg.Record:
-        """The space's membership epoch and PostgreSQL's uptime. This creates the space if necessary.
+    async def _membership_epoch(self, connection: Connection, identity: Identity) -> int:
+        """The space's membership epoch. This creates the space if necessary.
 
         The session leases of the space are locked: renewals wait until this transaction ends.
         """
         await connection.execute(_HOLD_LEASES, identity.space)
-        row = await connection.fetchrow(_STATE, identity.space)
-        if row is None:
+        epoch: int | None = await connection.fetchval(_MEMBERSHIP_EPOCH, identity.space)
+        if epoch is None:
             await self._make_space(connection, identity)
             await connection.execute(_LOCK, identity.space)
-            row = await connection.fetchrow(_STATE, identity.space)
-        assert row is not None
-        return row
+            epoch = await connection.fetchval(_MEMBERSHIP_EPOCH, identity.space)
+        assert epoch is not None
+        return epoch
 
     async def _make_space(self, connection: Connection, identity: Identity) -> None:
         root = root_inode(time.time_ns(), _ROOT_MODE)
@@ -236,13 +215,10 @@ class SessionOpener:
             )
         )
 
-    async def _take(
-        self, connection: Connection, identity: Identity, session: SessionId, *, keeps: bool, shares: bool
-    ) -> SessionReply:
-        """Begin an incarnation, and give it the session lease.
-
-        With ``keeps``, the session's lease has not expired, so its reservation still counts.
-        """
+    async def _take(self, connection: Connection, identity: Identity, session: SessionId) -> SessionReply:
+        """Begin an incarnation, and give it the session lease."""
+        # If the session's lease has not expired, its reservation of quota still counts.
+        keeps = await connection.fetchval(_HAS_LEASE, identity.space, session)
         incarnation = await connection.fetchval(_INCARNATION, session, identity.space)
         await connection.execute(_END_EARLIER, session, incarnation)
         row = await connection.fetchrow(
@@ -254,7 +230,6 @@ class SessionOpener:
             IDS_AT_OPEN,
             identity.membership_epoch,
             *terms_of(identity),
-            shares,
             self._skips.due(identity.space),
         )
         assert row is not None
@@ -279,10 +254,9 @@ class SessionOpener:
             confined=not identity.sees_past,
             promised_bytes=told.promised_bytes,
             promised_inodes=told.promised_inodes,
-            alone=not shares,
+            alone=False,
             attribute_bytes=(await attribute_use(connection, identity.space, told.allowed_bytes))[0],
             uploads=tuple(row[0] for row in await connection.fetch(_UPLOADS, identity.space, session)),
-            can_pin=True,
         )
 
     async def _open_reader(

@@ -9,7 +9,7 @@ from cloudverge_protocol.messages import FrameType, Message
 from cloudverge_wire.rights import METASERVER_FRAMES, WRITERS, Role
 
 _OF_MEMBERS: Final = {"owner": Role.OWNER, "editor": Role.EDITOR, "reader": Role.READER}
-_ABOUT: Final = {FrameType.PURGE: "file", FrameType.PURGE_PREVIEW: "file", FrameType.RETENTION: "space"}
+_ABOUT: Final = {FrameType.PURGE_STEP: "file", FrameType.PURGE_PREVIEW: "file", FrameType.RETENTION: "space"}
 
 
 def role_of(identity: Identity) -> Role:

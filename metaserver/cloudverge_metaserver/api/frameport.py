@@ -24,7 +24,7 @@ from cloudverge_metaserver.leasing.filelocks import FileLocking
 from cloudverge_metaserver.leasing.requests import Leasing
 from cloudverge_metaserver.namespace.feed import Feeding
 from cloudverge_metaserver.namespace.read import Reading
-from cloudverge_protocol.errors import Code, Denied, ProtocolFault
+from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.ids import SpaceId, UserId
 from cloudverge_protocol.messages import (
     Batch,
@@ -194,15 +194,7 @@ class FrameRoutes:
         return reply, ()
 
     async def _open(self, identity: Identity, message: SessionOpen) -> SessionReply:
-        try:
-            reply = await self._sessions.open(identity, message)
-        except Denied as error:
-            # The space is in use by another session. If that one is idle, its session lease was renewed only in memory,
-            # and the refusal has an outdated expiry. Store the real expiries and try again, because the refused mount
-            # uses the expiry to tell a dead device from a running one.
-            if error.code != Code.SPACE_IN_USE or not await self._idle.store_expiries(identity.space):
-                raise
-            reply = await self._sessions.open(identity, message)
+        reply = await self._sessions.open(identity, message)
         self._sessions_changed()
         return reply
 

@@ -69,7 +69,7 @@ from cloudverge_protocol.operations import (
     Write,
     preserved_by,
 )
-from cloudverge_protocol.undolog import LOG_ENDINGS
+from cloudverge_protocol.retention import LOG_ENDINGS
 
 _log = structlog.get_logger()
 

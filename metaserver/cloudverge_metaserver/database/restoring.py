@@ -2,7 +2,7 @@
 
 A state stays listed until thinning removes it, which can be minutes after it has expired. A restore takes many
 requests, so it would lose such a state halfway. The client therefore announces a restore before it chooses its source,
-and again while it runs. Each commit that copies from the past counts, too, which covers older clients.
+and again while it runs. Each commit that copies from the past counts, too, such as a copy out of ``.snapshots``.
 """
 
 import time

@@ -66,9 +66,6 @@ Asking = Events | Acquire | Release | Lock | Locks
 
 REQUESTS_MAX: Final = 64  # waiting requests of one session
 FOLDER_READS_MAX: Final = 5
-# How long a mount of an earlier release is made to wait for a file with an upload mark. Such a mount ignores upload
-# marks. If the holder were of that release, too, its answer to the recall would take about as long.
-UPLOAD_WAIT_S: Final = 2.0
 # Spaces in memory. The least recently used space is forgotten, and its next request begins a new term.
 SPACES_MAX: Final = 10_000
 
@@ -83,11 +80,11 @@ _TERM: Final = """
         least(extract(epoch from pg_catalog.now() - timestamptz '2026-12-01 UTC') - 65536, 1 << 30)
     ) where space = $1 returning home_epoch, seq
 """
-_SHARING: Final = "select session from meta.leases where space = $1 and shares"
+_SHARING: Final = "select session from meta.leases where space = $1"
 _MEMBER: Final = """
     select ss.device_name from meta.leases l
     join meta.sessions ss on ss.session = l.session and ss.user_id = $5 and ss.grant_id = $6
-    where l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4 and l.shares
+    where l.space = $1 and l.session = $2 and l.incarnation = $3 and l.epoch = $4
 """
 _FOLDERS: Final = """
     select i.* from unnest($2::bigint[]) k(ino)
@@ -225,7 +222,7 @@ class Leasing:
             raise fenced()
         leases.declare(message)
         member = leases.members[message.session]
-        member.knows_uploads, member.received = message.knows_uploads, message.version
+        member.received = message.version
         leases.heard_opened(member, _opened(identity, message))
         began_s = time.monotonic()
         while True:
@@ -268,7 +265,7 @@ class Leasing:
                 overdue = set()
             must_rest = self._must_rest(identity)
             part = None if must_rest else await self._part_to_read(identity, leases, message)
-            to_read = frozenset(message.read) if part is None else leases.to_recall(me, part)
+            to_read = frozenset(message.read) if part is None else part.units
             wanted = Wanted(wanted.change, to_read)
             shown = message.read if part is None else message.parts
             # A reader reads the committed state once if the holder has kept the unit, or if the reader is a guest who
@@ -292,8 +289,6 @@ class Leasing:
                 awaited = overdue | leases.late_for(wanted, me) if wanted.change else overdue
                 if part is not None:
                     leases.remind(me, part)
-                elif once and not (me in leases.members and leases.members[me].knows_uploads):
-                    await self._wait_for_upload(identity, leases, message, began_s + UPLOAD_WAIT_S)
                 names = () if identity.is_confined else leases.names_of(awaited)
                 return await self._reply(
                     identity, leases, message, Grant({}, {}), shown if once else (), names
@@ -325,20 +320,6 @@ class Leasing:
             is_awaited = is_held and await self._is_marked(identity.space, ino)
             self.check_waiting(leases, identity, message)
         return Part(ino, folders.get(ino), seq, is_awaited)
-
-    async def _wait_for_upload(
-        self, identity: Identity, leases: SpaceLeases, message: Acquire, until_s: float
-    ) -> None:
-        """Delay a read by a mount of an earlier release while the file has an upload mark, at most until ``until_s``.
-
-        Such a mount ignores upload marks. If the holder answers the recall at once and keeps the file, the mount would
-        read the file cut short.
-        """
-        if len(message.read) != 1 or not 0 < message.read[0] < NAME_UNITS:
-            return
-        while time.monotonic() < until_s and await self._is_marked(identity.space, message.read[0]):
-            await leases.news(QUIET_S, or_commit=True)
-        self.check_waiting(leases, identity, message)
 
     async def _is_marked(self, space: SpaceId, ino: InodeId) -> bool:
         """Whether the file has an upload mark: it is closed, but the servers have only a part of it."""

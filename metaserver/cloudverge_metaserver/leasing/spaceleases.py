@@ -87,7 +87,6 @@ class Member:
     # When the mount last answered a recall. It answers one at a time, so each answer extends the wait for its other
     # recalls.
     answered_s: float = float("-inf")
-    knows_uploads: bool = False  # the mount heeds upload marks, and knows ``Acquire.parts``
 
 
 class Part(NamedTuple):
@@ -288,38 +287,10 @@ class SpaceLeases:
         return not theirs or self.try_acquire(me, request, Wanted(frozenset(), theirs)) is not None
 
     def needs_parts(self, me: SessionId) -> bool:
-        """Whether this guest gets only its parts, because a request for the whole space would wait for an upload.
-
-        No guest gets parts while a guest's mount of an earlier release holds a lease. That mount assumes that it may
-        change every file in its folders, even one that another guest has claimed.
-        """
+        """Whether this guest gets only its parts, because a request for the whole space would wait for an upload."""
         uploading = {self._owed[unit] for unit in self._slow if self._has(self._owed[unit], unit)}
         is_awaited = any(session != me for session, _ in self.rules.waiting)
-        if not uploading or (uploading == {me} and not is_awaited):
-            return False
-        older = {
-            session for session, member in self.members.items() if member.grant and not member.knows_uploads
-        }
-        return not older or older.isdisjoint(lease.session for lease in self.rules.leases.values())
-
-    def to_recall(self, me: SessionId, part: Part) -> frozenset[InodeId]:
-        """The units to recall so that a guest can read ``part``.
-
-        If a mount of an earlier release holds the part, its other units are recalled, too. Such a mount needs seconds
-        for each recall, so one recall for each folder that the guest reads would be very slow.
-        """
-        holders = self.rules.holders(part.units, me).values()
-        older = {each for each in holders if each not in self.members or not self.members[each].knows_uploads}
-        if not older:
-            return part.units
-        held = self.rules.holders((WHOLE_SPACE,), me)
-        owed = {unit for unit, session in self._still_owed().items() if session != me}
-        # Add owed units only if the part is owed itself. If a request names any owed unit, ``try_acquire`` recalls only
-        # the owed ones, and would skip the part.
-        is_owed = not part.units.isdisjoint(owed)
-        return part.units.union(
-            unit for unit, session in held.items() if session in older and (is_owed or unit not in owed)
-        )
+        return bool(uploading) and (uploading != {me} or is_awaited)
 
     def keepers(self, me: SessionId) -> set[SessionId]:
         """The other mounts that hold a unit although they have answered its recall."""

@@ -12,7 +12,7 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.missingfiles import LIVES_ELSEWHERE, WENT_EARLY
 from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.messages import TrashReply
-from cloudverge_protocol.messages.past import START, Cursor
+from cloudverge_protocol.messages.past import Cursor
 
 # Names in one page. Even with the longest names, the reply fits into one message.
 LINKS_MAX: Final = cap(25_000, tiny=3)
@@ -38,26 +38,13 @@ _NAMES: Final = f"""
 """  # noqa: S608  # our own texts
 
 
-async def links_below(
-    connection: Connection, space: SpaceId, top: InodeId, after: Cursor | None
-) -> TrashReply:
-    """One page of the hard links below a deleted folder, with the number of its lost files.
-
-    Mounts of earlier releases send no cursor (``after``), and get as many links as fit one reply.
-    """
-    folders = [row[0] for row in await connection.fetch(_FOLDERS, space, top)]
-    links, missing, names = list[tuple[InodeId, bytes, InodeId]](), 0, 0
-    last: Cursor | None = after or START
-    while last is not None:
-        rest = [ino for ino in folders if ino >= last[0]]
-        rows = await connection.fetch(_NAMES, space, rest, *last, LINKS_MAX)
-        links += ((row["parent"], row["name"], row["ino"]) for row in rows if row["is_link"])
-        missing, names = missing + sum(row["is_missing"] for row in rows), names + len(rows)
-        last = (rows[-1]["parent"], rows[-1]["name"]) if len(rows) == LINKS_MAX else None
-        if after is not None or len(links) > LINKS_MAX:
-            break
-    # Mounts of earlier releases do not know ``missing``, so lost files are reported as an incomplete answer, too.
-    is_complete = len(links) <= LINKS_MAX and not missing
+async def links_below(connection: Connection, space: SpaceId, top: InodeId, after: Cursor) -> TrashReply:
+    """One page of the hard links below a deleted folder, with the number of its lost files."""
+    folders = [ino for (ino,) in await connection.fetch(_FOLDERS, space, top) if ino >= after[0]]
+    rows = await connection.fetch(_NAMES, space, folders, *after, LINKS_MAX)
     return TrashReply(
-        (), is_complete, links=tuple(links[:LINKS_MAX]), missing=missing, last=last, names=names
+        links=tuple((row["parent"], row["name"], row["ino"]) for row in rows if row["is_link"]),
+        missing=sum(row["is_missing"] for row in rows),
+        last=(rows[-1]["parent"], rows[-1]["name"]) if len(rows) == LINKS_MAX else None,
+        names=len(rows),
     )

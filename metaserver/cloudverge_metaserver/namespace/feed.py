@@ -85,7 +85,11 @@ async def _history(connection: Connection, message: Feed, limit: int) -> list[Lo
 
 
 def _told(op: Operation) -> Operation:
-    """The operation as mounts get it. ``Forget`` is replaced, because earlier releases do not know it."""
+    """The operation as mounts get it.
+
+    ``Forget`` is only for the audit log, and changes no present file. A mount would take it for another device's change
+    of its inode, which conflicts with unsent changes.
+    """
     return SILENCE if isinstance(op, Forget) else op
 
 

@@ -70,8 +70,7 @@ class History:
             rows = await connection.fetch(_LATEST, message.space, ino, message.before or ID_MAX)
             older = rows[-1]["seq"] if len(rows) == MOMENTS_MAX else 0
             if not message.before:
-                # Add the older named snapshots to the first page, because mounts of earlier releases read only this
-                # page.
+                # Add the older named snapshots to the first page, because ``.snapshots`` shows only this page.
                 if older:
                     named = await connection.fetch(_NAMED, message.space, ino)
                     rows += [row for row in named if row["seq"] < older]

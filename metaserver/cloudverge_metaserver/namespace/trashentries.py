@@ -165,7 +165,7 @@ class Page(NamedTuple):
 
 
 async def trash_page(
-    connection: Connection, space: SpaceId, folder: InodeId, before: int | None, until: int = 0
+    connection: Connection, space: SpaceId, folder: InodeId, before: int, until: int = 0
 ) -> Page:
     """One page of the space's trash, or of one ``folder`` without its sources.
 
@@ -181,16 +181,14 @@ async def trash_page(
     pairs += ((present, present) for present in merged)
     where = list(folders - merged), [present for present, _ in pairs], [source for _, source in pairs]
     rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
-    while True:
-        candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, until)
-        is_last = len(candidates) < EXAMINED_MAX
-        for part in _parts(candidates, TRASH_MAX):
-            rows += await _entries_among(connection, space, part, until)
-            end = part[-1]["seq"]
-            if len(rows) >= TRASH_MAX and not (is_last and part[-1] is candidates[-1]):
-                return Page(rows, end).first(TRASH_MAX)
-        if is_last or before is not None:
-            return Page(rows, 0 if is_last else end).first(TRASH_MAX)
+    candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, until)
+    is_last = len(candidates) < EXAMINED_MAX
+    for part in _parts(candidates, TRASH_MAX):
+        rows += await _entries_among(connection, space, part, until)
+        end = part[-1]["seq"]
+        if len(rows) >= TRASH_MAX and not (is_last and part[-1] is candidates[-1]):
+            return Page(rows, end).first(TRASH_MAX)
+    return Page(rows, 0 if is_last else end).first(TRASH_MAX)
 
 
 async def _entries_among(

@@ -217,7 +217,7 @@ class PastFiles:
         )
         shown = folders.keys() & {row["folder"] for row in page.rows}
         places = tuple((scope.outward(ino), b"/".join(folders[ino])) for ino in sorted(shown))
-        return TrashReply(deleted, not page.next, places, next=page.next, seq=seq)
+        return TrashReply(deleted, places, next=page.next, seq=seq)
 
 
 def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) -> int:
@@ -246,13 +246,13 @@ async def _links_below(connection: Connection, identity: Identity, message: Tras
     if not identity.is_confined:
         return await links_below(connection, message.space, folder, message.after)
     if not await deleted_inside(connection, identity, [folder]):
-        return TrashReply((), True)
+        return TrashReply()
     missing = 0
     last: Cursor | None = START
     while last is not None:  # read all pages here, because a cursor would tell the guest a name
         reply = await links_below(connection, message.space, folder, last)
         missing, last = missing + reply.missing, reply.last
-    return TrashReply((), not missing, missing=missing)
+    return TrashReply(missing=missing)
 
 
 async def _page_of_versions(

@@ -1,6 +1,7 @@
 """The messages in frames: one request struct and one reply struct for each frame type.
 
-Fields are positional on the wire (array_like): append new ones with defaults, never reorder. A reply frame
+Fields are positional on the wire (array_like), so a change of a message needs a new ``PROTOCOL_VERSION``.
+``SessionReply`` and ``Digest`` are also stored, and must go on decoding what is on disks. A reply frame
 repeats its request's type and id with FLAG_REPLY; an error reply carries ``ErrorReply`` whatever the type.
 ``REQUESTS`` and ``REPLIES`` are the whole vocabulary: a frame type that is not in them does not exist.
 The structs lie in modules by subject, and all of them are to be had from here.
@@ -143,7 +144,7 @@ __all__ = [
 
 
 class FrameType(enum.IntEnum):
-    """Stable numbers; 1..19 any server, 20..59 metaserver, 60..89 chunkserver."""
+    """Stable numbers; 1..19 any server, 20..59 metaserver, 60..89 chunkserver. 44 is retired."""
 
     HELLO = 1
     PING = 2
@@ -171,7 +172,6 @@ class FrameType(enum.IntEnum):
     TRASH = 41
     CHANGED_BY = 42
     SNAPSHOT = 43
-    PURGE = 44
     RETENTION = 45
     PURGE_PREVIEW = 46
     CHUNK_PIN = 47
@@ -219,7 +219,6 @@ REQUESTS: Final[dict[FrameType, type[Message]]] = {
     FrameType.TRASH: Trash,
     FrameType.CHANGED_BY: ChangedBy,
     FrameType.SNAPSHOT: Snapshot,
-    FrameType.PURGE: Purge,
     FrameType.RETENTION: Retention,
     FrameType.PURGE_PREVIEW: Purge,
     FrameType.PURGE_STEP: Purge,
@@ -266,7 +265,6 @@ REPLIES: Final[dict[FrameType, type[Message]]] = {
     FrameType.TRASH: TrashReply,
     FrameType.CHANGED_BY: ChangedByReply,
     FrameType.SNAPSHOT: SnapshotsReply,
-    FrameType.PURGE: Empty,
     FrameType.RETENTION: RetentionReply,
     FrameType.PURGE_PREVIEW: PurgePreview,
     FrameType.PURGE_STEP: PurgeStep,

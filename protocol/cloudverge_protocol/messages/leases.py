@@ -22,7 +22,7 @@ from cloudverge_protocol.messages.base import Message
 WHOLE_SPACE: Final = InodeId(0)
 # A unit with this or a higher number stands for one name in one folder, and is derived from a hash of both.
 NAME_UNITS: Final = 1 << 62
-# A value for ``AcquireReply.version``. It is lower than any real version, so mounts of earlier releases also ignore it.
+# A value for ``AcquireReply.version``. It is lower than any real version.
 NO_VERSION: Final = -1
 UNITS_MAX: Final = 10_000
 # If a recall names up to this many dirty files, the mount uploads them first. With more, it keeps its order.
@@ -75,7 +75,6 @@ class Events(Message, frozen=True):
     reads: bool = False
     wait_s: float = LEASE_WAIT_S
     opened: Units = ()
-    knows_uploads: bool = False  # the mount heeds upload marks, and knows ``Acquire.parts``
 
 
 class EventsReply(Message, frozen=True):

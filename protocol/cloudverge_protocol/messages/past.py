@@ -124,7 +124,6 @@ class Trash(Message, frozen=True):
     - ``links``: list no entries, and answer with ``TrashReply.links`` for the deleted folder ``folder``.
     - ``name``: return only the entry for this name in ``folder``, the same one that a list of the whole trash has.
     - ``before``: list only what was deleted before this seq, which is the ``next`` of the previous page; 0: no limit.
-      Clients that read only one page send None. The server then goes on searching until the page is full.
     - ``after``: for ``links``, the ``last`` of the previous page, or ``START`` for the first one.
     - ``until``: list the entries that the trash had at this seq and still has, even if a newer file has their name by
       now; 0: list the present entries.
@@ -134,8 +133,8 @@ class Trash(Message, frozen=True):
     folder: InodeId = InodeId(0)
     links: bool = False
     name: bytes = b""
-    before: int | None = None
-    after: Cursor | None = None
+    before: int = 0
+    after: Cursor = START
     until: int = 0
 
 
@@ -149,13 +148,12 @@ class Deleted(Message, frozen=True):
     until_s: float
     user: str
     device: str
-    item: int = 0
+    item: int
 
 
 class TrashReply(Message, frozen=True):
     """One page of the trash, the newest entry first.
 
-    - ``is_complete``: there are no older entries.
     - ``folders``: the parents of the entries, with their paths.
     - ``next``: the ``before`` for the page with older entries; 0: there are none. A page can be empty although others
       follow.
@@ -170,8 +168,7 @@ class TrashReply(Message, frozen=True):
     - ``last``: the ``after`` for the next page of links; None: there is none.
     """
 
-    deleted: tuple[Deleted, ...]
-    is_complete: bool
+    deleted: tuple[Deleted, ...] = ()
     folders: tuple[tuple[InodeId, bytes], ...] = ()
     links: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
     missing: int = 0
@@ -184,79 +181,35 @@ class TrashReply(Message, frozen=True):
 class ChangedBy(Message, frozen=True):
     """Ask what a device (empty: any device) has changed since a time, so that ``cv undo`` can undo it.
 
-    The reply has one of four forms (see ``ChangedByReply``):
-
-    - By default, it lists the changed names and inodes, each with a moment. Mounts of earlier releases ask for this.
-    - With ``exact``, it describes the earlier states in detail. Both of these forms are refused if there are too many
-      changes for one reply.
-    - With ``after``, it is a page of the oplog, from which the client works out the earlier states itself. ``after`` is
-      0 for the first page, and then the ``last`` of the previous one.
-    - With ``places``, it has only the paths of these inodes.
+    The reply is a page of the oplog, from which the client works out the earlier states. ``after`` is 0 for the first
+    page, and then the ``last`` of the previous one. With ``places``, the reply has only the paths of these inodes.
     """
 
     space: SpaceId
     device: str
     since_s: float
-    exact: bool = False
-    after: int | None = None
+    after: int = 0
     places: Annotated[tuple[InodeId, ...], Meta(max_length=PLACES_AT_ONCE)] = ()
 
 
 class ChangedByReply(Message, frozen=True):
-    """The answer to ``ChangedBy``. The *earlier state* of a name or inode is the one before the changes to undo.
-
-    ``caller``: the name of the device that asks. ``places``: inodes with their paths, as many as fit. ``theirs``: the
-    files that other devices have changed later. Each form fills only those of these three that its client needs.
-
-    The default form:
-
-    - ``moment``, ``at_s``: the number and the time of the last moment before ``ChangedBy.since_s``.
-    - ``names``, ``inodes``: the names that were made, replaced or removed, and the inodes that were changed. Each has
-      the number of the last moment before its first change to undo.
-
-    With ``ChangedBy.exact``:
-
-    - ``before``: each changed name, as its folder, the name, and the inode that it had earlier (0: none).
-    - ``name_seqs``: for each of ``before``, the seq of its first change to undo.
-    - ``states``: each inode concerned, the moment with its earlier state (0: none), and whether its contents or
-      attributes were changed.
-    - ``spans``: for each of ``states``, the seqs that began and ended the earlier state (0: it has not ended).
-    - ``moved``: the inodes whose names other devices have changed later.
-    - ``mtimes``: the earlier mtimes of folders; None: the mtime is that of the folder's state in ``states``.
-    - ``blank_logs``: the new log files of users' databases (such as SQLite's ``-wal``) that no operation has written
-      to, except those to undo.
-    - ``ended_logs``: the names from which any device has removed a log file that is not one of these. Each has that
-      file's inode (0: other devices have changed the file) and the seq of the removal.
-
-    With ``ChangedBy.after``:
+    """The answer to ``ChangedBy``.
 
     - ``operations``: the operations of all devices, each as its seq, its stored form, and whether it is to be undone.
     - ``last``: the seq up to which the page reaches.
-    - ``end``: the seq of the space's last change. It is 0 in the other forms.
-    - ``moments``: in the first page, the seq and number of each moment that can have an earlier state.
+    - ``end``: the seq of the space's last change.
+    - ``moments``: in the first page, the seq and number of each moment that can have a state from before the changes.
+    - ``now_s``: the server's time. ``caller``: the name of the device that asks.
+    - ``places``: the inodes of ``ChangedBy.places`` with their paths, as many as fit.
     """
 
-    moment: int
-    at_s: float
-    names: tuple[tuple[InodeId, bytes, int], ...]
-    inodes: tuple[tuple[InodeId, int], ...]
-    theirs: tuple[InodeId, ...]
-    places: tuple[tuple[InodeId, bytes], ...] = ()
-    before: tuple[tuple[InodeId, bytes, InodeId], ...] = ()
-    states: tuple[tuple[InodeId, int, bool], ...] = ()
-    created: tuple[InodeId, ...] = ()
-    moved: tuple[InodeId, ...] = ()
-    mtimes: tuple[tuple[InodeId, int | None], ...] = ()
-    now_s: float = 0.0
-    caller: str = ""
-    name_seqs: tuple[int, ...] = ()
-    spans: tuple[tuple[int, int], ...] = ()
-    ended_logs: tuple[tuple[InodeId, bytes, InodeId, int], ...] = ()
-    blank_logs: tuple[InodeId, ...] = ()
     operations: tuple[tuple[int, bytes, bool], ...] = ()
     last: int = 0
     end: int = 0
     moments: tuple[tuple[int, int], ...] = ()
+    now_s: float = 0.0
+    caller: str = ""
+    places: tuple[tuple[InodeId, bytes], ...] = ()
 
 
 class Snapshot(Message, frozen=True):
@@ -321,17 +274,17 @@ class RetentionReply(Message, frozen=True):
 class Purge(Message, frozen=True):
     """Remove the history of these inodes, which either exist or are in the trash.
 
-    - ``snapshots``: true for a full purge, which also reaches named snapshots; false to delete from the trash. Older
-      clients send None, which means a full purge if one of the inodes still exists.
+    - ``snapshots``: true for a full purge, which also reaches named snapshots; false to delete from the trash.
     - ``period``: the seqs between which the inodes had the path that the user has named. If the purge would remove
       something that never had that path, it is refused with NOT_EMPTY.
     - ``items``: in a full purge, items whose versions are removed, too (from ``VersionsReply.followed``). Otherwise
       they tell which hard links in the trash are meant (from ``Deleted.item``), and if one of these items has been
-      restored, the request is refused with NOT_FOUND.
+      restored, the request is refused with NOT_FOUND. None: the user has chosen no names, so the earlier saves of
+      hard links stay.
     - ``until``: what was changed or deleted after this seq stays; 0: no such limit. It is the seq at which the user saw
       the list of the trash, or the one that the mount has read after its sync at the start of the purge.
-    - ``after``: purge only the next part of the files below the inodes. It is ``START``, and then the ``last`` of the
-      previous answer. With None, all are purged at once, or the request is refused if there are very many.
+    - ``after``: where the next part of the files below the inodes begins. It is ``START``, and then the ``last`` of the
+      previous answer. A purge with a ``period`` has only one part, and is refused if there are very many files.
     - ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
     - ``confirmed``: the seq, and the time of the mount's clock in ns, at which the user confirmed. A part is refused
       with STALE if later changes, up to ``until``, have touched its files or may have changed what its path means.
@@ -340,11 +293,11 @@ class Purge(Message, frozen=True):
     space: SpaceId
     session: SessionId
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
-    snapshots: bool | None = None
+    snapshots: bool = False
     period: Period | None = None
     items: Annotated[tuple[int, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
     until: int = 0
-    after: Cursor | None = None
+    after: Cursor = START
     only_own: bool = False
     confirmed: tuple[int, int] | None = None
 

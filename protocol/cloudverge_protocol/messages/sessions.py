@@ -7,11 +7,9 @@ from cloudverge_protocol.messages.base import Message
 class SessionOpen(Message, frozen=True):
     """Open the session of this cache folder on ``space``, with a new incarnation.
 
-    ``cache_id`` is 16 random bytes in the cache folder. The same one ends the incarnation before at once. ``shares``:
-    the mount answers recalls (see ``leases``), so it can use the space together with others. A mount that does not do
-    so needs the space for itself. While that is impossible, the answer is SPACE_IN_USE: the message names the other
-    device, and ``retry_after_s`` is the time until its session expires. ``read_only`` asks for a session that only
-    reads, which is always possible. ``wants_spare`` asks for a ``Spare``, which only a session that writes gets.
+    ``cache_id`` is 16 random bytes in the cache folder. The same one ends the incarnation before at once.
+    ``read_only`` asks for a session that only reads. ``wants_spare`` asks for a ``Spare``, which only a session that
+    writes gets.
     """
 
     space: SpaceId
@@ -19,7 +17,6 @@ class SessionOpen(Message, frozen=True):
     device_name: str
     mountpoint: str = ""
     read_only: bool = False
-    shares: bool = False
     wants_spare: bool = False
 
 
@@ -39,6 +36,9 @@ class SessionReply(Message, frozen=True):
 
     ``high_water`` gives, for each incarnation of this session that is not closed yet, the highest entry number
     already applied. ``first_id``/``ids`` is a fresh range of inode and dentry ids.
+
+    Mounts store this reply in ``offline.json``, by position, so no field may move. A stored one can have a further
+    boolean after ``uploads``.
     """
 
     session: SessionId
@@ -60,11 +60,11 @@ class SessionReply(Message, frozen=True):
         0  # how far this session may go in a quota that others share; 0: as far as the quota
     )
     promised_inodes: int = 0
-    alone: bool = True  # no other mount can change the space; False: the mount needs leases
+    alone: bool = True  # the session only reads, and needs no leases
     spare: Spare | None = None  # not in ``high_water``
     attribute_bytes: int = 0  # see ``attributelimit``; 0 without a quota of bytes
     uploads: tuple[InodeId, ...] = ()  # files with an ``Upload`` mark of this session
-    can_pin: bool = False  # the metaserver knows CHUNK_PIN
+    can_pin: bool = True
 
 
 class SessionRef(Message, frozen=True):

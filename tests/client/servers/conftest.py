@@ -73,10 +73,9 @@ class PlayedMeta:
         self.closed.append(ref)
 
 
-def in_use(retry_after_s):
-    error = Denied(Code.SPACE_IN_USE, "in use on the device 'tower'")
-    error.retry_after_s = retry_after_s
-    return error
+def refusal():
+    """The metaserver does not open a session, although the right to the space has not ended."""
+    return Denied(Code.READ_ONLY, "the space takes no changes")
 
 
 @pytest.fixture

@@ -7,7 +7,7 @@ from cloudverge_client.servers.session import Session
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.messages import SessionOpen
-from tests.client.servers.conftest import in_use
+from tests.client.servers.conftest import refusal
 
 pytestmark = pytest.mark.trio
 
@@ -94,13 +94,13 @@ async def test_a_metaserver_that_is_away_says_nothing_of_the_right(
     assert (auth.asked, revocable.told) == (0, [])
 
 
-async def test_a_space_that_is_in_use_elsewhere_is_not_a_right_that_is_lost(
+async def test_a_refusal_for_another_reason_is_not_a_right_that_is_lost(
     autojump_clock, revocable, meta, auth, nursery
 ):
     await revocable.open()
     nursery.start_soon(revocable.run)
     meta.renewal_error = Denied(Code.FENCED, "replaced")
-    meta.opening_errors = [in_use(9.0)] * 5
+    meta.opening_errors = [refusal()] * 5
     await trio.sleep(10)
     assert (auth.asked, revocable.told) == (0, [])
 

@@ -6,7 +6,7 @@ import pytest
 import trio
 
 from cloudverge_protocol.errors import Code, Denied, Unavailable
-from tests.client.servers.conftest import LEASE_S, in_use
+from tests.client.servers.conftest import LEASE_S, refusal
 
 pytestmark = pytest.mark.trio
 
@@ -47,20 +47,6 @@ async def test_opening_gives_up_when_no_server_ever_comes(autojump_clock, sessio
     assert trio.current_time() - started < 15
 
 
-async def test_a_space_whose_holder_renews_is_refused_naming_the_device(autojump_clock, session, meta):
-    meta.opening_errors = [in_use(8.0), in_use(7.0), in_use(6.0), in_use(9.5)]
-    started = trio.current_time()
-    with pytest.raises(Denied, match="tower"):
-        await session.open()
-    assert trio.current_time() - started < 5
-
-
-async def test_a_space_whose_holder_is_gone_is_taken_over_after_its_lease(autojump_clock, session, meta):
-    meta.opening_errors = [in_use(10.0 - second) for second in range(10)]
-    await session.open()
-    assert session.state == "EXCLUSIVE"
-
-
 async def test_a_mount_that_only_reads_becomes_the_active_one_for_changes_of_before(
     autojump_clock, session, meta
 ):
@@ -72,8 +58,8 @@ async def test_a_mount_that_only_reads_becomes_the_active_one_for_changes_of_bef
     meta.read_only = False
     await session.take_lease()
     assert (session.state, session.read_only, reopened) == ("EXCLUSIVE", False, [2])
-    meta.opening_errors = [in_use(8.0), in_use(9.5)]
-    with pytest.raises(Denied, match=r"not on the servers yet, and .* 'tower'"):
+    meta.opening_errors = [refusal()]
+    with pytest.raises(Denied, match="not on the servers yet, and the space takes no changes"):
         await session.take_lease()
 
 
@@ -157,16 +143,16 @@ async def test_a_lost_lease_is_opened_again_and_told(autojump_clock, session, me
     assert session.take_id() > first + 16000
 
 
-async def test_a_space_taken_by_another_device_is_read_only_until_it_is_free(
+async def test_a_session_that_is_refused_is_read_only_until_it_opens_again(
     autojump_clock, session, meta, nursery
 ):
     await session.open()
     nursery.start_soon(session.run)
     meta.renewal_error = Denied(Code.FENCED, "replaced")
-    meta.opening_errors = [in_use(9.0)] * 5
+    meta.opening_errors = [refusal()] * 5
     await trio.sleep(LEASE_S)
     assert session.read_only
-    assert "tower" in session.trouble
+    assert session.trouble == refusal().message
     assert session.state == "DORMANT"
     meta.renewal_error = None
     await trio.sleep(30)

@@ -13,7 +13,7 @@ from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.database.roster import SILENT_S
 from cloudverge_metaserver.upkeep.orphans import Reaper
 from cloudverge_protocol.errors import Code, Denied, Unavailable
-from cloudverge_protocol.messages import Batch, FrameType, SessionOpen
+from cloudverge_protocol.messages import Batch, FrameType
 from tests.fixtures.waiting import until
 from tests.fixtures.wiring import lone_routes
 
@@ -71,7 +71,7 @@ def home(world, monkeypatch):
 
 @pytest.fixture
 async def mount(world, home):
-    made = await world.open(shares=True)
+    made = await world.open()
     assert await home.becomes_idle(made)
     await home.age_stored_expiry()
     return made
@@ -131,22 +131,14 @@ async def test_no_answer_is_repeated_while_a_request_runs_that_could_fence_the_s
     assert await home.becomes_idle(mount)
 
 
-async def test_a_mount_that_needs_the_space_alone_learns_the_true_end_of_an_idle_lease(world, home, mount):
-    home.now_s += 4
-    with pytest.raises(Denied) as caught:
-        await home.send(mount.who, FrameType.SESSION_OPEN, SessionOpen(1, bytes(16), "old", "/old"))
-    assert caught.value.code == Code.SPACE_IN_USE
-    assert -60 < await home.left_s() <= LEASE_S - 4
-
-
 async def test_an_idle_session_keeps_its_part_of_the_owners_quota_until_it_has_answered(
     world, home, make_identity
 ):
     who = replace(make_identity(), owner=1, owner_quota_bytes=GIB)
-    first = await world.open(who, shares=True)
+    first = await world.open(who)
     assert await home.becomes_idle(first)
     await home.age_stored_expiry()
-    second = await world.open(replace(who, space=2), shares=True)
+    second = await world.open(replace(who, space=2))
     assert (await home.renew(second, second.claim(GIB, 0))).promised_bytes == 1
     assert (await home.renew(first)).promised_bytes < GIB
     assert (await home.renew(second, second.claim(GIB, 0))).promised_bytes > 1
@@ -176,7 +168,7 @@ async def test_a_row_whose_insertion_got_no_answer_keeps_no_session_alive(world,
         raise Unavailable(Code.UNAVAILABLE, "the answer is lost")
 
     home.rows.add = add_and_fail
-    mount = await world.open(shares=True)
+    mount = await world.open()
     with pytest.raises(Unavailable):
         await home.becomes_idle(mount)
     running = asyncio.create_task(home.idle.run())
@@ -188,8 +180,8 @@ async def test_a_row_whose_insertion_got_no_answer_keeps_no_session_alive(world,
 
 async def test_a_session_that_waits_for_the_quota_of_another_one_keeps_asking(world, home, make_identity):
     who = replace(make_identity(), owner=1, quota_bytes=GIB)
-    await home.renew(await world.open(who, shares=True))
-    second = await world.open(who, shares=True)
+    await home.renew(await world.open(who))
+    second = await world.open(who)
     assert not await home.becomes_idle(second, second.claim(1000, 0))
     await home.age_stored_expiry()
     assert (await home.renew(second, second.claim(1000, 0))).promised_bytes >= 1000

@@ -1,13 +1,9 @@
-"""Sessions and leases: which mount gets a space, and what happens to the one before."""
-
-from dataclasses import replace
+"""Sessions and leases: what an opening gives a mount, and what happens to its earlier incarnation."""
 
 import pytest
 
 from cloudverge_metaserver.access import sessions
-from cloudverge_metaserver.access.leases import Held, in_the_way, in_use, wait_to_open
 from cloudverge_metaserver.access.opensession import IDS_AT_OPEN
-from cloudverge_metaserver.access.sessions import Sessions
 from cloudverge_metaserver.api.operatorroutes import active_mounts
 from cloudverge_metaserver.commit.load import load_batch
 from cloudverge_metaserver.database.database import Database
@@ -54,13 +50,6 @@ async def test_the_quota_comes_from_the_ticket_and_follows_it(world, make_identi
     assert await world.value("select quota_bytes from meta.spaces") == 50
 
 
-async def test_another_device_learns_which_device_has_the_space_and_for_how_long(world, mount, make_identity):
-    error = await refused(world.open(make_identity(device=2)))
-    assert error.code == Code.SPACE_IN_USE
-    assert "in use by user1 on the device 'laptop 1', mounted at /home/one" in error.message
-    assert 0 < error.retry_after_s <= 10
-
-
 async def test_the_same_cache_folder_takes_its_lease_over_at_once(world, mount):
     again = await world.open(mount.who, mount.cache_id)
     assert again.opened.session == mount.opened.session
@@ -71,45 +60,9 @@ async def test_the_same_cache_folder_takes_its_lease_over_at_once(world, mount):
 
 
 async def test_a_cache_folder_in_the_hands_of_another_user_is_another_session(world, mount, make_identity):
-    error = await refused(world.open(make_identity(user=2), mount.cache_id))
-    assert error.code == Code.SPACE_IN_USE
-
-
-async def test_a_lease_that_has_run_out_is_taken_over_by_another_device(world, mount, make_identity):
-    await age_lease(world, 11)
-    brief = Sessions(
-        world.database, 0.05, 2, None
-    )  # PostgreSQL itself may have started a few seconds ago only
-    world.sessions = brief
-    other = await world.open(make_identity(device=2))
+    other = await world.open(make_identity(user=2), mount.cache_id)
     assert other.opened.session != mount.opened.session
-    assert (await refused(mount.do(mount.create(1, b"a")))).code == Code.FENCED
-    assert await world.value(
-        "select fenced_at is not null from meta.incarnations where incarnation = $1", mount.opened.incarnation
-    )
-
-
-async def test_no_lease_is_taken_over_for_one_lease_time_after_a_restart(world, mount, make_identity):
-    await age_lease(world, 11)
-    world.database.steady_since_s += 1000
-    error = await refused(world.open(make_identity(device=2)))
-    assert error.code == Code.SPACE_IN_USE
-    assert error.retry_after_s > 5
-
-
-async def test_a_metaserver_that_was_frozen_starts_the_wait_anew(world, mount, make_identity, monkeypatch):
-    await age_lease(world, 11)
-    world.sessions = Sessions(world.database, 0.05, 2, None)
-    monkeypatch.setattr("cloudverge_metaserver.database.database.STALL_S", 0)
-    error = await refused(world.open(make_identity(device=2)))
-    assert error.code == Code.SPACE_IN_USE
-
-
-async def test_a_database_that_was_away_starts_the_wait_anew(world, mount, make_identity):
-    await age_lease(world, 11)
-    await refused(world.value("select pg_terminate_backend(pg_backend_pid())"))
-    error = await refused(world.open(make_identity(device=2)))
-    assert error.code == Code.SPACE_IN_USE
+    assert (await mount.do(mount.create(1, b"a"))).refused_code == 0
 
 
 async def test_a_lease_that_ran_out_but_was_not_taken_still_works_and_can_be_renewed(world, mount):
@@ -117,12 +70,6 @@ async def test_a_lease_that_ran_out_but_was_not_taken_still_works_and_can_be_ren
     assert (await mount.do(mount.create(1, b"a"))).refused_code == 0
     assert (await world.sessions.renew(mount.who, mount.ref)).seq == 1
     assert await world.value("select expires_at > now() from meta.leases")
-
-
-async def test_a_clean_close_frees_the_space_at_once(world, mount, make_identity):
-    await world.sessions.close(mount.who, mount.ref)
-    other = await world.open(make_identity(device=2))
-    assert other.opened.seq == 0
 
 
 async def test_sessions_of_others_and_absent_ones_are_answered_alike(world, mount, make_identity):
@@ -238,8 +185,8 @@ async def test_a_space_cannot_use_up_its_numbers(world, mount, monkeypatch):
 
 
 async def test_one_user_cannot_take_the_inode_numbers_of_all_others(world, make_identity):
-    mount = await world.open(shares=True)
-    greedy = await world.open(make_identity(user=2, role="editor"), shares=True)
+    mount = await world.open()
+    greedy = await world.open(make_identity(user=2, role="editor"))
     with pytest.raises(Unavailable):
         for _ in range(20):
             await world.sessions.ids(greedy.who, Ids(*greedy.mine, 1_000_000))
@@ -280,43 +227,11 @@ async def test_a_database_that_does_not_answer_is_unavailable_and_recovers(world
     assert error.code == Code.UNAVAILABLE
 
 
-# --- the decision, alone -------------------------------------------------------------------------------------
-
-
-OLD = Held(7, 1, "ann", "Ann's desk", "/home/ann/cloud", 9.0)
-NEW = Held(8, 1, "bob", "Bob's laptop", "", 4.0, shares=True)
-
-
-def test_mounts_that_answer_recalls_use_a_space_together_and_others_need_it_alone():
-    assert in_the_way([NEW], 9, shares=True) == []
-    assert in_the_way([NEW], 9, shares=False) == [NEW]
-    assert in_the_way([OLD, NEW], 9, shares=True) == [OLD]
-    assert in_the_way([OLD, NEW], 9, shares=False) == [NEW, OLD]
-    assert in_the_way([OLD], 7, shares=False) == [], "its own lease"
-
-
-def test_a_mount_waits_for_the_end_of_the_longest_lease_and_for_a_steady_lease_time():
-    assert wait_to_open([], 0.0, 10.0) == 0
-    assert wait_to_open([NEW, OLD], 100.0, 10.0) == 9.0
-    ended = replace(OLD, left_s=-50.0)
-    assert wait_to_open([ended], 100.0, 10.0) == 0
-    assert wait_to_open([ended], 3.0, 10.0) == 7.0
-
-
-def test_the_refusal_names_the_device_and_where_an_update_helps():
-    error = in_use(OLD, 3.2, shares=True)
-    assert "Ann's desk" in error.message
-    assert "update CloudVerge there" in error.message
-    assert "4 s" in error.message
-    assert error.retry_after_s == 3.2
-    assert "update CloudVerge here" in in_use(NEW, 3.2, shares=False).message
-
-
 # --- spare incarnations -----------------------------------------------------------------------------------
 
 
 async def test_entries_of_a_spare_are_accepted_once_under_the_lease_of_a_later_opening(world, mount):
-    wanted = SessionOpen(mount.who.space, mount.cache_id, "laptop", shares=True, wants_spare=True)
+    wanted = SessionOpen(mount.who.space, mount.cache_id, "laptop", wants_spare=True)
     opened = await world.sessions.open(mount.who, wanted)
     spare = opened.spare
     assert spare.incarnation > opened.incarnation

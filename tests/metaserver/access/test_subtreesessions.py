@@ -101,13 +101,6 @@ async def test_a_history_of_files_with_too_many_names_is_not_told(world, mount, 
     assert (await refused(world.feeding.feed(guest, Feed(1, 1)))).code == Code.RESYNC
 
 
-async def test_a_guest_cannot_have_the_space_for_himself(world, mount, guest, make_identity):
-    await world.sessions.close(mount.who, mount.ref)
-    assert (await refused(world.open(guest, shares=False))).code == Code.BAD_REQUEST
-    await world.open(guest, shares=True)
-    await world.open(make_identity(device=3), shares=True)
-
-
 async def test_a_rename_elsewhere_over_another_name_of_a_file_here_is_told(world, mount, shared, guest):
     file = await make(mount, shared, b"file")
     await mount.do(Link(file, 1, b"other name", next(mount.ids), NOW_NS))

@@ -19,7 +19,7 @@ async def test_a_line_names_its_device_even_if_the_session_has_got_another_one_s
 
 
 async def test_lines_end_after_two_years_and_never_because_of_the_lines_of_another_user(world, make_identity):
-    ann, bob = [await world.open(make_identity(user=user), shares=True) for user in (1, 2)]
+    ann, bob = [await world.open(make_identity(user=user)) for user in (1, 2)]
     await ann.do(ann.create(1, b"too old"), ann.create(1, b"old"))
     await world.sql("update meta.oplog set at = now() - (733 - 2 * seq) * interval '1 day'")
     await bob.do(*(bob.create(1, b"%d" % number) for number in range(500)))

@@ -37,14 +37,14 @@ async def test_unsent_changes_of_a_lost_incarnation_are_applied_once(world, moun
 async def test_one_session_cannot_use_up_the_lost_incarnation_of_another(world, mount):
     known = await world.value("select last_value from meta.incarnation_ids")
     await restore(world)
-    thief, owner = await world.open(shares=True), await world.open(mount.who, mount.cache_id, shares=True)
+    thief, owner = await world.open(), await world.open(mount.who, mount.cache_id)
     lost = known + 3
     assert (await thief.send([Entry(lost, 900, thief.create(1, b"thief"))])).seqs
     assert (await owner.send([Entry(lost, 1, owner.create(1, b"owner"))])).seqs[0]
 
 
 async def test_the_incarnations_of_others_and_future_ones_stay_refused(world):
-    owner, other = await world.open(shares=True), await world.open(shares=True)
+    owner, other = await world.open(), await world.open()
     for incarnation in (owner.opened.incarnation, other.opened.incarnation + RESTORE_JUMP):
         reply = await other.send([Entry(incarnation, 9, other.create(1, b"x"))])
         assert reply.refused_code == Code.FENCED

@@ -15,7 +15,6 @@ from cloudverge_metaserver.upkeep.history import purgereach
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.messages import Purge, Trash, Versions
-from cloudverge_protocol.messages.past import START
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import CloneRange, Rmdir, Setxattr, Unlink
 from cloudverge_protocol.retention import POLICY
@@ -40,9 +39,7 @@ class Team:
         self.step = Purging(world.database, ignore).step
 
     async def start(self):
-        self.ann, self.bob = [
-            await self.world.open(identity(self.space, device=number), shares=True) for number in (1, 2)
-        ]
+        self.ann, self.bob = [await self.world.open(identity(self.space, device=number)) for number in (1, 2)]
         await keep_history(self.world, self.space)
         return self
 
@@ -62,7 +59,7 @@ class Team:
         """For the only entry of the trash."""
         (entry,) = (await self.past.trash(self.ann.who, Trash(self.space))).deleted
         until = await self.world.value("select seq from meta.spaces where space = $1", self.space)
-        form = Purge(self.space, self.ann.opened.session, (present(entry.inode.ino),), after=START)
+        form = Purge(self.space, self.ann.opened.session, (present(entry.inode.ino),), False)
         return replace(
             form, items=(entry.item,), until=0 if "only_own" in KINDS[kind] else until, **KINDS[kind]
         )

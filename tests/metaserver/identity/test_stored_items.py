@@ -16,7 +16,6 @@ from cloudverge_metaserver.upkeep.history import purgereach
 from cloudverge_metaserver.upkeep.history.exclusive import Selection
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import Thinning
-from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.messages import Purge, Trash, Versions, past
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_protocol.operations import preserved_by
@@ -59,7 +58,7 @@ class Run:
 
     async def start(self):
         self.mounts = {
-            name: await self.world.open(identity(self.space, device=number), shares=True)
+            name: await self.world.open(identity(self.space, device=number))
             for number, name in enumerate(("ann", "bob"), 1)
         }
         self.owner = self.mounts["ann"].who
@@ -161,11 +160,9 @@ class Run:
         return {(each.parent, each.name): each.inode for each in reply.deleted}
 
     async def purge(self, message):
-        """With an odd seed it takes steps, each with as few names as possible."""
+        """With an odd seed, each step has as few names as possible."""
         purging, after = Purging(self.world.database, ignore), past.START
-        if not self.space % 2:
-            return await purging.purge(self.owner, message)
-        with patch.object(purgereach, "STEP_NAMES", 1):
+        with patch.object(purgereach, "STEP_NAMES", 1 if self.space % 2 else purgereach.STEP_NAMES):
             while after is not None:
                 after = (await purging.step(self.owner, replace(message, after=after))).last
 
@@ -402,33 +399,15 @@ async def test_rare_sequences_agree_with_the_model(world, lines, cuts):
     await Run(world, 1, cuts).play(lines, empties=True)
 
 
-@pytest.mark.parametrize(("snapshots", "then"), [(False, "wait"), (None, "wait; new f; ann; rm f")], ids=str)
-async def test_the_purge_of_a_hard_link_by_a_released_client_leaves_the_earlier_saves(world, snapshots, then):
+async def test_the_purge_of_a_hard_link_without_items_leaves_the_earlier_saves(world):
     run = Run(world, 1, cuts=1)
-    await run.play(f"new t; mv t f; ln f d/e/y; rm d/e; rm f; {then}")
+    await run.play("new t; mv t f; ln f d/e/y; rm d/e; rm f; wait")
     *_, linked, earlier = dict.fromkeys(
         present(each.inode.ino) for each in (await run.versions((1, b"f"))).versions
     )
-    message = Purge(run.space, run.mounts["ann"].opened.session, (linked,), snapshots)
-    await Purging(world.database, ignore).purge(run.owner, message)
+    message = Purge(run.space, run.mounts["ann"].opened.session, (linked,), False)
+    await run.purge(message)
     assert earlier in {ino for ino, _ in states((await run.versions((1, b"f"))).versions)}
-
-
-async def test_a_released_purge_that_could_mean_either_of_two_hard_links_waits_until_one_is_gone(world):
-    run = Run(world, 1, cuts=1)
-    await run.play("new f; ln f d/e/y; rm d/e; rm f; wait")
-    entries, before = {name: entry.ino for (_, name), entry in (await run.trash()).items()}, await run.kept()
-
-    async def purge(name):
-        message = Purge(run.space, run.mounts["ann"].opened.session, (entries[name],))
-        await Purging(world.database, ignore).purge(run.owner, message)
-
-    with pytest.raises(Refused, match="several names"):
-        await purge(b"f")
-    assert await run.kept() == before
-    await purge(b"e")
-    await purge(b"f")
-    assert present(entries[b"f"]) not in {ino for _, ino, _ in await run.kept()}
 
 
 class RunWithOpenPages(Run):

@@ -71,7 +71,7 @@ def device(world, make_identity):
 
     async def make(**more):
         number = next(numbers)
-        mount = await world.open(more.pop("who", None) or make_identity(device=number), shares=True, **more)
+        mount = await world.open(more.pop("who", None) or make_identity(device=number), **more)
         made = Device(world, mount)
         await made.events(NOW_S)
         return made

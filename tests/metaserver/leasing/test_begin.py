@@ -18,7 +18,7 @@ NOTHING_RECALLED = Recall(0, 0, ())
 
 
 async def test_after_a_restart_a_busy_space_does_not_delay_the_others(world, make_identity):
-    busy, other = [await world.open(make_identity(space=n, user=n), shares=True) for n in (1, 2)]
+    busy, other = [await world.open(make_identity(space=n, user=n)) for n in (1, 2)]
 
     def ask(mount):
         message = Events(*mount.mine, 0, 0, 0, -1, (), False, 0.0)

@@ -236,7 +236,7 @@ async def test_a_mount_that_starts_again_after_a_crash_has_no_locks(lockers, wor
     await ann.lock(number=500)
     await ann.has(LockedRange(0, 0, True, PID), number=501)
     mount = ann.device.mount
-    again = Locker(Device(world, await world.open(mount.who, mount.cache_id, shares=True)))
+    again = Locker(Device(world, await world.open(mount.who, mount.cache_id)))
     await again.device.events(NOW_S)
     assert (await bob.lock(0, 0)).is_granted
     assert (await again.lock(1, 1)).is_granted, "its numbers begin again"
@@ -248,7 +248,7 @@ async def test_a_waiting_request_ends_when_its_mount_starts_again(lockers, world
     waiting = asyncio.ensure_future(ann.lock(wait_s=SOON_S))
     await asyncio.sleep(0.05)
     mount = ann.device.mount
-    await Device(world, await world.open(mount.who, mount.cache_id, shares=True)).events(NOW_S)
+    await Device(world, await world.open(mount.who, mount.cache_id)).events(NOW_S)
     assert (await refused(waiting)).code == Code.FENCED
     await bob.has()
     assert (await bob.lock()).is_granted

@@ -297,17 +297,8 @@ async def test_requests_that_make_no_sense_are_refused(world, device, make_ident
     assert (await refused(ann.acquire(change=ALL, wait_s=1e9))).code == Code.BAD_REQUEST
     assert (await refused(ann.events(float("nan")))).code == Code.BAD_REQUEST
     ann.who = make_identity(user=2)
-    ann.mount.opened = (await world.open(make_identity(space=2, user=2), shares=True)).opened
+    ann.mount.opened = (await world.open(make_identity(space=2, user=2))).opened
     assert (await refused(ann.events())).code == Code.FENCED, "a session of another space"
-
-
-async def test_an_old_mount_and_a_new_one_refuse_each_other_with_advice(world, device, make_identity):
-    await device()
-    error = await refused(world.open(make_identity(device=7)))
-    assert (error.code, "update CloudVerge here" in error.message) == (Code.SPACE_IN_USE, True)
-    await world.open(make_identity(space=2))
-    error = await refused(world.open(make_identity(space=2, device=7), shares=True))
-    assert (error.code, "update CloudVerge there" in error.message) == (Code.SPACE_IN_USE, True)
 
 
 async def test_requests_without_an_answer_for_long_are_forgotten(world, device, monkeypatch):

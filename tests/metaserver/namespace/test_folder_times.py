@@ -2,9 +2,9 @@
 
 from datetime import UTC, datetime
 
+from cloudverge_client.history.undolog import UndoLog
 from cloudverge_metaserver.audit.lines import Gathering
 from cloudverge_protocol.operations import Rename, Setattr
-from cloudverge_protocol.undolog import UndoLog
 
 FOLDER, FILE = 5, 6
 RENAME = Rename(FOLDER, b"part", FOLDER, b"video", FILE, 0, 0, False, 7, 0, 100)

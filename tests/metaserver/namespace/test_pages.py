@@ -55,7 +55,6 @@ async def whole_trash(past, mount):
         reply = await past.trash(mount.who, Trash(1, before=before))
         found += reply.deleted
         if not (before := reply.next):
-            assert reply.is_complete
             return found
 
 
@@ -70,12 +69,12 @@ async def test_the_pages_of_the_trash_have_each_entry_once_and_the_newest_first(
     assert names(await whole_trash(past, mount)) == [b"g", b"e", b"b", b"h", b"f", b"c", b"a"]
 
 
-async def test_a_released_client_gets_a_full_page_although_the_last_deletions_are_back(past, mount):
+async def test_the_pages_go_on_after_an_empty_one(past, mount):
     files = await make(mount, 1, *(b"%d" % number for number in range(10)))
     await commit(mount, *map(unlink, files))
     await make(mount, 1, *names(files[3:]))
-    reply = await past.trash(mount.who, Trash(1))
-    assert (names(reply.deleted), reply.is_complete) == ([b"2", b"1"], False)
+    assert not (await past.trash(mount.who, Trash(1))).deleted
+    assert names(await whole_trash(past, mount)) == [b"2", b"1", b"0"]
 
 
 async def test_no_page_ends_between_two_names_that_one_rename_has_ended(past, mount):
@@ -127,7 +126,6 @@ async def test_the_pages_of_links_have_all_names_whose_files_still_exist(past, m
         reply = await past.trash(mount.who, Trash(1, top.ino, links=True, after=after))
         found, after = found + [link[:2] for link in reply.links], reply.last
     assert found == places
-    assert not (await past.trash(mount.who, Trash(1, top.ino, links=True))).is_complete
 
 
 async def purge_step(world, mount, request):

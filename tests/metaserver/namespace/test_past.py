@@ -64,7 +64,7 @@ def requests(world, ino: int):
         (DeviceChanges(world.database).find, ChangedBy(1, "", 1e10), Tree(1, never)),
         (Snapshots(world.database, "none").change, Snapshot(1, 1, b"mine"), Tree(1, never)),
         (Snapshots(world.database, "none").retention, Retention(1), Tree(1, never)),
-        (Purging(world.database, ignore).purge, Purge(1, 1, (ino,)), Tree(1, never)),
+        (Purging(world.database, ignore).step, Purge(1, 1, (ino,), True), Tree(1, never)),
     ]
 
 
@@ -101,7 +101,8 @@ async def test_owners_and_editors_see_it(world, make_identity, mount, deleted):
                 == count
             )
     assert (
-        await answer(Purging(world.database, ignore).purge, caller, Purge(1, 1, (deleted,))) == Code.FORBIDDEN
+        await answer(Purging(world.database, ignore).step, caller, Purge(1, 1, (deleted,), False))
+        == Code.FORBIDDEN
     )
 
 

@@ -124,6 +124,6 @@ async def test_the_trash_knows_the_names_of_files_that_exist_elsewhere(world, mo
 
 async def test_removing_a_folder_from_the_trash_leaves_other_names_of_its_files(world, mount, ino, folder):
     await commit(mount, Unlink(1, b"a", ino, False, NOW_NS))
-    await Purging(world.database, ignore).purge(mount.who, Purge(1, mount.opened.session, (folder,), False))
+    await Purging(world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (folder,), False))
     assert await trash(world, mount) == [b"a"]
     assert await pieces(world, mount, at_moment(ino, DELETED)) == [(0, 10)]

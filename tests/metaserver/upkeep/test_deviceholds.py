@@ -18,7 +18,7 @@ MIB, DAY_S = 1 << 20, 86_400
 
 async def lost(world, who=None, *, mib=300, days=8, used_mib=0):
     """A mount that has pinned a chunk, and whose lease ended so many days ago."""
-    mount = await world.open(who, shares=True)
+    mount = await world.open(who)
     [grant] = await mount.allocate()
     await world.sql(
         "update meta.chunks set state = 2, limit_bytes = $2, sealed_length = $2, live_bytes = $3 where chunk = $1",

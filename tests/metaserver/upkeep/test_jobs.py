@@ -56,7 +56,7 @@ class Sealed(list):
 
 
 async def test_the_chunk_of_a_device_that_stays_away_is_sealed_so_that_it_can_be_repaired(world):
-    mount, active = await world.open(shares=True), await world.open(shares=True)
+    mount, active = await world.open(), await world.open()
     (grant,), _ = await mount.allocate(), await active.allocate()
     sealed = Sealed()
     job = Abandoned(world.database, sealed)

@@ -218,7 +218,7 @@ async def in_snapshot(world):
         return await stored(await enter(connection, 1, number), 1)
 
 
-@pytest.mark.parametrize("flag", [False, None, True])
+@pytest.mark.parametrize("flag", [False, True])
 @pytest.mark.parametrize("later", [(), (3,)])
 async def test_only_a_purge_changes_a_snapshot_and_emptying_the_trash_does_not(
     world, mount, save, flag, later
@@ -228,7 +228,7 @@ async def test_only_a_purge_changes_a_snapshot_and_emptying_the_trash_does_not(
     before = await in_snapshot(world)
     await commit(mount, Unlink(1, b"a", await save(*later), False, NOW_NS))
     for _ in range(2):
-        await Purging(world.database, ignore).purge(mount.who, Purge(1, mount.opened.session, (ino,), flag))
+        await Purging(world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (ino,), flag))
     assert await trash(world, mount) == []
     assert (await in_snapshot(world) == before) == (not flag)
     assert await world.value("select sum(past_bytes) from meta.chunks") == (0 if flag else 2)
@@ -240,7 +240,7 @@ async def test_removing_a_folder_from_the_trash_leaves_a_file_that_was_moved_out
     await commit(mount, folder, file)
     await commit(mount, Rename(folder.ino, b"f", 1, b"f", file.ino, 0, 0, False, next(mount.ids), 0, NOW_NS))
     await commit(mount, Unlink(1, b"f", file.ino, False, NOW_NS), Rmdir(1, b"d", folder.ino, False, NOW_NS))
-    await Purging(world.database, ignore).purge(
+    await Purging(world.database, ignore).step(
         mount.who, Purge(1, mount.opened.session, (folder.ino,), False)
     )
     assert await trash(world, mount) == [b"f"]

@@ -275,7 +275,7 @@ async def test_a_deleted_folder_tells_how_many_of_its_files_went_and_shows_no_ol
     assert [each.name for each in tree.folders[0].dentries] == [b"notes"]
     assert [each.name for each in tree.missing] == [b"film"]
     reply = await past.trash(mount.who, below)
-    assert (reply.is_complete, reply.missing) == (False, 1)
+    assert reply.missing == 1
 
 
 async def test_deleted_clones_of_a_present_file_push_no_history_out_of_the_quota(world):

@@ -85,7 +85,7 @@ async def test_a_snapshot_stays_when_all_others_go(world, full):
 
 async def test_what_is_purged_is_gone_at_once(world, full):
     (ino,) = (await world.sql("select ino from meta.past_dentries where name = '3'"))[0]
-    await Purging(world.database, ignore).purge(full.who, Purge(1, full.opened.session, (ino,)))
+    await Purging(world.database, ignore).step(full.who, Purge(1, full.opened.session, (ino,), False))
     assert await world.value(PAST_BYTES) == 7 * FILE_BYTES
     assert await world.value("select count(*) from meta.past_dentries where ino = $1", ino) == 0
     assert await world.value("select count(*) from meta.past_inodes where ino = $1", ino) == 0

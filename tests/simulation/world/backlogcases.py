@@ -7,7 +7,6 @@ from unittest.mock import patch
 
 import pytest
 import trio
-from msgspec.structs import replace
 
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.messages import WHOLE_SPACE
@@ -749,7 +748,7 @@ async def the_hand_over_of_a_log_hides_no_save_in_another_folder(world):
         nursery.cancel_scope.cancel()
 
 
-def _answer_like_a_released_mount(device):
+def _answer_recalls_slowly(device):
     """It tries each upload again for each recall, and keeps the folder of a pending rename."""
     recalls, unit_known = device.space.vfs.leases._holder, device.space.vfs.guard.unit_known
     recalls._backlog = recalls._slow_files = set
@@ -762,18 +761,14 @@ async def the_lookups_of_a_guest_in_a_kept_folder_do_not_pile_up_recalls(world):
     for number in range(60):
         await laptop.write(f"videos/{number}", b"old")
     await laptop.sync()
-    _answer_like_a_released_mount(laptop)
+    _answer_recalls_slowly(laptop)
     await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
     await laptop.write("videos/.film", VIDEO)
     await laptop.rename("videos/.film", "videos/film")
-    await _save_after_lookups(laptop, guest, tablet, 60)
-
-
-async def _save_after_lookups(laptop, guest, tablet, files):
     await guest.listdir("videos")
 
     async def look(first):
-        for number in range(first, files, 4):
+        for number in range(first, 60, 4):
             await guest.stat(f"videos/{number}")
 
     with trio.move_on_after(20):
@@ -782,36 +777,6 @@ async def _save_after_lookups(laptop, guest, tablet, files):
                 nursery.start_soon(look, first)
     await laptop.mkdir("documents/new")
     assert (took_s := await _duration_s(tablet.write("documents/note", b"note"))) < 5, took_s
-
-
-def _announce_as_released(device):
-    source = device.space.vfs.leases._source
-    events = source.events
-    source.events = lambda request: events(replace(request, knows_uploads=False))
-
-
-@case
-async def a_released_mount_reads_small_late_files_whole(world):
-    laptop, desktop, _ = await world.start()
-    _announce_as_released(desktop)
-    desktop.space.vfs.view.upload_of = lambda row: None
-    await _copy_photos(laptop)
-    await desktop.listdir("videos/a")
-    await trio.sleep(3)
-    for number in range(PHOTOS - 1, 100, -17):
-        await _check_photo(desktop, number)
-
-
-@case
-async def the_lookups_of_a_guest_share_one_recall_of_the_files_of_a_released_mount(world):
-    laptop, guest, tablet = await world.start(guests=("desktop",))
-    _announce_as_released(laptop)
-    _answer_like_a_released_mount(laptop)
-    guest.space.vfs.view.upload_of = lambda row: None  # the laptop would set no marks
-    await laptop.space.on_device.handlers["limit"]({"limits": {"upload": 50 << 10}})
-    for number in range(24):
-        await laptop.write(f"videos/{number}", VIDEO[number:1_100_000])
-    await _save_after_lookups(laptop, guest, tablet, 24)
 
 
 @case
@@ -839,46 +804,4 @@ async def a_listing_waits_for_a_holder_that_answers_one_recall_after_the_other(w
             began = now()
             assert name in await tablet.listdir("documents") or now() - began >= 5, name
             await trio.sleep(2)
-        nursery.cancel_scope.cancel()
-
-
-@case
-async def the_upload_of_a_released_mount_does_not_delay_a_guest_that_waits_for_another_device(world):
-    laptop, guest, tablet = await world.start(guests=("desktop",))
-    _announce_as_released(tablet)
-    _answer_like_a_released_mount(tablet)
-    await tablet.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
-    await tablet.write("documents/big", VIDEO)
-    await _copy_photos(laptop)
-    await guest.listdir("videos/a")
-    for number in (PHOTOS - 1, PHOTOS - 40, PHOTOS - 80):
-        assert (took_s := await _duration_s(_check_photo(guest, number))) < 6, took_s
-
-
-@case
-async def a_guest_that_watches_the_upload_of_a_released_mount_gets_the_files_of_a_new_one(world):
-    laptop, guest, tablet = await world.start(guests=("desktop",))
-    _announce_as_released(tablet)
-    _answer_like_a_released_mount(tablet)
-    view = guest.space.vfs.view
-
-    def without_the_tablets_marks(row, upload_of=view.upload_of):
-        upload = upload_of(row)
-        return None if upload and upload.device == "tablet" else upload
-
-    async def watch():
-        while True:
-            await guest.stat("documents/big")
-            await trio.sleep(0.5)
-
-    view.upload_of = without_the_tablets_marks
-    await tablet.space.on_device.handlers["limit"]({"limits": {"upload": 20 << 10}})
-    await tablet.write("documents/big", VIDEO)
-    await _copy_photos(laptop)
-    await guest.listdir("videos/a")
-    async with trio.open_nursery() as nursery:
-        nursery.start_soon(watch)
-        await trio.sleep(1)
-        for number in range(PHOTOS - 1, PHOTOS - 48, -8):
-            assert (took_s := await _duration_s(_check_photo(guest, number))) < 6, took_s
         nursery.cancel_scope.cancel()

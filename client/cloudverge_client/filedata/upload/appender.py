@@ -193,7 +193,7 @@ class Lane:
 
     async def _examine(self, reuser: Reuser) -> bool:
         """Let the reuser skip the next bytes that the servers have already. Returns whether anything must be sent."""
-        if not reuser.is_on() or (found := self._packer.next_stream(trio.current_time())) is None:
+        if not reuser.is_on or (found := self._packer.next_stream(trio.current_time())) is None:
             return True
         stream, is_due = found
         if reused_bytes := await reuser.examine(stream, is_due=is_due):
@@ -294,7 +294,7 @@ class Lane:
         now = trio.current_time()
         limit = max(SLOWEST_PARCEL_BYTES, int(self.bytes_per_s * PARCEL_TIME_S))
         limit = int(min(limit, self._pace.bytes_per_s * PARCEL_TIME_S))
-        if self._reuser is not None and self._reuser.is_on() and (found := self._packer.next_stream(now)):
+        if self._reuser is not None and self._reuser.is_on and (found := self._packer.next_stream(now)):
             limit = found[0].examined_bytes(min(limit, PARCEL_BYTES))
         parcel = self._packer.fill(self.name, min(limit, chain.room), now)
         if parcel is not None and not self._keeper.load(parcel):

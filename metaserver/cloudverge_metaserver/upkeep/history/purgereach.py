@@ -57,13 +57,10 @@ from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
 
 STEP_NAMES: Final = cap(10_000, tiny=2)
-# The most files for a client that purges in a single request, and the most folders of any purge.
+# The most files of a purge with a period, which takes a single step, and the most folders of any purge.
 FILES_MAX: Final = 200_000
 NAMES_MAX: Final = 2 * FILES_MAX  # the most rows that one query may return
 
-_EXIST: Final = (
-    "select exists (select from meta.inodes where space = $1 and ino = any($2::bigint[]) and nlink > 0)"
-)
 _IN_TRASH: Final = """
     select distinct ino from meta.past_inodes p where space = $1 and ino = any($2::bigint[]) and deleted
 """
@@ -152,12 +149,6 @@ _LINKED_IN_TRASH: Final = f"""
         select from meta.inodes where space = $1 and ino = d.parent and nlink > 0 offset 0
     )) group by k.ino having count(*) > 1
 """  # noqa: S608
-_BIRTHS: Final = """
-    select k.ino, i.btime_ns from unnest($2::bigint[]) k(ino) cross join lateral (
-        select btime_ns from meta.inodes where space = $1 and ino = k.ino
-        union all select btime_ns from meta.past_inodes where space = $1 and ino = k.ino limit 1
-    ) i
-"""
 _ALL_PARENTS: Final = """
     select distinct parent from unnest($2::bigint[]) k(ino) cross join lateral meta.names_of_inode($1, k.ino)
 """
@@ -253,12 +244,9 @@ class Reaching:
         """
         message = self._message
         roots, snapshots = set(map(present, message.inodes)), message.snapshots
-        # Older clients do not say which kind of purge they mean. It is a full one if a root still exists.
-        if snapshots is None:
-            snapshots = await self._connection.fetchval(_EXIST, self._space, list(roots))
-        elif not snapshots:
+        if not snapshots:
             roots = await self._numbers(_IN_TRASH, roots)
-        reach = Reach(bool(snapshots), roots)
+        reach = Reach(snapshots, roots)
         await self._add_folders(reach)
         items = await self._add_files(reach)
         # The user has named a path that the folder had only for a period. Folders that still exist keep their own rows,
@@ -344,8 +332,7 @@ class Reaching:
         The purged items are those of ``below`` whose last name is in a purged folder, and those that the request names.
         """
         rows = [row for row in await self._fetch(_INODES, below) if row["parent"] in reach.whole]
-        named = self._message.items and [item for item in self._message.items if item <= ID_MAX]
-        rows += await (self._originals(reach.roots) if named is None else self._fetch(_INODES, named))
+        rows += await self._fetch(_INODES, [item for item in self._message.items or () if item <= ID_MAX])
         purged = {row["item"] for row in rows}
         reach.earlier = {row["ino"] for row in rows} - reach.whole
         reach.whole |= reach.earlier
@@ -361,26 +348,11 @@ class Reaching:
         for ino, items in several.items():
             reach.divide(ino, items, [item for item in items if (ino, item) in standing])
 
-    async def _originals(self, roots: set[InodeId]) -> list[asyncpg.Record]:
-        """Stand in for ``Purge.items``, which older clients do not send.
-
-        These clients have not shown the user the earlier names of a file. So their purge adds only the inodes from
-        which a root was restored. Such an inode has the same item and creation time (``btime_ns``) as the root.
-        """
-        rows = await self._fetch(_INODES, await self._numbers(_ITEMS, roots))
-        births = {row[0]: row[1] for row in await self._fetch(_BIRTHS, {row["ino"] for row in rows})}
-        own = {(row["item"], births.get(row["ino"])) for row in rows if row["ino"] in roots}
-        return [
-            row
-            for row in rows
-            if row["ino"] != row["last_ino"] and (row["item"], births.get(row["ino"])) in own
-        ]
-
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
         """When the trash is emptied, add the earlier saves of the chosen files (stage 3), and divide shared inodes.
 
-        If the earlier saves stayed, the trash would list each of them in turn. An older client cannot say which name of
-        a file with hard links it means, so the earlier saves of all these names stay.
+        If the earlier saves stayed, the trash would list each of them in turn. A request without ``items`` does not say
+        which name of a file with hard links it means, so the earlier saves of all these names stay.
         """
         rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
         linked = await self._numbers(_LINKED_IN_TRASH, reach.roots)
@@ -425,20 +397,13 @@ class Reaching:
                 )
         elif linked & files:
             listed = await listed_among(self._connection, self._space, {row["item"] for row in links})
-            unlisted = (linked & files) - {row["last_ino"] for row in links if row["item"] in listed}
-            unclear = unlisted
-            # An older ``cv purge`` may mean a name that the trash does not list.
-            if self._message.snapshots is None:
-                unclear = {row["last_ino"] for row in links if row["item"] not in listed} & linked - unlisted
-            if unclear:
+            if (linked & files) - {row["last_ino"] for row in links if row["item"] in listed}:
                 raise Refused(
                     Code.NOT_SUPPORTED,
                     "this file has several names in the trash: "
                     "delete its whole folder, or use the trash on the web page",
                 )
-            links = [
-                row for row in links if row["item"] in listed or row["last_ino"] not in linked - unlisted
-            ]
+            links = [row for row in links if row["item"] in listed or row["last_ino"] not in linked]
         return inside.union(row["item"] for row in links)
 
     async def _check_all_had_the_path(self, period: Period, found: set[InodeId]) -> None:

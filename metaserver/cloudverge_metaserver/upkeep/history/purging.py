@@ -1,4 +1,4 @@
-"""PURGE: removes files and folders from the history of a space, at an owner's request. Their present state stays.
+"""Removes files and folders from the history of a space, at an owner's request. Their present state stays.
 
 A full purge (``cv purge``) also changes named snapshots. Emptying the trash is a purge that leaves named snapshots and
 the other entries of the trash as they are. ``purgereach`` decides which inodes lose what, and explains the terms.
@@ -27,8 +27,6 @@ extents, so it gets all bytes or is refused.
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
-from msgspec.structs import replace
-
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
@@ -43,7 +41,7 @@ from cloudverge_metaserver.upkeep.history.thinning import TABLES, remove, take_o
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.keys import Name
-from cloudverge_protocol.messages import Empty, Purge, PurgePreview, PurgeStep
+from cloudverge_protocol.messages import Purge, PurgePreview, PurgeStep
 from cloudverge_protocol.messages.past import START
 from cloudverge_protocol.moments import PURGED, present
 from cloudverge_protocol.operations import Forget, Operation
@@ -119,26 +117,21 @@ _LOG: Final = """
 
 
 class Purging:
-    """Handles PURGE, PURGE_STEP and PURGE_PREVIEW. ``logged`` tells mounts the new seq of a space."""
+    """Handles PURGE_STEP and PURGE_PREVIEW. ``logged`` tells mounts the new seq of a space."""
 
     def __init__(self, database: Database, logged: Callable[[SpaceId, Seq], None]) -> None:
         self._database, self._logged = database, logged
 
-    async def purge(self, identity: Identity, message: Purge) -> Empty:
-        """Purge in a single step, for clients that know no steps.
+    async def step(self, identity: Identity, message: Purge) -> PurgeStep:
+        """Carry out the step of a purge that follows ``message.after``.
 
         Raises Denied(FORBIDDEN) for editors, and Refused(NOT_FOUND) for callers who may not see the history.
         """
-        await self.step(identity, replace(message, after=None))
-        return Empty()
-
-    async def step(self, identity: Identity, message: Purge) -> PurgeStep:
-        """Carry out the step of a purge that follows ``message.after``. Raises the same errors as ``purge``."""
         # Check this before taking the lock, so that a caller who is no owner cannot delay restores.
         _check_owner(identity, message)
         async with self._database.turn_of_past(message.space):
             reach = await self._reach(identity, message)
-            if message.snapshots is False and message.items:
+            if not message.snapshots and message.items:
                 await self._check_still_in_trash(message, message.items)
             async with self._database.snapshot() as connection:
                 await check_all_confirmed(connection, message, reach)
@@ -155,7 +148,7 @@ class Purging:
 
     async def _erase(self, message: Purge, reach: Reach) -> PurgeStep:
         space, total = message.space, 0
-        if message.after in (None, START):
+        if message.after == START:
             total = reach.names if reach.last is None else await self._count_names(space, reach)
             await self._log(space, message.session, [Forget(ino) for ino in sorted(reach.roots)])
         for part in _parts(reach.whole.union(reach.partly, reach.roots)):

@@ -53,7 +53,7 @@ class _Stream:
 class Reuser:
     """Finds and lands reusable bytes, and passes them to ``cache``.
 
-    ``is_on`` tells whether the user wants reuse, and the metaserver supports pinning chunks again.
+    ``is_on`` tells whether the user wants reuse.
     """
 
     def __init__(
@@ -63,7 +63,7 @@ class Reuser:
         pins: ChunkPins,
         keeper: Keeper,
         *,
-        is_on: Callable[[], bool],
+        is_on: bool,
         cache: Callable[[Extent, Iterable[Buffer]], None],
     ) -> None:
         self._rights, self.pins, self._keeper = rights, pins, keeper

@@ -6,12 +6,9 @@ only if a moment was recorded while it lasted. An older moment will not do: it l
 
 from bisect import bisect_left
 from collections.abc import Iterable, Sequence
-from typing import Final
-
-from msgspec.structs import replace
+from typing import Final, NamedTuple
 
 from cloudverge_protocol.ids import ID_MAX, InodeId
-from cloudverge_protocol.messages import ChangedByReply
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     CloneRange,
@@ -29,10 +26,34 @@ from cloudverge_protocol.operations import (
     Write,
     sets_only_mtime,
 )
+from cloudverge_protocol.retention import LOG_ENDINGS
 
 Name = tuple[InodeId, bytes]
 NONE: Final = InodeId(0)
-LOG_ENDINGS: Final = (b"-wal", b".wal", b"-journal")  # of databases
+
+
+class Changes(NamedTuple):
+    """What an undo is to reverse. The *earlier state* of a name or inode is the one before the changes to undo."""
+
+    # Each changed name: its folder, the name, and the inode that it had earlier (0: none).
+    before: tuple[tuple[InodeId, bytes, InodeId], ...]
+    name_seqs: tuple[int, ...]  # for each of ``before``, the seq of its first change to undo
+    # Each inode concerned, the moment with its earlier state (0: none), and whether its contents or attributes were
+    # changed.
+    states: tuple[tuple[InodeId, int, bool], ...]
+    # For each of ``states``, the seqs that began and ended the earlier state (0: it has not ended).
+    spans: tuple[tuple[int, int], ...]
+    created: tuple[InodeId, ...]
+    theirs: tuple[InodeId, ...]  # the files that other devices have changed later
+    moved: tuple[InodeId, ...]  # the inodes whose names other devices have changed later
+    # The earlier mtimes of folders; None: the mtime is that of the folder's state in ``states``.
+    mtimes: tuple[tuple[InodeId, int | None], ...]
+    # The new log files of users' databases (such as SQLite's ``-wal``) that no operation has written to, except those
+    # to undo.
+    blank_logs: tuple[InodeId, ...]
+    # The names from which any device has removed a log file that is not one of these. Each has that file's inode (0:
+    # other devices have changed the file) and the seq of the removal.
+    ended_logs: tuple[tuple[InodeId, bytes, InodeId, int], ...]
 
 
 class UndoLog:
@@ -166,10 +187,9 @@ class UndoLog:
         found = {ino: self.moment_with(ino, seqs) for ino in self.spans}
         return {ino: 0 if index is None else numbers[seqs[index]] for ino, index in found.items()}
 
-    def told_in(self, reply: ChangedByReply, moments: Iterable[tuple[int, int]]) -> ChangedByReply:
-        """``reply`` with the fields that ``ChangedBy.exact`` asks for."""
-        return replace(
-            reply,
+    def changes(self, moments: Iterable[tuple[int, int]]) -> Changes:
+        """The result of all operations so far. ``moments``: their seqs and numbers, in order."""
+        return Changes(
             theirs=tuple(self.theirs),
             before=tuple((*name, ino) for name, ino in self.before.items()),
             states=tuple(
