@@ -86,7 +86,7 @@ class FileItems:
         file = _File(space, ino, path, None, 0)
         if not any(self._urls()):
             return file  # auth runs without a metaserver, and a later list binds the right
-        if found := await self._ask("/v1/items/bind", file, _File, BIND_WITHIN_S, without_items=file):
+        if found := await self._ask("/v1/items/bind", file, _File, BIND_WITHIN_S):
             return found
         raise Unavailable(
             Code.UNAVAILABLE, "the file cannot be shared now, because no metaserver answers: try again"
@@ -115,8 +115,7 @@ class FileItems:
             await look_to_give(connected, caller, row["space_id"])
         known = await self._load([grant])
         asked = replace(known[grant], ino=ino)
-        gone = replace(asked, is_gone=True)
-        found = await self._ask("/v1/items/restored", asked, _File, BIND_WITHIN_S, without_items=gone)
+        found = await self._ask("/v1/items/restored", asked, _File, BIND_WITHIN_S)
         if found is None:
             raise _no_answer()
         if found.is_gone:
@@ -168,13 +167,8 @@ class FileItems:
     def _trust(self) -> ssl.SSLContext:
         return ssl.create_default_context(cadata=self._ca_pem) if self._ca_pem else systemcas.client_context()
 
-    async def _ask[T](
-        self, path: str, body: object, reply: type[T], within_s: float, without_items: T | None = None
-    ) -> T | None:
-        """POST to the metaservers in turn; returns the first answer, or None if there is none.
-
-        ``without_items`` is returned if the metaserver is of an older release, which lacks this route.
-        """
+    async def _ask[T](self, path: str, body: object, reply: type[T], within_s: float) -> T | None:
+        """POST to the metaservers in turn; returns the first answer, or None if there is none."""
         # Imported here, so that a cluster without shared files saves the library's memory.
         import httpx
 
@@ -186,8 +180,6 @@ class FileItems:
                     httpx.AsyncClient(verify=self._trust, trust_env=False) as http,
                 ):
                     answer = await http.post(url + path, content=msgspec.json.encode(body), headers=headers)
-                if without_items is not None and answer.status_code == httpx.codes.NOT_FOUND:
-                    return without_items
                 found = msgspec.json.decode(answer.raise_for_status().content, type=reply)
             except (TimeoutError, httpx.HTTPError, msgspec.DecodeError) as error:
                 _log.warning("a metaserver did not answer about shared files", url=url, reason=repr(error))

@@ -10,7 +10,6 @@ A file that is shared with a user is opened like a link, but only for that user.
 
 import asyncio
 import secrets
-from collections.abc import Iterable
 from datetime import datetime
 from hashlib import blake2b
 from typing import Final
@@ -92,15 +91,6 @@ class Links:
             await audit.record(connected, caller, wanted.space, "link.make", detail)
         return link, secret
 
-    async def follow(self, space: SpaceId, files: Iterable[tuple[int, int]]) -> None:
-        """Move links from replaced files to the files that took their place. ``files``: pairs of old and new inode.
-
-        Only metaservers of releases without items need this.
-        """
-        old, new = zip(*files, strict=True)
-        async with connection(self._pool) as connected:
-            await connected.execute(_FOLLOW, space, old, new)
-
     async def open(self, asked: Asked, *, may_be_used_up: bool = False) -> Opened:
         """What is behind the link; raises Refused(NOT_FOUND, BUSY), Denied(FORBIDDEN).
 
@@ -181,12 +171,6 @@ cross join lateral (select item, generation from grants where id = g.id) bound
 _FIND_SHARED: Final = f"{_OPENED} where kind = 'file' and g.id = $1 and to_user = $2"
 _FIND: Final = f"""{_OPENED}
 where kind = 'link' and secret_hash = $1 and ($2 or max_downloads is null or downloads < max_downloads)
-"""
-# Links to folders do not follow: a folder that replaces an empty shared one was never shared itself.
-_FOLLOW: Final = """
-update grants g set root = k.new, item = k.new from unnest($2::bigint[], $3::bigint[]) k(old, new)
-where g.space_id = $1 and g.kind in ('link', 'file') and not g.is_folder and g.ended_at is null and g.root = k.old
-    and g.generation = 0
 """
 _COUNT: Final = """
 update grants set downloads = downloads + 1

@@ -8,7 +8,7 @@ import msgspec
 import typer
 
 from cloudverge_embedded.operatorclient import RunningCluster
-from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
+from cloudverge_protocol.errors import Code, Refused, Unavailable
 from cloudverge_protocol.plurals import count_in_words
 
 AGAIN_S: Final = 0.5
@@ -61,13 +61,8 @@ class Buckets(msgspec.Struct):
 
 
 def buckets_of(cluster: RunningCluster) -> list[Bucket]:
-    """All buckets. The running metaserver of an earlier version has none, and does not know the question."""
-    try:
-        return cluster.metaserver("GET", "servers/buckets", Buckets).buckets
-    except CloudVergeError as error:
-        if error.code != Code.NOT_FOUND:
-            raise
-        return []
+    """All buckets."""
+    return cluster.metaserver("GET", "servers/buckets", Buckets).buckets
 
 
 def find_bucket(cluster: RunningCluster, name: str) -> Bucket:

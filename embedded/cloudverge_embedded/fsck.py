@@ -91,9 +91,7 @@ def run_check(cluster: RunningCluster, *, repair: bool, read_data: bool = False)
         )
         if check.reading is not None or not read_data:
             return check
-    raise Unavailable(
-        Code.UNAVAILABLE, "the running servers are older than this command: run cv down --force, then cv up"
-    )
+    raise Unavailable(Code.BUSY, "other checks of this cluster keep running: try again when they have ended")
 
 
 def _follow(cluster: RunningCluster, check: Check) -> Check:

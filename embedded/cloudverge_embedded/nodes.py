@@ -95,7 +95,7 @@ class Repairs(msgspec.Struct):
     missing_bytes: int
     bytes_per_s: float
     is_known: bool = True
-    waits: list[Wait] | None = None  # the metaserver of an earlier version does not say
+    waits: list[Wait] = []
 
 
 NodeName = Annotated[str, typer.Argument(metavar="NODE", help="Number, name or address of the node.")]
@@ -344,8 +344,6 @@ def in_words(found: Repairs) -> str:
             f"{count} of them {'has' if count == 1 else 'have'} no good copy on a running server: "
             "start the servers that are away. If none is, cv doctor in a mount names the damaged files"
         )
-    if found.waits is None:
-        return "\n".join([*told, _progress(found.missing_bytes, found.bytes_per_s)])
     for wait in found.waits:
         told.append(f"{wait.chunks} of them ({in_gigabytes(wait.missing_bytes)}): {_why(wait, found)}")
     return "\n".join(told)

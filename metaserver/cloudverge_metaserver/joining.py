@@ -189,7 +189,7 @@ async def is_left_behind(joined: Joined, authority: Authority) -> bool:
     It must then stop. Otherwise it would accept changes that nobody will see, and delete the chunks of newer files.
     """
     try:
-        if await authority.history() in ("", joined.ids.history):
+        if await authority.history() == joined.ids.history:
             return False
         # Auth is in another database history. That proves nothing if auth has a database of its own.
         async with joined.database.connection() as connection:

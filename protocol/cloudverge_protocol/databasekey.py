@@ -2,7 +2,7 @@
 
 A chunkserver knows its database by the keys: it refuses a metaserver that has none of those that it knew. But all
 signing keys change while a server is away, or when an old backup is restored. So each list also has this entry. It has
-the form of a public key, because released chunkservers accept nothing else. It is a hash of the id of the database's
+the form of a public key, like the other entries. It is a hash of the id of the database's
 first key, so nobody has a private key for it, and every copy of the database gives the same one.
 """
 

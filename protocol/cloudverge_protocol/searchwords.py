@@ -26,7 +26,6 @@ DOCUMENT_BYTES_MAX: Final = 64 * 1024 * 1024
 # With the number of its space before each word, this stays below PostgreSQL's 1 MiB for a tsvector.
 WORDS_MAX: Final = 20_000
 WORDS_BYTES_MAX: Final = 512 * 1024
-WORDS_CHARS_MAX: Final = 256 * 1024  # released metaservers refuse a longer list
 WORD_CHARS: Final = 48  # the rest of a longer word is ignored
 PREFIX_CHARS_MIN: Final = 3  # a shorter beginning matches most of the index
 WAITING_COUNTED: Final = 1_000  # a search counts at most so many unread files of a space
@@ -83,7 +82,7 @@ def indexed_words(text: str) -> str:
 
 def bounded_words(words: str, most_bytes: int) -> str:
     """As many whole words as the limits allow, from a list that may come from anybody."""
-    encoded = f"{words} "[:WORDS_CHARS_MAX].encode(errors="ignore")
+    encoded = f"{words} "[:WORDS_BYTES_MAX].encode(errors="ignore")
     fitting = encoded[: min(most_bytes, WORDS_BYTES_MAX)].rpartition(b" ")[0]
     return " ".join(word[:WORD_CHARS] for word in fitting.decode().replace("\0", "").split()[:WORDS_MAX])
 

@@ -62,16 +62,6 @@ async def test_no_file_is_shared_while_no_metaserver_answers(start_auth, auth, a
     await ann.do("POST", "/v1/links", ino=9, is_folder=True, **file)
 
 
-async def test_a_link_opens_the_file_that_took_the_place_of_the_first_one(auth, ann):
-    _, secret = await make(ann)
-    _, other = await make(ann, ino=10)
-    space = await ann.space()
-    for where, file in ((space, {"old": 9, "new": 12}), (space + 1, {"old": 12, "new": 13})):
-        assert (await auth.as_server("POST", f"/v1/spaces/{where}/replaced", files=[file])).status_code == 200
-    assert [(await visit(auth, each)).json()["ino"] for each in (secret, other)] == [12, 10]
-    assert (await ann.ask("POST", f"/v1/spaces/{space}/replaced", files=[file])).status_code == 401
-
-
 async def test_invalid_links_are_not_found(auth, ann):
     _, secret = await make(ann)
     for wrong in ("", "x", secret[:-1], secret + "x", "cvt_" + secret):

@@ -109,8 +109,6 @@ async def test_a_file_opens_only_with_the_sign_in_of_its_receiver_and_follows_a_
     assert not await has_folder(bob, grant)
     assert [each["path"] for each in await bob.get("/v1/grants?files=true")] == ["docs"]
     assert (await ann.ask("PATCH", f"/v1/grants/{grant}", rw=True)).status_code == 400
-    await auth.as_server("POST", f"/v1/spaces/{await ann.space()}/replaced", files=[{"old": 9, "new": 12}])
-    assert await opened(bob.access) == 12
     await ann.do("DELETE", f"/v1/grants/{grant}")
     assert await opened(bob.access) == "NOT_FOUND"
     assert (await auth.revocations())["links"] == [grant]

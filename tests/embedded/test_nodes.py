@@ -28,23 +28,29 @@ def test_removing_an_initial_server_is_refused_with_the_next_step(state, step):
     assert choose_removable(NODES, servers, "5") is NODES[1]
 
 
+def due(unavailable, chunks, missing_bytes, bytes_per_s):
+    return Repairs(
+        unavailable, chunks, missing_bytes, bytes_per_s, waits=[Wait("due", chunks, missing_bytes)]
+    )
+
+
 @pytest.mark.parametrize(
     ("found", "said"),
     [
         (Repairs(0, 0, 0, 0.0), "all chunks have all their copies"),
         (
-            Repairs(0, 9, 6 * 10**9, 50e6),
-            "9 chunks have too few copies; 5.6 GiB .*\n48 MiB/s .* about 2 minutes left",
+            due(0, 9, 6 * 10**9, 50e6),
+            "9 chunks have too few copies; 5.6 GiB .*\n9 of them .*: 48 MiB/s .* about 2 minutes left",
         ),
         (
-            Repairs(2, 9, 6 * 10**9, 0.0),
-            "2 of them have no good copy on a running server.*\nwaiting to be copied",
+            due(2, 9, 6 * 10**9, 0.0),
+            "2 of them have no good copy on a running server.*\n.*: waiting to be copied",
         ),
         (
-            Repairs(0, 1, 23 * 10**6, 2**20),
-            "1 chunk has too few copies; .*\n1 MiB/s .*: less than a minute left$",
+            due(0, 1, 23 * 10**6, 2**20),
+            "1 chunk has too few copies; .*\n.*: 1 MiB/s .*: less than a minute left$",
         ),
-        (Repairs(0, 2, 70 * 10**6, 2**20), "about a minute left$"),
+        (due(0, 2, 70 * 10**6, 2**20), "about a minute left$"),
         (
             Repairs(0, 2, 10**8, 1e6, waits=[Wait("server_away", 2, 10**8, ["storage node 3"], 250)]),
             "copied\n2 of them .* return of storage node 3, and begins in about 4 minutes.* now$",

@@ -147,7 +147,6 @@ ROWS = {
         ("PUT", "/v1/admin/policy"): ADMIN,
         ("GET", "/v1/revocations"): JOIN_AUTH,
         ("POST", "/v1/spaces/{space}/purged"): JOIN_AUTH,
-        ("POST", "/v1/spaces/{space}/replaced"): JOIN_AUTH,
         ("POST", "/v1/links/open"): JOIN_AUTH,
         ("POST", "/v1/links/ticket"): JOIN_AUTH,
         ("POST", "/v1/nodes"): JOIN_AUTH,

@@ -68,8 +68,8 @@ def test_many_later_deletions_hide_no_older_file(mount):
     assert (
         len(trash_of(mount.path)) == len(os.listdir(mount / f".Trash-{os.getuid()}" / "files")) == COUNT + 1
     )
-    first = ask(mount, "trash")  # all that a command of an earlier release reads
-    assert not first["is_complete"]
+    first = ask(mount, "trash")
+    assert first["next"]
 
 
 def test_the_trash_of_file_managers_says_when_it_shows_only_a_part(mount):

@@ -106,6 +106,13 @@ def test_a_newer_peer_may_append_fields_and_an_older_peer_may_omit_optional_ones
     assert codec.decode(messages.Hello, msgspec.msgpack.encode([1, "token"])) == messages.Hello(1, "token")
 
 
+def test_the_reply_that_release_6_has_stored_for_an_offline_start_is_read_whole() -> None:
+    stored = b"[5,7,9,10.0,3,[[7,0]],1024,16384,2,0,0,11,12,false,true,13,14,false,[8,20000,64],15,[21],true]"
+    reply = msgspec.json.decode(stored, type=messages.SessionReply)
+    assert (reply.read_only, reply.confined, reply.promised_inodes) == (False, True, 14)
+    assert (reply.spare, reply.attribute_bytes, reply.uploads) == (messages.Spare(8, 20000, 64), 15, (21,))
+
+
 def only_frame(data: bytes) -> Any:
     (frame,) = FrameReader().feed(data)
     return frame

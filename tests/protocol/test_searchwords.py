@@ -82,10 +82,6 @@ def test_the_limit_on_words_is_the_same_in_other_scripts(letters, length):
     assert indexed_words(text) == text
 
 
-def test_a_released_metaserver_accepts_the_longest_list():
-    assert len(indexed_words(" ".join(f"{number:040}" for number in range(WORDS_MAX)))) <= 256 * 1024
-
-
 def test_a_query_still_fits_the_words_that_earlier_releases_have_stored():
     assert [term.word for term in terms_of(f"Acme™ m² Heiz{SEAM}kessel")] == ["acmetm", "m2", "heizkessel"]
 

@@ -129,7 +129,7 @@ AUTH: Final = _routes(
     (Rule(Role.OPERATOR | Role.WEB), "POST /v1/links/open  POST /v1/links/ticket"),
     (Rule(Role.OPERATOR | Role.WEB | Role.OWN_STORAGE | Role.NODE), "GET /v1/metaservers"),
     (Rule(Role.OPERATOR), """
-        GET /v1/revocations  POST /v1/spaces/{space}/purged  POST /v1/spaces/{space}/replaced  POST /v1/invites/open
+        GET /v1/revocations  POST /v1/spaces/{space}/purged  POST /v1/invites/open
         POST /v1/nodes  POST /v1/nodes/certificate  GET /v1/log/check  GET /metrics
     """),
 )  # fmt: skip

@@ -6,7 +6,7 @@ from typing import Annotated
 
 from pydantic import AfterValidator, BaseModel, Field
 
-from cloudverge_auth.bodies.fields import Body, HostName, Id, Secret
+from cloudverge_auth.bodies.fields import Body, HostName, Secret
 
 HOST_PATTERN = r"^[0-9A-Za-z.:-]+$"
 _LABEL = re.compile(r"[0-9A-Za-z]([0-9A-Za-z-]{0,61}[0-9A-Za-z])?")
@@ -46,19 +46,6 @@ class Revocations(BaseModel):
     deleted: list[int]
     keys: KeyIds | None = None
     version: str | None = None
-
-
-class ReplacedFile(Body):
-    """The inode numbers of a file, and of the one that took its place."""
-
-    old: Id
-    new: Id
-
-
-class Replaced(Body):
-    """The files that took the place of others."""
-
-    files: Annotated[list[ReplacedFile], Field(min_length=1, max_length=1000)]
 
 
 class AnInvite(Body):

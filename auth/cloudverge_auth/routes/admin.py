@@ -159,7 +159,6 @@ def _add_deletion(router: APIRouter, services: Services) -> None:
         """Delete another user with the personal space. Access ends at once; the name stays taken for 7 days."""
         return _user(await deletion.delete(services.pool, caller_of_request(request), user))
 
-    # Not a parameter of DELETE: an earlier server would ignore it, and delete the files.
     @router.post("/users/{user}/transfer", responses=refusals(404, 409))
     async def transfer_user(request: Request, user: PathUser, body: bodies.Receiver) -> bodies.UserOut:
         """Delete another user, and hand the files, shares and links over. A restore does not take them back."""

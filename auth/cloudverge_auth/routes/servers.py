@@ -66,12 +66,6 @@ def make_server_routes(services: Services) -> APIRouter:
         await epochs.purged(services.pool, SpaceId(space))
         return Fine()
 
-    @router.post("/v1/spaces/{space}/replaced")
-    async def replaced(space: PathId, body: bodies.Replaced) -> Fine:
-        """For metaservers without items: report files that took the place of others, so that links open them."""
-        await services.links.follow(SpaceId(space), ((file.old, file.new) for file in body.files))
-        return Fine()
-
     @router.post("/v1/invites/open")
     async def is_open(body: bodies.AnInvite) -> bodies.InviteState:
         """Whether an invitation is valid."""

@@ -48,11 +48,11 @@ async def load_regions(
     """Load the extents of all regions within ``size`` bytes of a file. Each request also asks for the rows of ``base``.
 
     The regions are requested in pages. With each page, the server says which later regions have extents, so the holes
-    of a sparse file need no requests. Servers of earlier releases do not say that, and are asked for each region.
+    of a sparse file need no requests.
     """
     last = region_of(max(0, size - 1))
     page: Sequence[int] = range(min(last + 1, LOAD_MAX))
-    later: Sequence[tuple[InodeId, int]] | None = None
+    later: Sequence[tuple[InodeId, int]] = ()
 
     def request(part: Sequence[int]) -> Load:
         keys = tuple((ino, region) for region in part)
@@ -66,5 +66,4 @@ async def load_regions(
 
     while page:
         await load_all(load, page, request, take_part)
-        rest = range(page[-1] + 1, last + 1)
-        page = (rest if later is None else [region for _, region in later if region in rest])[:LOAD_MAX]
+        page = [region for _, region in later if page[-1] < region <= last][:LOAD_MAX]

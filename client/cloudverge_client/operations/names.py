@@ -356,8 +356,7 @@ class Names:
         """Rename, and create a whiteout at the old name. ``flags`` has the other flags of renameat2(2).
 
         A whiteout is the character device 0:0, by which overlayfs hides a name. The rename and the creation are two
-        ordinary operations, which all releases of servers and mounts know. No program on this mount sees the state
-        between them.
+        ordinary operations. No program on this mount sees the state between them.
         """
         return await self._runner.change(
             self._rename_with_whiteout, parent, name, new_parent, new_name, flags, ctx

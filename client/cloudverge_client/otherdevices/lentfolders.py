@@ -1,8 +1,7 @@
 """Lets other devices use a folder in which a rename waits for its bytes (invariant I29).
 
 The mount keeps the leases of the files and names of that operation, and *lends* the folder. Once the bytes are stored,
-it asks for the folder again. Meanwhile, ``RemoteChanges`` fits the operation to what others do there. Mounts of earlier
-releases know no leases of names, so if one of them takes the new name, there is a conflict copy.
+it asks for the folder again. Meanwhile, ``RemoteChanges`` fits the operation to what others do there.
 
 Example: Ann saves video.mp4 by writing video.tmp and renaming it. The rename waits for the upload. When Bob wants to
 create a file in the folder, Ann's laptop returns the folder's lease, and keeps only the leases of the two names, of

@@ -465,8 +465,7 @@ class Recalls:
     def _singled_out(self, asked: set[int], *, lets_read: bool) -> set[int]:
         """The dirty files that a program on another device waits for.
 
-        A recall of all dirty files singles out none: it comes from a guest's first request, or from a guest of an
-        earlier release.
+        A recall of all dirty files singles out none: it comes from a guest's first request.
         """
         dirty = self._ledger.pendings.keys()
         wanted = asked & dirty

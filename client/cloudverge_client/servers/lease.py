@@ -42,8 +42,3 @@ class Lease(NamedTuple):
     def renewal_in(self, now: float) -> float:
         """Seconds from ``now`` to the next renewal."""
         return max(0.0, self.asked_at + self.lease_s / RENEWALS_A_LEASE - now)
-
-
-def holder_lives(earlier_end: float, later_end: float) -> bool:
-    """Whether another device is alive, given two reports of when its lease ends. A later end shows a renewal."""
-    return later_end > earlier_end + 0.5

@@ -11,15 +11,15 @@ Possible problems and their consequences:
 - The right to the space was revoked: auth confirms this, and the ``on_revoked`` callback ends the mount's work.
 - The metaserver refuses the ticket, but auth is away or still grants the right, as just after a change of its key: the
   servers count as away, so programs go on saving.
-- Another device uses the space (SPACE_IN_USE), or the user may no longer change it: ``read_only`` becomes true, and
-  ``trouble`` contains the reason. The session tries to open again every few seconds. No operation waits for that.
+- The metaserver refuses to open the session again for another reason: ``read_only`` becomes true, and ``trouble``
+  contains the reason. The session tries to open again every few seconds. No operation waits for that.
 
 Example: Ann closes her laptop for an hour, and its lease expires. That alone does no harm: an expired lease can be
 renewed. But Bob needs a folder that the laptop holds, so the metaserver fences its session. When the laptop wakes, the
 renewal is refused, so the session is opened again. Had her device been revoked meanwhile, auth would refuse its next
 ticket, and the mount would answer EACCES from then on (``space/revoked``).
 
-A session for reading only has no lease. It opens while another mount is active.
+A session for reading only has no lease.
 
 A session that cannot be opened can ``resume``: it writes under the spare incarnation of its last opening, and opens as
 soon as the servers answer.
@@ -36,7 +36,7 @@ from msgspec.structs import replace
 
 from cloudverge_client.servers.contact import Contact
 from cloudverge_client.servers.inodenumbers import IdSupply
-from cloudverge_client.servers.lease import Lease, boottime, holder_lives
+from cloudverge_client.servers.lease import Lease, boottime
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.servers.promise import Promise
 from cloudverge_client.servers.tlserrors import Untrusted
@@ -54,13 +54,11 @@ STARTING: Final = RetryPolicy(
     ),
 )
 TICKET_RETRY: Final = RetryPolicy(1.5)
-IN_USE_POLL_S: Final = 1.0
 REOPEN_EVERY_S: Final = 3.0
 REFRESH_S: Final = 2.0
 READER_EVERY_S: Final = 1.0
 WRITER_EVERY_S: Final = 2.0
 REVOKING: Final = (Code.UNAUTHORIZED, Code.FORBIDDEN, Code.NOT_FOUND)
-GRACE_S: Final = 2.0  # how long ``open`` keeps trying after the expected end of another device's lease
 TICKET_REFUSED: Final = "the metaserver does not accept this device's ticket; check that it reaches auth"
 
 _log = structlog.get_logger()
@@ -188,24 +186,8 @@ class Session:
     # --- opening -----------------------------------------------------------------------------------------
 
     async def open(self, wait_s: float = START_WAIT_S) -> None:
-        """Open the session on the metaserver.
-
-        Waits for servers that are starting. If another device has the space to itself, it waits for the end of that
-        device's lease. As soon as that device renews its lease, it raises Denied(SPACE_IN_USE) with the device's name.
-        """
-        give_up_at = self._clock() + wait_s
-        foreign_end: float | None = None
-        while True:
-            try:
-                return await STARTING.within(give_up_at - self._clock()).call(self._open_and_renew)
-            except Denied as error:
-                end = self._clock() + error.retry_after_s
-                alive = foreign_end is not None and holder_lives(foreign_end, end)
-                overdue = foreign_end is not None and self._clock() > foreign_end + GRACE_S
-                if error.code != Code.SPACE_IN_USE or not error.retry_after_s or alive or overdue:
-                    raise
-                foreign_end = end if foreign_end is None else foreign_end
-                await RetryPolicy(min(IN_USE_POLL_S, error.retry_after_s)).pause()
+        """Open the session on the metaserver. Waits up to ``wait_s`` for servers that are starting."""
+        await STARTING.within(wait_s).call(self._open_and_renew)
 
     async def _open_and_renew(self) -> None:
         await self._open_once()
@@ -472,11 +454,6 @@ class Session:
         return dict(self._granted.high_water)
 
     @property
-    def can_pin(self) -> bool:
-        """Whether the metaserver supports pinning earlier chunks again, which the reuse of stored bytes needs."""
-        return self._granted.can_pin
-
-    @property
     def uploads(self) -> tuple[int, ...]:
         """The files that had an upload mark of this session when it was opened."""
         return self._granted.uploads
@@ -486,9 +463,9 @@ class Session:
         return self._granted.replicas
 
     @property
-    def alone(self) -> bool:
-        """Whether no other mount can change the space. Otherwise, this one needs ``Leases``."""
-        return self._granted.alone
+    def needs_leases(self) -> bool:
+        """Whether this session may write, and so needs ``Leases`` to share the space with other mounts."""
+        return not self._granted.read_only
 
     def ref(self) -> SessionRef:
         """The reference to this session in requests."""

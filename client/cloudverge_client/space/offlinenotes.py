@@ -87,7 +87,7 @@ class OfflineNotes:
         # Even a read-only start can turn unsent changes into entries, and needs a spare for that.
         if has_unsent(self._folder):
             return last.reply if last.reply.spare is not None else None
-        return replace(last.reply, read_only=True, alone=True, spare=None) if reads else last.reply
+        return replace(last.reply, read_only=True, spare=None) if reads else last.reply
 
     def resume(self, session: Session, reply: SessionReply, why: Unavailable) -> range:
         """Start the session offline, with the result of ``reply_to_resume``.

@@ -409,7 +409,7 @@ class OpenSpace:
             device_name=device,
             is_strict=use.is_strict,
             shows_past=use.shows_past and not session.confined,
-            sharing=None if session.alone else sharing,
+            sharing=sharing if session.needs_leases else None,
             save_files=(lambda *each: save_files(self.content, *each)) if use.saves_refused else None,
             is_resumable=bool(use.names),
             spare_ids=spare_ids,
@@ -484,7 +484,7 @@ class OpenSpace:
 
         There are none if a person must act first, because locks would then wait for a failover that never ends.
         """
-        if self.needs_sign_in or self.session.alone or self.session.contact.needs_operator:
+        if self.needs_sign_in or not self.session.needs_leases or self.session.contact.needs_operator:
             return []
         servers = {
             self.endpoints.metaserver,

@@ -314,10 +314,7 @@ async def _tell(folder: Folder, statement: str, *arguments: object) -> None:
 async def _has_witness(folder: Folder) -> bool:
     async with connected(read_dsn(folder, "owner")) as connection:
         query = "select exists (select from meta.witnesses join public.cluster using (history))"
-        try:
-            return bool(await connection.fetchval(query))
-        except asyncpg.UndefinedTableError:  # the servers of an earlier release still run
-            return False
+        return bool(await connection.fetchval(query))
 
 
 def main(arguments: list[str]) -> None:

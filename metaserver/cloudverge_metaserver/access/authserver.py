@@ -32,7 +32,7 @@ class AuthKeys(msgspec.Struct, frozen=True):
 
     oldest: str
     newest: str
-    published: frozenset[str] = frozenset()
+    published: frozenset[str]
 
 
 class Ended(msgspec.Struct, frozen=True):
@@ -41,12 +41,12 @@ class Ended(msgspec.Struct, frozen=True):
     ``owners`` has, for each space with a raised epoch, the user against whose quota it counts.
     """
 
+    keys: AuthKeys
     spaces: dict[int, int] = {}
     owners: dict[int, int] = {}
     links: tuple[int, ...] = ()
     deleted: tuple[int, ...] = ()
-    keys: AuthKeys | None = None  # None: auth is of an older version
-    version: str = ""  # identifies this answer for ``ended_after``; empty if auth has no long polls
+    version: str = ""  # identifies the answer to a long poll, for the next ``ended_after``
 
 
 class OpenedLink(msgspec.Struct, frozen=True):
@@ -65,7 +65,7 @@ class OpenedLink(msgspec.Struct, frozen=True):
 
 
 class _History(msgspec.Struct):
-    history: str = ""
+    history: str
 
 
 class Authority:
@@ -101,10 +101,7 @@ class Authority:
         return await self._ask(self._own, "GET", self._poll_path(), None, Ended)
 
     async def ended_after(self, version: str) -> Ended:
-        """Like ``ended``, but wait until the answer differs from ``version``, at most for ``WAIT_S``.
-
-        An auth of an earlier release answers at once.
-        """
+        """Like ``ended``, but wait until the answer differs from ``version``, at most for ``WAIT_S``."""
         path = self._poll_path(version=version, wait_s=WAIT_S)
         return await self._ask(self._own, "GET", path, None, Ended, WAIT_S + LATE_S)
 
@@ -112,7 +109,7 @@ class Authority:
         return "/v1/revocations?" + urlencode({"keys": "true", **query, **self._addresses()})
 
     async def history(self) -> str:
-        """The id of the database history that auth has; "" if auth does not say."""
+        """The id of the database history that auth has."""
         return (await self._ask(self._own, "GET", "/v1/keys", None, _History)).history
 
     async def purged(self, space: SpaceId) -> None:

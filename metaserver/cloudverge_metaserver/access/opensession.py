@@ -254,7 +254,6 @@ class SessionOpener:
             confined=not identity.sees_past,
             promised_bytes=told.promised_bytes,
             promised_inodes=told.promised_inodes,
-            alone=False,
             attribute_bytes=(await attribute_use(connection, identity.space, told.allowed_bytes))[0],
             uploads=tuple(row[0] for row in await connection.fetch(_UPLOADS, identity.space, session)),
         )

@@ -1,6 +1,6 @@
 """Recent revocations, kept in memory. Auth answers a long poll as soon as they change.
 
-After an error, and with an auth of an earlier release, which has no long polls, they are fetched twice a second.
+After an error, they are fetched twice a second.
 
 Auth lists everything that ended in the last three minutes. There is no cursor, so nothing is missed, whatever the order
 of its commits, and a process that has just started learns everything that still matters. A raised membership epoch is

@@ -76,8 +76,7 @@ class HeartbeatBody(SeenBody):
     full: bool = False
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
-    # Chunkservers of earlier releases can report a negative number.
-    stored_bytes: Annotated[int, pydantic.Field(ge=-ID_MAX, le=ID_MAX)] = 0
+    stored_bytes: Bytes64 = 0
     over_limit_bytes: OverLimit = 0
     freed_bytes: Bytes64 = pydantic.Field(default=0, description="by deleting and cleaning, since its start")
     available_bytes: Annotated[int, pydantic.Field(gt=-(1 << 62), lt=1 << 62)] | None = pydantic.Field(

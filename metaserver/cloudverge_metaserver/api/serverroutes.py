@@ -101,7 +101,7 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.full,
         body.disk,
         body.disk_free_bytes,
-        max(0, body.stored_bytes),
+        body.stored_bytes,
         body.over_limit_bytes,
         body.bucket.owner if body.bucket else "",
         body.bucket.trouble if body.bucket else "",

@@ -10,7 +10,7 @@ So each chunk gets a digest, which is trusted in one of two ways:
 - A chunk of an earlier release gets a digest only if all its copies agree. That digest decides nothing: a copy that
   differs is not used, but kept and reported. If the copies disagree from the start, all stay as they are.
 
-A copy that cannot be compared does not count as different. Servers of earlier releases make no digests.
+A copy that cannot be compared does not count as different.
 """
 
 import asyncio
@@ -21,15 +21,14 @@ from typing import Final, NamedTuple
 
 import asyncpg
 import structlog
-from cachetools import TTLCache
 
 from cloudverge_metaserver.access.tickets import TicketDesk
-from cloudverge_metaserver.chunks.connections import LINKS_MAX, Links
+from cloudverge_metaserver.chunks.connections import Links
 from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
 from cloudverge_metaserver.chunks.objects import ObjectState
 from cloudverge_metaserver.database.database import Database
 from cloudverge_protocol import digests
-from cloudverge_protocol.errors import ChunkFault, CloudVergeError, ProtocolFault
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError
 from cloudverge_protocol.ids import ChunkId, ServerId
 from cloudverge_protocol.messages import (
     Digest,
@@ -46,7 +45,6 @@ _log = structlog.get_logger("cloudverge.metaserver")
 OBJECT: Final = ServerId(0)
 ASK_WITHIN_S: Final = 60.0
 VERIFY_WITHIN_S: Final = 700.0
-UPGRADED_WITHIN_S: Final = 600.0  # a server that is too old for digests is asked again after this time
 
 # SQL about a chunk ``c``.
 HAS_DIFFERING_COPY: Final = "exists (select from meta.differing_copies d where d.chunk = c.chunk offset 0)"
@@ -123,7 +121,6 @@ class Digests:
 
     def __init__(self, database: Database, links: Links, desk: TicketDesk) -> None:
         self._database, self._links, self._desk = database, links, desk
-        self._released: TTLCache[Place, bool] = TTLCache(LINKS_MAX, UPGRADED_WITHIN_S, time.monotonic)
 
     async def is_same(self, place: Place, chunk: ChunkId, *, is_object: bool = False) -> bool:
         """Returns False if this copy is known to differ from the chunk, and records that.
@@ -186,17 +183,12 @@ class Digests:
             return await connection.fetchrow(_CHUNK, chunk)
 
     async def _ask(self, place: Place, chunk: ChunkId, expected: Digest) -> Digest | None:
-        if place in self._released:
-            return None
         ticket = self._desk.control(place.server, time.time())
         request = ReplicaDigest(ticket, chunk, expected.length, expected.unused)
         try:
             return await self._links.call(place, FrameType.REPLICA_DIGEST, request, Digest, ASK_WITHIN_S)
-        except ProtocolFault:
-            self._released[place] = True
         except ChunkFault:
-            pass  # repair and the inventory deal with missing and damaged copies
-        return None
+            return None  # repair and the inventory deal with missing and damaged copies
 
     async def _ask_all(self, copies: Iterable[_Copy], chunk: ChunkId, expected: Digest) -> _Answers:
         """Ask for the digests of these copies. Copies whose servers are away are left out."""

@@ -105,7 +105,7 @@ _OWN_GATEWAY: Final = """
 _HAS_KEY: Final = "select exists (select from meta.buckets where bucket = $1 and proof = $2)"
 _MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HAS_ROOM})"  # noqa: S608
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
-# If a server has restarted, or is of an earlier release, only the fall of ``stored_bytes`` shows what it has freed.
+# If a server has restarted, only the fall of ``stored_bytes`` shows what it has freed.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
         disk = $7, disk_free_bytes = $8, stored_bytes = $9, over_limit_bytes = $10,

@@ -325,7 +325,7 @@ def _is_temporary(item: Item, inode: Inode, op: Arrival) -> bool:
 def _is_thrown_away(op: Unlink | Rmdir, item: Item, inode: Inode) -> bool:
     """Whether the user has moved this file to the trash, so that no save may continue the deletion.
 
-    ``by_user`` says so, but mounts of earlier releases set only ``trashed``. Mounts also set ``trashed`` when a program
+    ``by_user`` says so, but older journals have only ``trashed``. Mounts also set ``trashed`` when a program
     such as git checkout deletes an old file soon after a save, so the flag does not count in that case.
     """
     if isinstance(op, Unlink) and op.by_user:

@@ -17,7 +17,7 @@ from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.listings import no_folder, tree_at
 from cloudverge_metaserver.namespace.missingfiles import missing_in
 from cloudverge_metaserver.namespace.past import load_parts
-from cloudverge_metaserver.namespace.singlerows import later_regions_of, load_moments
+from cloudverge_metaserver.namespace.singlerows import load_moments
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Dentry
 from cloudverge_protocol.messages import Load, LoadReply, Tree, TreeReply
@@ -97,7 +97,7 @@ async def with_past_rows(
         (*reply.dentries, *dentries),
         (*reply.regions, *(each for each in past.regions if each[0] in seen)),
         (*reply.xattrs, *past.xattrs),
-        later_regions=later_regions_of((reply, past)),
+        later_regions=(*reply.later_regions, *past.later_regions),
     )
 
 

@@ -148,14 +148,13 @@ def load_parts(message: Load) -> dict[int, Load]:
 
 def load_then(reply: LoadReply, number: int) -> LoadReply:
     """The reply, with the number of the moment added to its inode numbers."""
-    later = reply.later_regions
     return replace(
         reply,
         inodes=tuple(inode_then(inode, number) for inode in reply.inodes),
         dentries=_dentries(reply.dentries, number),
         regions=tuple((at_moment(ino, number), region, extents) for ino, region, extents in reply.regions),
         xattrs=tuple((at_moment(ino, number), values) for ino, values in reply.xattrs),
-        later_regions=later and tuple((at_moment(ino, number), region) for ino, region in later),
+        later_regions=tuple((at_moment(ino, number), region) for ino, region in reply.later_regions),
     )
 
 

@@ -80,14 +80,8 @@ async def load_moments(connection: Connection, parts: Mapping[int, Load]) -> Loa
         tuple(chain.from_iterable(reply.regions for reply in replies)),
         tuple(chain.from_iterable(reply.xattrs for reply in replies)),
         has_first_regions=bool(replies) and all(reply.has_first_regions for reply in replies),
-        later_regions=later_regions_of(replies),
+        later_regions=tuple(chain.from_iterable(reply.later_regions for reply in replies)),
     )
-
-
-def later_regions_of(replies: Iterable[LoadReply]) -> tuple[tuple[InodeId, int], ...] | None:
-    """The ``later_regions`` of these replies together, or None if no reply has that field."""
-    pages = [reply.later_regions for reply in replies if reply.later_regions is not None]
-    return tuple(chain.from_iterable(pages)) if pages else None
 
 
 async def load(connection: Connection, message: Load) -> LoadReply:
@@ -125,7 +119,7 @@ async def load(connection: Connection, message: Load) -> LoadReply:
         tuple((ino, region, unpack_extents(packed)) for ino, region, packed in regions),
         tuple((ino, tuple(each)) for ino, each in xattrs.items()),
         has_first_regions=has_first,
-        later_regions=await _later(connection, message.space, pairs) if message.with_later_regions else None,
+        later_regions=await _later(connection, message.space, pairs) if message.with_later_regions else (),
     )
 
 

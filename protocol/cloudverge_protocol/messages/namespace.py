@@ -40,7 +40,7 @@ class Batch(Message, frozen=True):
     for its ``Upload`` mark. The size 0 removes the mark, as each Write and Truncate does.
 
     ``proposal``: a Write whose bytes are on their way to one chunk. It counts as the last entry if all replicas give
-    the metaserver their receipts soon. Otherwise it is ignored, as older servers do.
+    the metaserver their receipts soon. Otherwise it is ignored.
     """
 
     session: SessionId
@@ -135,7 +135,7 @@ class LoadReply(Message, frozen=True):
     first region of these inodes, if they have one.
 
     ``later_regions``: for each file, the next regions that exist after the highest requested one, in order. It is a
-    page, and has at least one region of each file that has more. None: the server has not looked, or is too old.
+    page, and has at least one region of each file that has more. It is empty without ``Load.with_later_regions``.
     """
 
     seq: Seq
@@ -144,7 +144,7 @@ class LoadReply(Message, frozen=True):
     regions: tuple[tuple[InodeId, int, Extents], ...]
     xattrs: tuple[tuple[InodeId, tuple[tuple[bytes, bytes], ...]], ...]
     has_first_regions: bool = False
-    later_regions: tuple[tuple[InodeId, int], ...] | None = None
+    later_regions: tuple[tuple[InodeId, int], ...] = ()
 
 
 class Feed(Message, frozen=True):

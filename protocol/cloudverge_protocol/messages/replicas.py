@@ -44,7 +44,7 @@ class Read(Message, frozen=True):
     """Read [offset, offset + length) of ``chunk``.
 
     The reply normally has whole blocks. ``exact`` asks for only this range. The caller must still accept whole blocks:
-    older servers always send them, and others do if the range has cleaned bytes or passes the chunk's end.
+    the server sends them if the range has cleaned bytes or passes the chunk's end.
     """
 
     ticket: str
@@ -166,7 +166,7 @@ class ReplicaFetch(Message, frozen=True):
 
     ``read_ticket`` lets the receiver READ the chunk from them. ``cleaned`` says that the chunk was cleaned, so its
     replicas may differ in bytes that no file uses. ``lost``: blocks that no source has. The copy is made without them,
-    and is DAMAGED. Gateways and chunkservers of earlier releases ignore ``lost``, so their copy fails.
+    and is DAMAGED. Gateways ignore ``lost``, so their copy fails.
 
     With ``digest``, nothing is copied: a replica whose sidecar (its file of checksums) is damaged gets these checksums,
     if its bytes match them.

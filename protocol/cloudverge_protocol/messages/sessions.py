@@ -60,11 +60,10 @@ class SessionReply(Message, frozen=True):
         0  # how far this session may go in a quota that others share; 0: as far as the quota
     )
     promised_inodes: int = 0
-    alone: bool = True  # the session only reads, and needs no leases
+    unused: bool = False  # keeps the positions of the fields after it
     spare: Spare | None = None  # not in ``high_water``
     attribute_bytes: int = 0  # see ``attributelimit``; 0 without a quota of bytes
     uploads: tuple[InodeId, ...] = ()  # files with an ``Upload`` mark of this session
-    can_pin: bool = True
 
 
 class SessionRef(Message, frozen=True):

@@ -227,5 +227,5 @@ def chunk_done(op: ChunkDone, ws: WorkingSet) -> None:
 
 
 def check_forget(op: Forget) -> None:
-    """A mount asks for it with PURGE."""
+    """A mount asks for it with PURGE_STEP."""
     raise Refused(Code.INVALID, f"the past of inode {op.ino} cannot be removed in this way")

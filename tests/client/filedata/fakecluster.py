@@ -105,7 +105,6 @@ class FakeChunkserver(FrameServer):
         self.damaged = set()  # chunks that are read with a flipped byte
         self.bad_bytes = set()  # (chunk, offset) of bytes that are read flipped
         self.unused = {}  # ranges by chunk that were cleaned
-        self.knows_exact = True  # False: a released server, which sends whole blocks
         self.room = 1 << 40
 
     def handle(self, kind, message, body):
@@ -161,7 +160,7 @@ class FakeChunkserver(FrameServer):
             raise make_error(Code.NO_CHUNK, "no such chunk here")
         start = message.offset // BLOCK_BYTES * BLOCK_BYTES
         end = message.offset + message.length
-        if message.exact and self.knows_exact and message.chunk not in self.unused:
+        if message.exact and message.chunk not in self.unused:
             start = message.offset
         else:
             end += -end % BLOCK_BYTES

@@ -116,15 +116,6 @@ async def test_any_reads_of_a_fragmented_file_give_its_bytes(open_mount, confine
                 nursery.start_soon(read_at, mount, data, chance.sample(range(len(data)), 40), length)
 
 
-async def test_whole_blocks_from_a_released_server_are_kept(open_mount):
-    async with open_mount() as mount:
-        data = large_file(mount)
-        for server in mount.cluster.chunkservers.values():
-            server.knows_exact = False
-        await read_at(mount, data, [*SCATTERED, SCATTERED[0] + PAGE])
-        assert len(asked(mount)) == len(SCATTERED)
-
-
 async def test_areas_with_many_reads_are_fetched_in_blocks(open_mount):
     async with open_mount() as mount:
         data, pages = large_file(mount), random.Random(1).sample(range(0, MIB, PAGE), MIB // PAGE)

@@ -3,7 +3,6 @@
 import shutil
 
 import pytest
-from msgspec.structs import replace
 
 from cloudverge_client.metadata.manyrows import LOAD_MAX
 from cloudverge_client.operations.filesystem import SetattrRequest
@@ -67,18 +66,6 @@ async def test_a_file_that_fits_one_request_needs_no_other(mounts, monkeypatch) 
     ino, requests = await on_new_device(mounts, monkeypatch, LOAD_MAX * REGION_BYTES, REGIONS[:2])
     await assert_has(mounts, ino, REGIONS[:2])
     assert [each.with_later_regions for each in requests] == [False]
-
-
-async def test_a_released_server_is_asked_for_each_region(mounts, monkeypatch) -> None:
-    count = 4 * LOAD_MAX
-    ino, requests = await on_new_device(
-        mounts,
-        monkeypatch,
-        count * REGION_BYTES,
-        changed=lambda each: replace(each, with_later_regions=False),
-    )
-    await assert_has(mounts, ino)
-    assert [region for each in requests for _, region in each.regions] == list(range(count))
 
 
 async def test_no_region_is_left_out_when_a_page_does_not_fit_one_reply(mounts, monkeypatch) -> None:

@@ -199,10 +199,6 @@ async def test_a_heartbeat_of_another_server_does_not_count_for_oneself(victim, 
     assert answer.status_code == 403
 
 
-async def test_an_emptied_server_of_a_release_is_heard_although_it_reports_a_negative_use(victim):
-    assert (await victim.beat(victim.number, stored_bytes=-4095)).status_code == 200
-
-
 async def test_a_server_that_never_registered_is_told_to(victim):
     assert (await victim.beat(victim.number + 1000)).json()["code"] == "NOT_FOUND"
 

@@ -1,6 +1,7 @@
 """Which errors mean that the database was away. Until it is back for a while, no silent chunkserver counts as lost."""
 
 import asyncio
+import time
 from contextlib import AsyncExitStack
 
 import pytest
@@ -19,6 +20,16 @@ async def database(meta_database):
     made.steady_since_s = 1.0
     yield made
     await made.close()
+
+
+async def test_no_session_could_be_renewed_while_the_process_was_frozen(database, monkeypatch):
+    await database.keep_time()
+    frozen_s = time.monotonic()
+    assert database.renewable_since_s < frozen_s
+    monkeypatch.setattr("cloudverge_metaserver.database.database.STALL_S", 0)
+    await database.keep_time()
+    monkeypatch.undo()
+    assert database.renewable_since_s >= frozen_s
 
 
 async def test_a_lock_that_another_request_holds_is_no_absence(database):

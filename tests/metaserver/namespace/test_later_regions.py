@@ -47,7 +47,7 @@ async def test_each_file_with_more_regions_has_some_in_the_page(world, mount, sp
     assert await later(world, mount.who, (a, 70_000), (a, 0)) == ((a, REGION_MAX),)
     assert await later(world, mount.who, (a, 0), (b, 5), (c, 0)) == ((a, 5), (b, 70_000), (c, 5))
     assert await later(world, mount.who, (a, REGION_MAX), (b, 2**63 - 1), (c, -1), (2**64 - 1, 0)) == ()
-    assert (await world.reading.load(mount.who, Load(1, regions=((a, 0),)))).later_regions is None
+    assert (await world.reading.load(mount.who, Load(1, regions=((a, 0),)))).later_regions == ()
 
 
 async def test_a_moment_and_the_trash_have_their_own_regions(world, mount, sparse):

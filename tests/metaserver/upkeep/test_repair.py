@@ -4,13 +4,21 @@ import pytest
 
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.chunks.counts import count_chunks
+from cloudverge_metaserver.chunks.digests import Digests
 from cloudverge_metaserver.chunks.durability import ReplicaState as ReplicaStatus
 from cloudverge_metaserver.upkeep.repairs import repair, spreading
 from cloudverge_metaserver.upkeep.repairs.repair import Repairer
 from cloudverge_metaserver.upkeep.repairs.repairplan import RepairPlan, SealedChunk
 from cloudverge_metaserver.upkeep.repairs.serverremoval import Removal
-from cloudverge_protocol.errors import Code, Refused, Unavailable
-from cloudverge_protocol.messages import Digest, FrameType, ReplicaState, ReplicaStates, ReplicaVerified
+from cloudverge_protocol.errors import Code, ProtocolFault, Refused, Unavailable
+from cloudverge_protocol.messages import (
+    Digest,
+    FrameType,
+    Place,
+    ReplicaState,
+    ReplicaStates,
+    ReplicaVerified,
+)
 
 pytestmark = pytest.mark.anyio
 LENGTH = 1000
@@ -48,6 +56,19 @@ async def seal(world, count, *servers):
             select chunk, server, 2, 0 from made, unnest($3::bigint[]) server""",
         LENGTH, count, list(servers),
     )  # fmt: skip
+
+
+async def test_a_copy_whose_digest_is_refused_does_not_count_as_compared(world):
+    class Refusing:
+        async def call(self, *_):
+            raise ProtocolFault(Code.BAD_REQUEST, "no such digest")
+
+    server = await world.add_server()
+    await seal(world, 1, server)
+    chunk = await world.value("select chunk from meta.chunks")
+    digests = Digests(world.database, Refusing(), world.chunks._desk)
+    with pytest.raises(ProtocolFault, match="no such digest"):
+        await digests.is_same(Place(server, "127.0.0.1", 1000), chunk)
 
 
 async def test_two_metaservers_do_not_remove_different_copies(world):

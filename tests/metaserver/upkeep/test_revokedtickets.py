@@ -9,7 +9,7 @@ from msgspec.structs import replace
 
 from cloudverge_auth.keys import SigningKey
 from cloudverge_auth.tokens import verify_chunk
-from cloudverge_metaserver.access.authserver import Ended
+from cloudverge_metaserver.access.authserver import AuthKeys, Ended
 from cloudverge_metaserver.access.revocations import Revocations
 from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.upkeep.revokedtickets import Barring
@@ -32,7 +32,7 @@ class Auth:
     owners: dict[int, int] = field(default_factory=dict)
 
     async def ended(self) -> Ended:
-        return Ended(spaces=dict(self.spaces), owners=dict(self.owners))
+        return Ended(AuthKeys("", "", frozenset()), spaces=dict(self.spaces), owners=dict(self.owners))
 
     async def ended_after(self, version):
         return await self.ended()

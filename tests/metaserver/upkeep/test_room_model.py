@@ -400,15 +400,6 @@ async def test_space_that_refills_the_reserve_counts_as_gained(world):
     assert await disk.give_way() == (True, True)
 
 
-@pytest.mark.parametrize(("has_snapshots", "files"), [(False, 2), (True, 1)])
-async def test_servers_of_earlier_releases_are_checked_by_what_they_store(world, has_snapshots, files):
-    disk = Disk(world, 100 * GIB)
-    disk.heartbeat = lambda _: Heartbeat(disk.free, disk.size, 0, 0, False, stored_bytes=disk.stored)
-    await disk.fill([(0, 60, 0, 4)] * FILES, False, NEEDED // MIB - 100)
-    disk.has_snapshots = has_snapshots
-    assert await lost(disk) == files
-
-
 async def test_a_server_at_its_own_limit_gains_room_although_its_large_disk_has_snapshots(world):
     disk = await short_of_room(world, 100 * MIB)
     said = disk.heartbeat

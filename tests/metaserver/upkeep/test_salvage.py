@@ -28,7 +28,7 @@ class Site:
 
     def __init__(self, world, mount):
         self.world, self.mount = world, mount
-        self.bad, self.away, self.released, self.reads = {}, set(), set(), 0
+        self.bad, self.away, self.failing, self.reads = {}, set(), set(), 0
         desk = TicketDesk(world.chunks._desk.key, "c" * 32)
         self.sealer = Sealer(world.database, self, desk)
         self.repairer = Repairer(world.database, world.servers, self, desk, self.sealer, 0.0)
@@ -73,8 +73,7 @@ class Site:
             return ReplicaState(self.chunk, "ABSENT", 0, 0)
         if not (bad := tuple(sorted(self.bad[server]))):
             return ReplicaState(self.chunk, "SEALED", 2, LENGTH)
-        news = {} if server in self.released else {"held_length": LENGTH, "bad": bad}
-        return ReplicaState(self.chunk, "DAMAGED", 2, bad[0] * BLOCK_BYTES, **news)
+        return ReplicaState(self.chunk, "DAMAGED", 2, bad[0] * BLOCK_BYTES, held_length=LENGTH, bad=bad)
 
     async def call(self, place, kind, message, reply, timeout_s=0.0):
         server = place.server
@@ -90,7 +89,7 @@ class Site:
         if kind == FrameType.REPLICA_FETCH:
             holders = ({server, *(each.server for each in message.sources)} - self.away) & self.bad.keys()
             lacking = {*range(BLOCKS)}.intersection(*(self.bad[each] for each in holders))
-            if lacking - {*(() if server in self.released else message.lost)}:
+            if server in self.failing or lacking - {*message.lost}:
                 raise ChunkFault(Code.DAMAGED, "no source has a good copy")
             self.bad[server] = lacking
         return self.state(server)
@@ -160,14 +159,14 @@ async def test_a_drain_ends_when_enough_others_have_the_good_blocks_and_deletes_
     removal, third = Removal(world.database, world.servers), await world.add_server()
     await site.damage(site.one, 1)
     await site.damage(site.two, 1, 2)
-    site.released.update((site.two, third))
+    site.failing.update((site.two, third))
     await removal.drain(site.one)
     await site.settle()
-    assert (await removal.drain(site.one)).chunks == 1, "servers of an earlier release make no partial copies"
+    assert (await removal.drain(site.one)).chunks == 1, "no server has stored a partial copy"
     fourth = await world.add_server()
     await site.settle()
     assert (site.bad[fourth], (await removal.drain(site.one)).chunks) == ({1}, 1)
-    site.released.clear()
+    site.failing.clear()
     await site.settle()
     left = await removal.remove(site.one, dead=False)
     assert (left.removed, left.chunks, left.only_copies, left.damaged_chunks) == (True, 0, 0, 1)

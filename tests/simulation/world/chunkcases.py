@@ -52,7 +52,7 @@ async def _save_by_rename(writer, reader):
 async def a_mount_that_sends_later_saves_early_still_gets_chunks_for_the_first(world):
     laptop, _, tablet = await _reserve_the_quota(world, 50 << 20)
     allocate.RESERVE_BYTES = 0
-    Packer._first_needed = lambda _, stream: stream  # as released mounts do
+    Packer._first_needed = lambda _, stream: stream
     await _save_by_rename(tablet, laptop)
 
 

@@ -19,7 +19,7 @@ import structlog
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.witnesses import Witness, examine_mark, new_mark
 from cloudverge_metaserver.upkeep.buckets.bucketcalls import Calls
-from cloudverge_protocol.errors import Code, Denied, ProtocolFault, Unavailable
+from cloudverge_protocol.errors import Code, Denied, Unavailable
 from cloudverge_protocol.messages import Place
 
 _log = structlog.get_logger("cloudverge.metaserver")
@@ -52,7 +52,7 @@ class BucketMarks:
         if known.has_later_changes:
             await self._renew_if_due(bucket, gateways)
         elif time.monotonic() > known.looked_at_s + LOOK_EVERY_S:
-            await self._examine(bucket, await self._exchange(gateways, "", ""))
+            await self._examine(bucket, await self._calls.mark(gateways[0], "", ""))
 
     async def before_change(self, bucket: str, gateways: Sequence[Place]) -> None:
         """Call this before an object is stored or deleted, and before replicas are removed because an object exists."""
@@ -66,21 +66,13 @@ class BucketMarks:
         async with self._database.connection() as connection:
             new = await new_mark(connection, Witness.BUCKET)
         for _ in range(2):
-            found = await self._exchange(gateways, known.mark, new)
+            found = await self._calls.mark(gateways[0], known.mark, new)
             if found == known.mark:
                 now_s = time.monotonic()
                 self._known[bucket] = _Known(new, now_s, now_s)
                 return
             await self._examine(bucket, found)
         raise Unavailable(Code.UNAVAILABLE, f"the mark in the bucket {bucket} keeps changing")
-
-    async def _exchange(self, gateways: Sequence[Place], expected: str, new: str) -> str:
-        for gateway in gateways:
-            try:
-                return await self._calls.mark(gateway, expected, new)
-            except ProtocolFault:
-                continue  # a gateway of an earlier release knows no database marks
-        return expected
 
     async def _examine(self, bucket: str, found: str) -> None:
         async with self._database.connection() as connection:

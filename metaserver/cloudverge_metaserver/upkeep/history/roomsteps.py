@@ -41,8 +41,8 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 SHOWN_AFTER_S: Final = 90.0  # btrfs and ZFS show freed space only after their next commits
 
-# The fields of ``Gauge``. Servers of earlier releases report no ``available_bytes``. It is then estimated as the larger
-# of ``disk_free_bytes`` and ``free_bytes + open_bytes``.
+# The fields of ``Gauge``. A server has no ``available_bytes`` before its first heartbeat, so they are estimated from
+# what it has registered with.
 _GAUGES: Final = """
     select server, disk, disk_free_bytes - open_bytes > free_bytes, capacity_bytes,
         coalesce(available_bytes, greatest(disk_free_bytes, free_bytes + open_bytes)), stored_bytes, freed_bytes

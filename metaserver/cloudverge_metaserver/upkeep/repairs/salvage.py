@@ -121,14 +121,9 @@ class Salvage:
         if before is None or before.lost != lost:
             _log.error("no running server has some blocks of a chunk", chunk=chunk.chunk, blocks=lost[:32])
         sources, made = [each for each in repair.sources if each.server in readings], list[ServerId]()
-        for target in plan.targets:  # if one fails, as those of earlier releases do, the next is tried
+        for target in plan.targets:  # if one fails, the next is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
-        # Copies have failed, perhaps because a source has more damage by now. Servers of earlier releases do not report
-        # that, so forget the cached readings, and read all replicas again next time.
-        if plan.targets and len(made) < plan.missing:
-            for server in chunk.replicas:
-                self._readings.pop((chunk.chunk, server), None)
         holders = sorted({*plan.now.holders, *made})
         async with self._database.on_space(chunk.space) as connection:
             await connection.execute(_STORE, chunk.chunk, lost, holders, sorted({*readings, *made}))
