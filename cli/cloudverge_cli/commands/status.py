@@ -23,7 +23,7 @@ from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_host.clusterfolder import REPORT
-from cloudverge_mount.process.controlclient import ask
+from cloudverge_mount.process.controlclient import ask, other_version
 from cloudverge_mount.process.openvaults import all_vaults
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_mount.process.statefolders import unmounted
@@ -133,9 +133,9 @@ def status_of(record: MountRecord) -> MountStatus:
     try:
         return cast("MountStatus", next(ask(record, "status", STATUS_TIMEOUT_S)))
     except CloudVergeError as error:
-        advice = (
-            "" if error.code == Code.VERSION else "; if this lasts, run cvumount --force, then mount it again"
-        )
+        problem = f"{error}; if this lasts, run cvumount --force, then mount it again"
+        if error.code == Code.VERSION:
+            problem = other_version("this folder", record.protocol).message
         return {
             "mountpoint": record.mountpoint,
             "pid": record.pid,
@@ -148,7 +148,7 @@ def status_of(record: MountRecord) -> MountStatus:
             "reused_bytes": 0,
             "servers": [],
             "is_silent": True,
-            "degraded": [f"{error}{advice}"],
+            "degraded": [problem],
         }
 
 
