@@ -4,11 +4,6 @@ This is a separate task (``python -m cloudverge_embedded.database FOLDER``) that
 start, and creates only missing objects. In an external database, it creates the schemas, but no roles.
 """
 
-from cloudverge_protocol.loading import load
-
-if __name__ == "__main__":
-    load("cloudverge_embedded.database")  # it does the imports below
-
 import asyncio
 import sys
 from pathlib import Path

@@ -6,11 +6,6 @@ stops everything. The supervisor holds its lock while it runs, and its children 
 never use one folder. It must never wait for a child, except in ``signal.sigtimedwait``.
 """
 
-from cloudverge_protocol.loading import load
-
-if __name__ == "__main__":
-    load("cloudverge_embedded.supervisor")  # it does the imports below
-
 import contextlib
 import os
 import signal

@@ -18,6 +18,7 @@ from cloudverge_host.mounts import mounted_at, topmost_mounts
 from cloudverge_mount.process.controlclient import ask
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts, is_alive, read_record, with_shares
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, make_error
+lazy from cloudverge_mount.process.statefolders import unmounted
 
 
 def sync(path: Path | None = None) -> None:
@@ -26,8 +27,6 @@ def sync(path: Path | None = None) -> None:
     errors = [error for record in mounts if (error := _sync(record))]
     left = None if path is None else _left_at(path)
     if left is None or left:
-        from cloudverge_mount.process.statefolders import unmounted  # slow to import
-
         unsent = (each for each in unmounted() if each.has_unsent and (left is None or each.folder in left))
         errors += [Refused(Code.NOT_FOUND, each.in_words()) for each in unsent]
     if errors:

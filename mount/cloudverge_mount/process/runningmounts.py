@@ -23,6 +23,7 @@ from cloudverge_host import strictpath
 from cloudverge_host.processes import start_time
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import PROTOCOL_VERSION, UNNAMED_VERSION
+lazy from cloudverge_host.files import write_atomically  # it loads msgspec
 
 SOCKET_PATH_BYTES_MAX = 107
 
@@ -164,8 +165,6 @@ def registered(record: MountRecord) -> Iterator[None]:
 
 def write_record(record: MountRecord) -> None:
     """Replace the file of a listed mount. Raises OSError."""
-    from cloudverge_host.files import write_atomically  # it loads msgspec
-
     write_atomically(Path(record.socket).with_suffix(".json"), encode_record(record), is_durable=False)
 
 
