@@ -15,6 +15,7 @@ from cloudverge_cli.main import run
 from cloudverge_cli.shortcuts import run_shortcut
 from cloudverge_mount.process.runningmounts import MountRecord, encode_record, read_record
 from cloudverge_protocol.errors import Code
+from cloudverge_protocol.ids import UNNAMED_VERSION
 from tests.fixtures.cluster import wait_until
 from tests.fixtures.scriptedmounts import AS_INSTALLED, DONE, STALL, WELL, WITH_TYPER, scripted_mounts, tab
 
@@ -93,9 +94,9 @@ def test_sync_waits_for_an_ejected_mount_and_for_a_new_one_at_the_same_place(mou
 
 
 def test_sync_waits_for_a_later_mount_that_hides_a_deeper_one(mounts):
-    inner = mounts.add("cloud/inner", DONE)
+    inner = mounts.add("cloud/inner", DONE, device="0:2")
     wait_until(lambda: float(Path("/proc/uptime").read_text().split()[0]) * 100 > inner.started + 1)
-    mounts.add("cloud", FULL)
+    mounts.add("cloud", FULL, device="0:1")
     rows = [("/inner", 2), ("", 1)]
     lines = (f"9 8 0:{device} / {mounts.folder}/cloud{at} rw - fuse.cloudverge x rw\n" for at, device in rows)
     (mounts.folder / "table").write_text("".join(lines))
@@ -120,7 +121,7 @@ def test_sync_of_a_symlink_waits_for_the_mount_of_its_target(mounts, link, asked
     ("path", "code"), [("dead", 1), ("dead/a", 1), ("deadly", 0), ("bound/a", 0), ("scratch/a", 0)]
 )
 def test_a_mount_does_not_answer_for_an_unlisted_one_inside_it(mounts, verb, path, code):
-    mounts.add("cloud", DONE)
+    mounts.add("cloud", DONE, device="0:1")
     ours = "fuse.cloudverge"
     rows = [("", 1, ours), ("/dead", 2, ours), ("/bound", 1, ours), ("/scratch", 3, "tmpfs")]
     lines = (f"9 8 0:{device} / {mounts.folder}/cloud{at} rw - {kind} x rw\n" for at, device, kind in rows)
@@ -135,7 +136,7 @@ def test_a_mount_does_not_answer_for_an_unlisted_one_inside_it(mounts, verb, pat
     ("target", "code"), [("dead", 1), ("dead/a", 1), ("cloud/dead/a", 1), ("plain", 0), ("bound/a", 0)]
 )
 def test_sync_of_a_symlink_into_an_unlisted_mount_fails(mounts, target, code):
-    mounts.add("cloud", DONE)
+    mounts.add("cloud", DONE, device="0:1")
     rows = [("cloud", 1), ("dead", 2), ("cloud/dead", 3), ("bound", 1)]
     lines = (f"9 8 0:{device} / {mounts.folder}/{at} rw - fuse.cloudverge x rw\n" for at, device in rows)
     (mounts.folder / "table").write_text("".join(lines))
@@ -245,7 +246,7 @@ def test_records_of_other_versions_are_read_and_damaged_ones_are_not(tmp_path: P
     whole = record._replace(arguments=("-o", "ro"), grant=3, shares=(record,))
     for content, expected in [
         (encode_record(whole), whole),
-        (json.dumps(first | {"later": 1}).encode(), record),
+        (json.dumps(first | {"later": 1}).encode(), record._replace(protocol=UNNAMED_VERSION)),
         (json.dumps(first | {"pid": "1"}).encode(), None),
         (json.dumps(first | {"shares": [1]}).encode(), None),
         *((damaged, None) for damaged in (b"", b"\xff", b"{}", b"[]", b"null", b'"pid"')),
