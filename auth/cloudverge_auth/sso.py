@@ -12,11 +12,12 @@ account is *linked* to the subject instead, and loses its password.
 import secrets
 from contextlib import AbstractAsyncContextManager
 from datetime import timedelta
-from typing import TYPE_CHECKING, Final
+from typing import Final
 
 import asyncpg
 import msgspec
 import structlog
+from asyncpg.pool import PoolConnectionProxy
 
 from cloudverge_auth import audit, factors, loginrate, members, namereuse, signins, ssosettings, steps
 from cloudverge_auth.accounts import Accounts
@@ -26,11 +27,7 @@ from cloudverge_auth.ssosettings import Person, Settings
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
 from cloudverge_protocol.ids import DeviceId, UserId
 from cloudverge_wire.database import connection, transaction
-
-if TYPE_CHECKING:
-    from asyncpg.pool import PoolConnectionProxy
-
-    from cloudverge_auth.oidc import Provider
+lazy from cloudverge_auth.oidc import Provider, discover
 
 BACK: Final = "/sign-in/sso/back"  # on the page
 REFRESH_EVERY: Final = timedelta(hours=1)
@@ -57,9 +54,7 @@ class Flow(msgspec.Struct, frozen=True):
 
 
 def provider_of(settings: Settings) -> AbstractAsyncContextManager[Provider]:
-    """Call ``oidc.discover``. It is imported here, so that clusters without a provider never load its libraries."""
-    from cloudverge_auth.oidc import discover
-
+    """Call ``oidc.discover``. Its import is lazy, so clusters without a provider never load its libraries."""
     return discover(settings)
 
 

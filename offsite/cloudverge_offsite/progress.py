@@ -11,6 +11,8 @@ class Progress:
 
     def __init__(self) -> None:
         self._bar = progress.Progress(
+            *progress.Progress.get_default_columns(),
+            progress.DownloadColumn(binary_units=True),
             console=console.Console(stderr=True),
             transient=True,
             redirect_stdout=False,  # stdout can be a file

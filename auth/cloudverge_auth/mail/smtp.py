@@ -9,17 +9,15 @@ from contextlib import closing, suppress
 from email.message import EmailMessage
 from email.policy import SMTP
 from email.utils import formatdate, make_msgid
-from typing import TYPE_CHECKING, Final, Literal
+from typing import Final, Literal
 from urllib.parse import urlsplit
 
 import msgspec
+lazy import aiosmtplib  # a cluster without mail never loads it
 
 from cloudverge_auth.mail.texts import Message
 from cloudverge_host import systemcas
 from cloudverge_protocol.errors import Code, Refused
-
-if TYPE_CHECKING:
-    import aiosmtplib
 
 WITHIN_S: Final = 20.0  # less than clients wait for auth
 # The time limit for mails that no request waits for. RFC 5321, 4.5.3.2, allows a server minutes for each answer. But it
@@ -91,8 +89,6 @@ async def deliver(
 
     Raises Refused(INVALID) or Unconfirmed, with the cause in words for an administrator.
     """
-    import aiosmtplib
-
     server, limit_s = f"the mail server {settings.host}:{settings.port}", within_s or WITHIN_S
     is_handed_over = False
     try:
@@ -116,8 +112,6 @@ async def deliver(
 
 
 async def _client(settings: Settings, url: str, limit_s: float) -> aiosmtplib.SMTP:
-    import aiosmtplib
-
     return aiosmtplib.SMTP(
         hostname=settings.host,
         port=settings.port,
@@ -137,14 +131,10 @@ def _trust(ca: str) -> ssl.SSLContext:
 
 def _reply_code(error: Exception) -> int:
     """The code with which the server has answered; 0 or less if there was no valid answer."""
-    import aiosmtplib
-
     return error.code if isinstance(error, aiosmtplib.SMTPResponseException) else 0
 
 
 def _explained(error: Exception) -> str:
-    import aiosmtplib
-
     said = (
         f"{error.code} {error.message}" if isinstance(error, aiosmtplib.SMTPResponseException) else str(error)
     )

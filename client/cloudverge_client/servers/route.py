@@ -7,8 +7,6 @@ The ``Route`` is an attribute of the TLS settings (``RoutedTls``). So everything
 relay, and the relay is never used without the cluster's own TLS inside.
 """
 
-__lazy_modules__ = ["cloudverge_host.systemcas"]  # Python 3.15 then does not load it for cv status
-
 import ssl
 from dataclasses import dataclass
 from functools import cached_property
@@ -18,7 +16,7 @@ from urllib.parse import quote, urlsplit
 
 from cachetools import TTLCache
 
-from cloudverge_host.systemcas import client_context
+lazy from cloudverge_host.systemcas import client_context  # cv status does not need it
 
 REMEMBER_S: Final = 300.0
 REMEMBERED_MAX: Final = 1024

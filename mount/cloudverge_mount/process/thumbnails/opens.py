@@ -2,7 +2,7 @@
 
 import os
 from collections.abc import Coroutine
-from typing import TYPE_CHECKING, Any, Final
+from typing import Any, Final
 
 import structlog
 import trio
@@ -13,9 +13,7 @@ from cloudverge_client.space.openspace import OpenSpace
 from cloudverge_mount.process.config import MountConfig
 from cloudverge_protocol.errors import Code, Denied
 from cloudverge_protocol.moments import PRESENT_END
-
-if TYPE_CHECKING:
-    from cloudverge_mount.process.thumbnails.supply import Supply
+lazy from cloudverge_mount.process.thumbnails.supply import Supply  # most mounts never need it
 
 SMALL_BYTES: Final = 256 * 1024  # a smaller picture costs little more than its thumbnails
 # The beginnings of the names of their threads. Tumbler reads in a pool of GLib, as many other programs do.
@@ -60,8 +58,6 @@ class ThumbnailerOpens:
         """No fault here may keep a file from a program. The import can fail after an upgrade."""
         try:
             if self._supply is None:
-                from cloudverge_mount.process.thumbnails.supply import Supply  # most mounts never need it
-
                 self._supply = Supply(self._nursery, self._ended)
             return await self._supply.replaces(space, root, ino, thread)
         except Exception as error:
