@@ -459,15 +459,15 @@ class PastFiles:
 
         Empty if the trash still lists a part of ``earlier``, because that part is restored first.
         """
-        listed, pages = ScratchList[Deleted](), TrashPages(self._meta, Trash(self._space))
-        async for page in pages:
+        listed = ScratchList[Deleted]()
+        async for page in TrashPages(self._meta, Trash(self._space)):
             for place, each in page:
                 names = tuple(os.fsencode(place).split(b"/")[1:])
                 if names[: len(path)] == tuple(path) and await self.now(names[len(path) :], earlier.ino):
                     return ScratchList()
                 if each.parent == folder:
                     listed.append(each)
-        return listed if pages.reply.is_complete else ScratchList()
+        return listed
 
     async def _last_deletion(self, folder: InodeId, deleted: Iterable[Deleted]) -> float:
         """The time of the last deletion in a folder.

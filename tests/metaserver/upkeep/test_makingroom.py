@@ -268,7 +268,7 @@ async def test_a_deleted_folder_tells_how_many_of_its_files_went_and_shows_no_ol
         await mount.do(Unlink(folder.ino, name, file.ino, False, NOW_NS))
     await mount.do(Rmdir(1, b"d", folder.ino, False, NOW_NS))
     past, below = PastFiles(world.database, "all=1y"), Trash(1, folder.ino, links=True)
-    assert (await past.trash(mount.who, below)).is_complete
+    assert not (await past.trash(mount.who, below)).missing
     await thin(world, FULL)
     assert [each.name for each in (await past.trash(mount.who, Trash(1))).deleted] == [b"d"]
     tree = await world.reading.tree(mount.who, Tree(1, at_moment(folder.ino, DELETED)))
