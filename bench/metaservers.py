@@ -114,7 +114,7 @@ class Saver:
         hello = m.Hello(PROTOCOL_VERSION, self.ticket["ticket"], follows=True)
         address, request = (
             self.ticket["metaserver"],
-            m.SessionOpen(self.ticket["space"], os.urandom(16), "bench", shares=True),
+            m.SessionOpen(self.ticket["space"], os.urandom(16), "bench"),
         )
         while True:
             host, _, port = address.rpartition(":")

@@ -16,6 +16,7 @@ import trio
 
 from tests.auth.smtpserver import SENDER, mailbox
 from tests.buckets.site import QUICK, store_of
+from tests.fixtures import prefork
 from tests.fixtures.cluster import PROGRAMS, Cluster, wait_until
 from tests.fixtures.device import PASSWORD
 from tests.fixtures.garage import garage
@@ -225,6 +226,7 @@ class Filling(Household):
 
 
 def freeze(release):
+    prefork.PROGRAMS.clear()  # forks take shortcuts, such as weak hashes of passwords
     with (
         garage(archive.BUCKET_ACCESS) as s3,
         mailbox("none") as box,
