@@ -13,8 +13,6 @@ import secrets
 from pathlib import Path
 from typing import Final, NamedTuple
 
-import platformdirs
-
 from cloudverge_host import strictpath
 from cloudverge_host.files import write_atomically
 from cloudverge_host.locks import take_lock
@@ -60,12 +58,6 @@ def folder_names(home: Home, *, owned: bool) -> list[str]:
         f"{before}-{home.user}{given}",
         *([before] if owned and not given and not home.is_later_account else []),
     ]
-
-
-def default_cache_folder(home: Home, *, owned: bool) -> Path:
-    """The folder in the user's cache. One with the old name is still used if the user owns the space."""
-    paths = [platformdirs.user_cache_path("cloudverge") / name for name in folder_names(home, owned=owned)]
-    return next((path for path in paths if strictpath.exists(path)), paths[0])
 
 
 class CacheFolder:

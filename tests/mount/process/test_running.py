@@ -14,7 +14,7 @@ import trio
 
 from cloudverge_cli.commands.terminal import show
 from cloudverge_client.servers.inodenumbers import IdRange
-from cloudverge_client.space.cachefolder import CacheFolder, Home, default_cache_folder
+from cloudverge_client.space.cachefolder import CacheFolder, Home, folder_names
 from cloudverge_client.words.pendingwork import pending_in_words
 from cloudverge_mount.process import logs, runningmounts
 from cloudverge_mount.process.controlclient import ask
@@ -234,15 +234,12 @@ def test_a_cache_folder_without_a_stored_user_belongs_to_the_next_user(tmp_path)
         folder.belong_to(ANNS._replace(user="bob"))
 
 
-def test_every_user_space_and_grant_has_a_separate_cache_folder(tmp_path, monkeypatch):
-    monkeypatch.setenv("XDG_CACHE_HOME", str(tmp_path))
+def test_every_user_space_and_grant_has_a_separate_cache_folder():
     homes = [ANNS, ANNS._replace(space=8), ANNS._replace(user="bob"), ANNS._replace(grant=3)]
-    assert len({default_cache_folder(home, owned=True) for home in homes}) == 4
-    before = tmp_path / "cloudverge" / "abc-7"
-    before.mkdir(parents=True)
-    assert default_cache_folder(ANNS, owned=True) == before
-    assert default_cache_folder(ANNS._replace(user="bob"), owned=False) != before
-    assert default_cache_folder(ANNS._replace(grant=3), owned=True) != before
+    assert len({folder_names(home, owned=True)[0] for home in homes}) == 4
+    assert "abc-7" in folder_names(ANNS, owned=True)
+    assert "abc-7" not in folder_names(ANNS._replace(user="bob"), owned=False)
+    assert "abc-7" not in folder_names(ANNS._replace(grant=3), owned=True)
 
 
 def test_ids_are_given_once_and_in_order():
