@@ -13,7 +13,6 @@ from babel.messages.catalog import Catalog
 from babel.messages.extract import extract_from_file
 from babel.messages.pofile import read_po, write_po
 
-from cloudverge_protocol import errors
 from cloudverge_protocol.translation import PLACEHOLDER
 from cloudverge_wire.languages import IN_SCRIPT, NAMES, RECOGNISED
 
@@ -87,7 +86,7 @@ def desktop_texts() -> str:
 
 def _add_python(found: Catalog, path: Path, source: str, *, has_errors: bool) -> None:
     tree = ast.parse(source)
-    constants = _constants(ast.parse(Path(errors.__file__).read_text())) | _constants(tree)
+    constants = _constants(tree)
     for node in ast.walk(tree):
         match node:
             case ast.Call(ast.Name("_" | "N_" as name), [ast.Constant(str(text))]):

@@ -21,13 +21,15 @@ from cloudverge_auth import admin, audit, loginrate, signins
 from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.signins import Caller
-from cloudverge_protocol.errors import NEEDS_CODE, NEEDS_ENROLMENT, WRONG_CODE, Code, Denied, Refused
+from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import UserId
 from cloudverge_wire.database import connection, transaction
 
 RECOVERY_CODES: Final = 10
 STEP_S: Final = 30
-WRONG_MESSAGE: Final = f"{WRONG_CODE}: wait for the next one, and check the clock of its device"
+WRONG_MESSAGE: Final = (
+    "this code is wrong or was used already: wait for the next one, and check the clock of its device"
+)
 
 
 class Factors(msgspec.Struct, frozen=True):
@@ -73,7 +75,10 @@ def step_of(secret: str, code: str, now_s: float) -> int:
 
 def must_enrol() -> Denied:
     """The answer to a right password, if a factor is required and missing."""
-    return Denied(Code.UNAUTHORIZED, f"{NEEDS_ENROLMENT}: set one up with cv login, or sign in on the page")
+    return Denied(
+        Code.NEEDS_ENROLMENT,
+        "this cluster requires a second factor: set one up with cv login, or sign in on the page",
+    )
 
 
 async def of_user(connected: PoolConnectionProxy, user: UserId) -> Factors:
@@ -99,7 +104,7 @@ async def guessing(pool: asyncpg.Pool, user: UserId, code: str) -> AsyncIterator
 
 
 async def check(connected: PoolConnectionProxy, actor: Actor, code: str, now_s: float) -> tuple[str, ...]:
-    """The second half of a sign-in by password; raises Denied(UNAUTHORIZED).
+    """The second half of a sign-in by password; raises Denied, whose code says what is missing or wrong.
 
     If a factor is required and missing, the code confirms the offered secret, and the result is the recovery codes.
     """
@@ -109,19 +114,22 @@ async def check(connected: PoolConnectionProxy, actor: Actor, code: str, now_s: 
             return ()
         if not code or await connected.fetchval(_OFFERED, actor.user) is None:
             raise must_enrol()
-        return await _confirm(connected, actor, code, now_s, Code.UNAUTHORIZED)
+        return await _confirm(connected, actor, code, now_s, Code.WRONG_CODE)
     if not code:
         first = "the code of your authenticator app" if factors.has_totp else "your passkey in a browser"
-        raise Denied(Code.UNAUTHORIZED, f"{NEEDS_CODE}: use {first}, or a recovery code")
+        needed = Code.NEEDS_CODE if factors.has_totp else Code.NEEDS_PASSKEY
+        raise Denied(needed, f"this account has a second factor: use {first}, or a recovery code")
     if await connected.fetchval(_USE_RECOVERY, actor.user, hash_of(plain(code))):
         left = f"{factors.recovery_codes - 1} are left"
         await audit.record(connected, actor, ACCOUNTS, "factor.recover", f"a recovery code was used; {left}")
         return ()
     if len(plain(code)) > len("000000") * 2:
-        raise Denied(Code.UNAUTHORIZED, f"{WRONG_CODE}: check it, or take another recovery code")
+        raise Denied(
+            Code.WRONG_CODE, "this code is wrong or was used already: check it, or take another recovery code"
+        )
     secret = await connected.fetchval("select secret from totp where user_id = $1", actor.user)
     if not secret or not await connected.fetchval(_USE_STEP, actor.user, step_of(secret, code, now_s)):
-        raise Denied(Code.UNAUTHORIZED, WRONG_MESSAGE)
+        raise Denied(Code.WRONG_CODE, WRONG_MESSAGE)
     return ()
 
 

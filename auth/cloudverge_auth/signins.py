@@ -35,10 +35,6 @@ from cloudverge_auth.audit import ACCOUNTS, Actor
 from cloudverge_auth.passwords import hash_of
 from cloudverge_auth.tokens import INVALID_MESSAGE, Access
 from cloudverge_protocol.errors import (
-    ACCOUNT_DELETED,
-    ACCOUNT_DELETED_FOR_GOOD,
-    NEEDS_PROOF,
-    SUSPENDED,
     Code,
     Denied,
     NoRoom,
@@ -106,14 +102,16 @@ async def lock_caller(connected: PoolConnectionProxy, caller: Caller) -> datetim
 
 
 def need_proof(caller: Caller) -> None:
-    """Raise Denied(FORBIDDEN) unless the user has just signed in. A stolen token is not enough then."""
+    """Raise Denied(NEEDS_PROOF) unless the user has just signed in. A stolen token is not enough then."""
     if not caller.is_proved:
         raise not_recent()
 
 
 def not_recent() -> Denied:
     """The refusal of a sign-in that is too old."""
-    return Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: sign in again, then repeat it")
+    return Denied(
+        Code.NEEDS_PROOF, "this needs a sign-in from the last five minutes: sign in again, then repeat it"
+    )
 
 
 async def take_proof(pool: asyncpg.Pool, caller: Caller, fresh: Caller) -> None:
@@ -178,33 +176,39 @@ async def _new_spare(connected: PoolConnectionProxy, family: int) -> str:
     return token
 
 
-async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "", *, explain: bool = False) -> SignIn:
-    """Use a refresh token; raises Denied(UNAUTHORIZED), and ends the family if the token was used before.
+async def refresh(pool: asyncpg.Pool, token: str, chosen: str = "") -> SignIn:
+    """Use a refresh token; raises Denied, and ends the family if the token was used before.
 
     ``chosen``: the next token, REFRESH_CHARS random characters; "": auth chooses it. With the same ``chosen``, the
-    request can be repeated. If the device was revoked, the error says so (FORBIDDEN), because the client must not
-    sign in again by itself. With ``explain``, the same holds for a disabled or deleted user, and a sign-in that was
-    ended gets FENCED. Then UNAUTHORIZED is left for tokens that have expired or are unknown.
+    request can be repeated.
+
+    The refusal tells the client whether it may sign in again by itself: UNAUTHORIZED is only for tokens that have
+    expired or are unknown. A sign-in that was ended gets FENCED, a revoked device or a disabled user FORBIDDEN, and a
+    suspended or deleted account its own code.
     """
     async with transaction(pool) as connected:
         renewed = await _refresh(connected, hash_of(token), chosen)
         end = None if renewed else await connected.fetchrow(_END, [hash_of(token), hash_of(chosen)])
         if end and end["is_suspended"] and not (end["end_reason"] or end["is_revoked"] or end["is_disabled"]):
             # Raising here rolls back the use of the token, so that it works again after the suspension.
-            raise Denied(Code.UNAUTHORIZED, f"{SUSPENDED}: sign in on the page, or with cv login --browser")
-    if end and end["purge_from"] and (explain or end["is_revoked"]):
-        until = f", and can restore it until {end['purge_from']:%Y-%m-%d %H:%M} UTC"
-        raise Denied(
-            Code.FORBIDDEN, ACCOUNT_DELETED + until if end["may_return"] else ACCOUNT_DELETED_FOR_GOOD
-        )
+            raise Denied(
+                Code.SUSPENDED,
+                "the sign-in provider does not confirm this account: sign in on the page, or with cv login --browser",
+            )
+    if end and end["purge_from"]:
+        deleted = "an administrator has deleted this account"
+        if not end["may_return"]:
+            raise Denied(Code.ACCOUNT_DELETED_FOR_GOOD, f"{deleted} for good")
+        until = f"{end['purge_from']:%Y-%m-%d %H:%M} UTC"
+        raise Denied(Code.ACCOUNT_DELETED, f"{deleted}, and can restore it until {until}")
     if end and end["is_revoked"]:
         by_itself = "you signed out on this device"
         raise Denied(
             Code.FORBIDDEN, by_itself if end["end_reason"] == "logout" else "this device has been revoked"
         )
-    if end and explain and end["is_disabled"]:
+    if end and end["is_disabled"]:
         raise Denied(Code.FORBIDDEN, "an administrator has disabled this account")
-    if end and explain and end["end_reason"]:
+    if end and end["end_reason"]:
         raise Denied(Code.FENCED, "this sign-in was ended")
     if renewed is None:  # raised after the transaction, which must commit the end of the family
         raise _unauthorized()

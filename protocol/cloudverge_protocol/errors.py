@@ -35,6 +35,7 @@ class Code(enum.IntEnum):
     LOCKED = 20  # another lock conflicts
     DEADLOCK = 21  # waiting for this lock would never end
     NO_LOCKS = 22  # too many locks, or too many waiting requests
+    NO_DEVICE = 23  # a space knows no device with this name, or several
     # rights
     UNAUTHORIZED = 30  # no valid token: the fixed 401
     FORBIDDEN = 31
@@ -69,17 +70,20 @@ class Code(enum.IntEnum):
     INTERNAL = 83
     NOT_HOME = 84  # nothing was done; the message is HOST:PORT of the metaserver that serves this space
     OLDER_STATE = 85  # the database lacks a mark that it has given to the caller; the operator must decide
+    DATABASE_FULL = 86  # a whole batch waits for free space on the disk of the database
+    # sign-ins: what auth wants next, or why it refuses an account
+    NEEDS_CODE = 90  # of an authenticator app, or a recovery code
+    NEEDS_PASSKEY = 91  # or a recovery code; the account has no authenticator app
+    NEEDS_ENROLMENT = 92  # the cluster requires a second factor, and the account has none
+    NEEDS_PROOF = 93  # a sign-in from the last five minutes
+    WRONG_CODE = 94
+    SUSPENDED = 95  # the sign-in provider does not confirm the account
+    ACCOUNT_DELETED = 96  # an administrator can restore it
+    ACCOUNT_DELETED_FOR_GOOD = 97
 
 
-# How auth begins the refusals after which a sign-in can go on. They have no codes of their own, because released
-# clients would take those for faults of the server, and hide the message.
-NEEDS_CODE = "this account has a second factor"
-NEEDS_ENROLMENT = "this cluster requires a second factor"
-NEEDS_PROOF = "this needs a sign-in from the last five minutes"
-WRONG_CODE = "this code is wrong or was used already"
-SUSPENDED = "the sign-in provider does not confirm this account"
-ACCOUNT_DELETED = "an administrator has deleted this account"
-ACCOUNT_DELETED_FOR_GOOD = f"{ACCOUNT_DELETED} for good"
+# The refusals of a right password, after which a sign-in goes on with a second factor.
+NEEDS_FACTOR = frozenset((Code.NEEDS_CODE, Code.NEEDS_PASSKEY, Code.NEEDS_ENROLMENT))
 
 
 class CloudVergeError(Exception):
@@ -137,7 +141,7 @@ def class_of(code: Code) -> type[CloudVergeError]:
     for limit, kind in ((30, Refused), (40, Denied), (50, NoRoom), (70, ChunkFault), (80, ProtocolFault)):
         if code < limit:
             return kind
-    return Unavailable
+    return Unavailable if code < 90 else Denied
 
 
 def make_error(code: int, message: str = "") -> CloudVergeError:
@@ -180,6 +184,7 @@ _ERRNOS = {
     Code.QUOTA: errno.EDQUOT,
     Code.NO_SPACE: errno.ENOSPC,
     Code.TIMEOUT: errno.ETIMEDOUT,
+    **{code: errno.EACCES for code in Code if code >= Code.NEEDS_CODE},
 }
 
 

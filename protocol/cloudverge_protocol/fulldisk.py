@@ -11,7 +11,7 @@ from collections.abc import Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
-from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
+from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.operations import (
     ChunkDone,
     Create,
@@ -53,13 +53,10 @@ class Limits:
 
 
 def batch_refusal() -> Unavailable:
-    """The error for a whole batch. With any other class, released mounts would set its changes aside."""
-    return Unavailable(Code.UNAVAILABLE, f"{FULL}. Changes stay on this device and are sent later: {ADVICE}")
-
-
-def is_batch_refusal(error: CloudVergeError) -> bool:
-    """Whether a received error is ``batch_refusal``."""
-    return error.code == Code.UNAVAILABLE and error.message.startswith(FULL)
+    """The error for a whole batch. Its class makes the mount send the batch again, instead of setting it aside."""
+    return Unavailable(
+        Code.DATABASE_FULL, f"{FULL}. Changes stay on this device and are sent later: {ADVICE}"
+    )
 
 
 def only_removes(op: Operation) -> bool:

@@ -170,8 +170,8 @@ async def test_a_refresh_token_used_twice_ends_only_its_own_sign_in(auth):
     ann, other = await auth.sign_up(), await auth.log_in(device="phone")
     stolen = ann.refresh
     ann.take((await auth.post("/v1/refresh", refresh_token=stolen)).json())
-    assert (await auth.post("/v1/refresh", refresh_token=stolen)).status_code == 401
-    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=stolen)).status_code == 409
+    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 409
     assert not await ann.is_in()
     assert await other.is_in()
     assert (await auth.post("/v1/refresh", refresh_token=other.refresh)).status_code == 200
@@ -203,7 +203,7 @@ async def test_a_reused_refresh_token_ends_the_sign_in_with_any_next_token(auth)
     await auth.post("/v1/refresh", refresh_token=spent, next_token=chosen_token())
     for following in (chosen_token(), chosen, ""):
         answer = await auth.post("/v1/refresh", refresh_token=spent, next_token=following)
-        assert answer.status_code == 401
+        assert answer.status_code in (401, 409)
     assert await auth.sql("select end_reason from families where ended_at is not null") == "reuse"
     assert await ann.is_in(), "a reused token has ended the sign-in of another device"
 
@@ -213,7 +213,7 @@ async def test_a_refresh_cannot_be_repeated_after_the_next_token_was_used(auth):
     spent = ann.refresh
     await auth.post("/v1/refresh", refresh_token=spent, next_token=chosen)
     ann.take((await auth.post("/v1/refresh", refresh_token=chosen, next_token=chosen_token())).json())
-    assert (await auth.post("/v1/refresh", refresh_token=spent, next_token=chosen)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=spent, next_token=chosen)).status_code == 409
     assert not await ann.is_in()
 
 
@@ -227,7 +227,7 @@ async def test_a_next_token_of_the_wrong_form_is_refused(auth, chosen):
 async def test_concurrent_uses_of_one_refresh_token_end_the_sign_in(auth):
     ann = await auth.sign_up()
     answers = await asyncio.gather(*(auth.post("/v1/refresh", refresh_token=ann.refresh) for _ in range(5)))
-    assert sorted(answer.status_code for answer in answers) == [200] + [401] * 4
+    assert sorted(answer.status_code for answer in answers) == [200] + [409] * 4
     assert not await ann.is_in()
 
 
@@ -267,7 +267,7 @@ async def test_logout_ends_only_the_current_sign_in(auth):
     ann, again = await auth.sign_up(), await auth.log_in()
     assert (await ann.request("POST", "/v1/logout")).status_code == 200
     assert not await ann.is_in()
-    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 409
     assert await again.is_in()
 
 
@@ -282,7 +282,7 @@ async def test_a_disabled_user_is_signed_out_at_once(auth):
     ann = await auth.sign_up()
     await auth.sql("update users set disabled_at = now()")
     assert not await ann.is_in()
-    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 403
 
 
 async def test_the_oldest_sign_in_of_a_device_ends_if_there_are_too_many(auth):
@@ -366,8 +366,8 @@ async def test_a_spare_token_used_twice_after_a_restore_ends_the_sign_in(auth):
     signed_in = (await auth.post("/v1/signup", user="ann", password=PASSWORD, device="laptop")).json()
     await restore(auth)
     stolen = (await auth.post("/v1/refresh", refresh_token=signed_in["spare_token"])).json()
-    assert (await auth.post("/v1/refresh", refresh_token=signed_in["spare_token"])).status_code == 401
-    assert (await auth.post("/v1/refresh", refresh_token=stolen["refresh_token"])).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=signed_in["spare_token"])).status_code == 409
+    assert (await auth.post("/v1/refresh", refresh_token=stolen["refresh_token"])).status_code == 409
 
 
 async def test_a_refresh_gives_a_spare_token_to_sign_ins_without_one(auth):

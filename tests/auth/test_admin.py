@@ -101,7 +101,7 @@ async def test_a_disabled_user_must_sign_in_again_after_being_enabled(auth, peop
     bob = people["bob"]
     assert (await people["ann"].do("PATCH", "/v1/admin/users/bob", disabled=True))["disabled"]
     assert not await bob.is_in()
-    assert (await auth.post("/v1/refresh", refresh_token=bob.refresh)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=bob.refresh)).status_code == 403
     assert (await auth.post("/v1/login", user="bob", password=PASSWORD)).status_code == 401
     await people["ann"].do("PATCH", "/v1/admin/users/bob", disabled=False)
     assert not await bob.is_in()

@@ -90,7 +90,7 @@ async def payer(auth, space):
 
 
 async def why_refused(auth, user):
-    answer = await auth.post("/v1/refresh?explain=true", refresh_token=user.refresh)
+    answer = await auth.post("/v1/refresh", refresh_token=user.refresh)
     return answer.json()["code"], answer.json()["message"]
 
 
@@ -100,7 +100,7 @@ async def test_all_access_of_a_deleted_user_and_all_that_the_user_gave_ends_at_o
     assert not await bob.is_in()
     assert (await auth.post("/v1/login", user="bob", password=PASSWORD)).status_code == 401
     code, message = await why_refused(auth, bob)
-    assert code == "FORBIDDEN"
+    assert code == "ACCOUNT_DELETED"
     assert "has deleted this account, and can restore it until" in message
     told = await auth.revocations()
     assert (len(told["spaces"]), len(told["links"]), told["deleted"]) == (3, 2, [])
@@ -267,7 +267,7 @@ async def test_a_new_account_of_the_name_inherits_nothing(auth, ann, bob, rights
         assert (who["user"], who["admin"], who["account"]) == ("bob", False, (await auth.claims(new)).name)
         assert await rights() == {False}
         assert await why_refused(auth, old) == (
-            "FORBIDDEN",
+            "ACCOUNT_DELETED_FOR_GOOD",
             "an administrator has deleted this account for good",
         )
         assert "not deleted" in await refusal(ann, "POST", f"{BOB}/restore")

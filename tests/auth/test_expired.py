@@ -12,19 +12,18 @@ pytestmark = pytest.mark.anyio
 async def test_an_expired_token_still_tells_what_has_happened_to_its_device(auth, is_swept):
     ann = await auth.sign_up()
 
-    async def refusals():
-        paths = "/v1/refresh", "/v1/refresh?explain=true"
-        return [(await auth.post(path, refresh_token=ann.refresh)).json()["code"] for path in paths]
+    async def refusal():
+        return (await auth.post("/v1/refresh", refresh_token=ann.refresh)).json()["code"]
 
     await auth.sql("update refresh_tokens set expires_at = now() - interval '90 days' where not spare")
     await auth.sql("update families set created_at = now() - interval '120 days'")
     if is_swept:
         await sweep(auth.services.pool)
-    assert await refusals() == ["UNAUTHORIZED", "UNAUTHORIZED"]
+    assert await refusal() == "UNAUTHORIZED"
     async with auth.services.pool.acquire() as connected:
         await signins.end_others(connected, ann.id, 0, "password")
-    assert await refusals() == ["UNAUTHORIZED", "FENCED"]
+    assert await refusal() == "FENCED"
     await auth.sql("update users set disabled_at = now()")
-    assert await refusals() == ["UNAUTHORIZED", "FORBIDDEN"]
+    assert await refusal() == "FORBIDDEN"
     await auth.sql("update devices set revoked_at = now()")
-    assert await refusals() == ["FORBIDDEN", "FORBIDDEN"]
+    assert await refusal() == "FORBIDDEN"

@@ -57,6 +57,16 @@ def test_passkeys_are_offered_only_where_browsers_allow_them(page, origin):
     assert passkeys.origin_of(page) == origin
 
 
+async def test_an_account_without_an_app_is_asked_for_its_passkey(auth):
+    await auth.sign_up()
+    await auth.sql(
+        "insert into passkeys (user_id, name, credential, public_key, sign_count) "
+        "select id, 'key', '', '', 0 from users"
+    )
+    answer = await log_in(auth)
+    assert (answer.status_code, answer.json()["code"]) == (401, "NEEDS_PASSKEY")
+
+
 async def test_an_app_counts_only_once_a_code_has_confirmed_it(auth):
     ann = await auth.sign_up()
     app = pyotp.parse_uri((await ann.do("POST", "/v1/factors/totp/begin"))["uri"])
@@ -64,7 +74,8 @@ async def test_an_app_counts_only_once_a_code_has_confirmed_it(auth):
     assert (await log_in(auth)).status_code == 200
     code = app.now()
     assert len((await ann.do("POST", "/v1/factors/totp", code=code))["recovery_codes"]) == 10
-    assert "has a second factor" in (await log_in(auth)).json()["message"]
+    assert (await log_in(auth)).json()["code"] == "NEEDS_CODE"
+    assert (await log_in(auth, wrong_code(app))).json()["code"] == "WRONG_CODE"
     assert (await log_in(auth, code)).status_code == 401, "the confirmation has used it"
     assert (await log_in(auth, app.at(time.time() + 30))).status_code == 200
     assert await ann.is_in()
@@ -127,7 +138,7 @@ async def test_an_old_sign_in_changes_no_factor_and_cannot_make_itself_fresh(aut
             ("POST", "/v1/devices", {"name": "app", "is_app": True}),
             ("POST", "/v1/devices/waiting", {"code": "BCDF-GHJK"}),
         ):
-            assert "last five minutes" in (await user.ask(method, path, **body)).json()["message"], path
+            assert (await user.ask(method, path, **body)).json()["code"] == "NEEDS_PROOF", path
     fresh = User(auth.http, (await log_in(auth, app.now())).json(), "ann")
     await fresh.do("DELETE", "/v1/factors/totp")
     assert (await log_in(auth)).status_code == 200
@@ -161,7 +172,7 @@ async def test_a_required_factor_is_set_up_at_the_next_sign_in_and_cannot_be_rem
     await boss.do("PUT", "/v1/admin/factors", is_required=True)
     assert await boss.get("/v1/admin/factors") == {"is_required": True, "without": ["ann", "boss"]}
     assert await ann.is_in()
-    assert "requires a second factor" in (await log_in(auth)).json()["message"]
+    assert (await log_in(auth)).json()["code"] == "NEEDS_ENROLMENT"
     assert (await auth.post("/v1/login/totp", user="ann", password="a wrong password")).status_code == 401
     app = pyotp.TOTP((await auth.post("/v1/login/totp", user="ann", password=PASSWORD)).json()["secret"])
     assert (await log_in(auth, wrong_code(app))).status_code == 401

@@ -25,7 +25,7 @@ async def test_a_changed_password_ends_all_other_sign_ins_of_the_user(auth):
     others = [await auth.log_in("ann", "laptop"), await auth.log_in("ann", "phone")]
     await change(ann)
     assert [await user.is_in() for user in (ann, *others, bob)] == [True, False, False, True]
-    assert (await auth.post("/v1/refresh", refresh_token=others[1].refresh)).status_code == 401
+    assert (await auth.post("/v1/refresh", refresh_token=others[1].refresh)).status_code == 409
     assert (await auth.post("/v1/refresh", refresh_token=ann.refresh)).status_code == 200
     assert len(await ann.get("/v1/devices")) == 2
 

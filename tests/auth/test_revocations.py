@@ -257,7 +257,7 @@ async def test_a_user_cannot_end_the_tickets_of_a_team_again_and_again(auth, sce
 async def reuse_a_token(auth, user):
     stolen = (await user.do("POST", "/v1/devices", name="a phone"))["refresh_token"]
     answers = [await auth.post("/v1/refresh", refresh_token=stolen) for _ in range(2)]
-    assert [answer.status_code for answer in answers] == [200, 401]
+    assert [answer.status_code for answer in answers] == [200, 409]
 
 
 async def change_the_password(auth, user):

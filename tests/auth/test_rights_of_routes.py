@@ -2,7 +2,7 @@
 
 import pytest
 
-from cloudverge_protocol.errors import NEEDS_PROOF
+from cloudverge_protocol.errors import Code
 from cloudverge_protocol.servertokens import CHUNKSERVER, WEB, OwnServer
 from cloudverge_wire.jointoken import INVALID_MESSAGE, new_node_token
 from cloudverge_wire.rights import AUTH, MEMBERS, Role
@@ -83,5 +83,5 @@ async def test_a_route_serves_just_the_roles_of_its_row(start_auth, method, path
         else:
             assert is_stopped != is_allowed(role), told
         needs_proof = is_allowed(role) and not is_recent and bool(rule.recent or rule.recent_if)
-        assert (NEEDS_PROOF in said) == needs_proof, told
+        assert (Code.NEEDS_PROOF.name in said) == needs_proof, told
         assert answer.status_code < 500, told

@@ -4,7 +4,7 @@ import asyncio
 
 import pytest
 
-from cloudverge_protocol.errors import NEEDS_PROOF
+from cloudverge_protocol.errors import Code
 from tests.auth.conftest import PASSWORD, User
 
 pytestmark = pytest.mark.anyio
@@ -146,7 +146,7 @@ async def test_an_old_token_manages_ordinary_users_but_opens_no_way_to_an_admini
             ("PATCH", "users/former", {"disabled": False}),
             ("PATCH", "users/bob", {"admin": True, "disabled": True}),
         ):
-            assert NEEDS_PROOF in (await user.ask(method, f"/v1/admin/{path}", **body)).text
+            assert Code.NEEDS_PROOF.name in (await user.ask(method, f"/v1/admin/{path}", **body)).text
     assert await auth.sql("select array_agg(name) from users where admin and disabled_at is null") == ["ann"]
 
 

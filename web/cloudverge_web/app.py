@@ -19,7 +19,6 @@ from starlette.types import ASGIApp, Scope
 from cloudverge_protocol.clocks import SteadyDate
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.jsontext import readable
-from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.translation import N_, translated
 from cloudverge_web.dav.checksumstore import ChecksumStore
 from cloudverge_web.dav.server import Dav
@@ -264,7 +263,7 @@ def answer_errors(api: FastAPI, pages: Pages) -> None:
         status = status or status_for(error)
         if "text/html" not in request.headers.get("accept", ""):
             return PlainTextResponse(readable(translated(error.message)), status)
-        if step_after(error) is SignInStep.PROOF:
+        if error.code == Code.NEEDS_PROOF:
             return RedirectResponse(proof_url(request.url.path), 303)
         heading = HEADINGS.get(status, N_("This did not work"))
         return pages.public("message.html", status, heading=heading, message=error.message)

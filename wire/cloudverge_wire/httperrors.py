@@ -43,6 +43,14 @@ _STATUS: Final = {
     Code.UNREACHABLE: 503,
     Code.UNAVAILABLE: 503,
     Code.INTERNAL: 500,
+    Code.NEEDS_CODE: 401,
+    Code.NEEDS_PASSKEY: 401,
+    Code.NEEDS_ENROLMENT: 401,
+    Code.NEEDS_PROOF: 403,
+    Code.WRONG_CODE: 401,
+    Code.SUSPENDED: 401,
+    Code.ACCOUNT_DELETED: 403,
+    Code.ACCOUNT_DELETED_FOR_GOOD: 403,
 }
 
 
@@ -59,7 +67,7 @@ def body_of(error: CloudVergeError) -> bytes:
 
 
 def _extra_headers(error: CloudVergeError) -> dict[str, str]:
-    headers = {"www-authenticate": "Bearer"} if error.code == Code.UNAUTHORIZED else {}
+    headers = {"www-authenticate": "Bearer"} if status_of(error.code) == 401 else {}
     if error.retry_after_s > 0:
         headers["retry-after"] = str(math.ceil(error.retry_after_s))
     return headers

@@ -83,12 +83,12 @@ def make_entry_routes(services: Services) -> APIRouter:
         return signed_in(services, await services.accounts.log_in(credentials_of(services, request, body)))
 
     @router.post("/v1/refresh", responses=refusals(401, 403, 409))
-    async def refresh(body: bodies.Refresh, explain: bool = False) -> bodies.SignedIn:
+    async def refresh(body: bodies.Refresh) -> bodies.SignedIn:
         """Exchange a refresh token for the next one and an access token.
 
-        With ``explain``, a disabled user gets FORBIDDEN, and a sign-in that was ended gets FENCED.
+        A disabled user gets FORBIDDEN, and a sign-in that was ended gets FENCED.
         """
-        renewed = await signins.refresh(services.pool, body.refresh_token, body.next_token, explain=explain)
+        renewed = await signins.refresh(services.pool, body.refresh_token, body.next_token)
         return signed_in(services, renewed)
 
     return router

@@ -31,7 +31,6 @@ from cloudverge_mount.kernel.mounttable import resolve
 from cloudverge_mount.process.runningmounts import all_mounts
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.plurals import count_in_words, items_in_words
-from cloudverge_protocol.refusals import is_about_device
 from cloudverge_protocol.retention import may_keep_less, retention_of, stored_form
 from cloudverge_protocol.typed import parse_past
 
@@ -345,12 +344,12 @@ def _plan(place: Path, since: dict[str, object], device: str) -> tuple[dict[str,
     try:
         return ask_about(place, "undo", device=device, **since), device
     except Refused as error:
-        if not is_about_device(error, device) or not (number := _own_devices(place).get(device)):
+        if error.code != Code.NO_DEVICE or not (number := _own_devices(place).get(device)):
             raise
     try:
         return ask_about(place, "undo", device=f"#{number}", **since), f"#{number}"
     except Refused as error:
-        if error.code != Code.INVALID:
+        if error.code != Code.NO_DEVICE:
             raise
     say(f"the device {device} has never used this space")
     return {"steps": [], "count": 0, "theirs": 0, "staying": [], "failed": [], "failed_count": 0}, device

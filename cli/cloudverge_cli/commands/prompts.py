@@ -13,7 +13,6 @@ from cloudverge_client.account.credentials import SECRET_BYTES_MAX
 from cloudverge_client.account.credentials import secret_in as secret_in
 from cloudverge_host import strictpath
 from cloudverge_protocol.errors import Code, Denied, Refused
-from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.terminaltext import clean_lines
 from cloudverge_protocol.typed import invitation_in, user_of
 
@@ -110,7 +109,7 @@ async def with_either(password: str, use: Callable[[str], Awaitable[None]]) -> N
     try:
         await use(password)
     except Denied as error:
-        if not isinstance(password, _AfterMark) or step_after(error) is SignInStep.ANOTHER_CODE:
+        if not isinstance(password, _AfterMark) or error.code == Code.WRONG_CODE:
             raise
         await use(MARK + password)
 

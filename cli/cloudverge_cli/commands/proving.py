@@ -23,17 +23,16 @@ from cloudverge_client.account.authserver import Tokens
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_protocol.errors import (
-    NEEDS_ENROLMENT,
-    NEEDS_PROOF,
+    NEEDS_FACTOR,
     Code,
     Denied,
     Refused,
     Unavailable,
 )
-from cloudverge_protocol.refusals import SignInStep, has_only_passkeys, step_after
 
 POLL_S: Final = 1.0
 TRIES: Final = 3
+NEEDS_PROOF: Final = "this needs a sign-in from the last five minutes"
 
 
 async def by_password(
@@ -47,9 +46,9 @@ async def by_password(
     try:
         return await with_code("")
     except Denied as error:
-        if step_after(error) not in (SignInStep.CODE, SignInStep.ENROLMENT):
+        if error.code not in NEEDS_FACTOR:
             raise
-        is_new, has_app = step_after(error) is SignInStep.ENROLMENT, not has_only_passkeys(error)
+        is_new, has_app = error.code == Code.NEEDS_ENROLMENT, error.code == Code.NEEDS_CODE
     if not is_new:
         if as_json:
             prompts.announce("code", has_app=has_app)
@@ -61,7 +60,7 @@ async def by_password(
     if as_json:
         prompts.announce("enrolment", secret=offer.secret)
     else:
-        say(f"{NEEDS_ENROLMENT}.")
+        say("this cluster requires a second factor.")
         show_offer(offer)
     tokens = await asking("code of the app", with_code, from_stdin=from_stdin)
     if as_json:
@@ -129,10 +128,10 @@ async def proved[T](people: People, action: Callable[[], Awaitable[T]], *, from_
     try:
         return await action()
     except Denied as error:
-        if step_after(error) is not SignInStep.PROOF:
+        if error.code != Code.NEEDS_PROOF:
             raise
     if (await people.factors()).has_sso:
-        raise Denied(Code.FORBIDDEN, f"{NEEDS_PROOF}: run cv login --browser, then repeat it")
+        raise Denied(Code.NEEDS_PROOF, f"{NEEDS_PROOF}: run cv login --browser, then repeat it")
     who, kept, sign_in = await people.whoami(), await people.sign_in.kept(), people.sign_in
 
     async def again(password: str) -> None:

@@ -36,7 +36,6 @@ from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_protocol.errors import Code, Denied, Refused, Unavailable
-from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.typed import invitation_in, is_user
 
 Address = Annotated[
@@ -107,7 +106,7 @@ def signup(
         try:
             await _sign_up(sign_in, password, invite)
         except Denied as error:
-            if step_after(error) is not SignInStep.ENROLMENT:
+            if error.code != Code.NEEDS_ENROLMENT:
                 raise
             say(f"the account {sign_in.user} is created; if you stop here, cv login goes on")
             await _with_password(sign_in, password, from_stdin=password_stdin, as_json=as_json)
@@ -208,7 +207,7 @@ async def _with_made_up_password(sign_in: SignIn) -> bool:
     try:
         await _with_password(sign_in, password, from_stdin=False)
     except Denied as error:
-        if error.code != Code.UNAUTHORIZED or step_after(error) is SignInStep.ANOTHER_CODE:
+        if error.code != Code.UNAUTHORIZED:
             raise
         return False  # the user has changed it
     return True

@@ -157,7 +157,7 @@ class AuthClient(JsonHttp):
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""
         body: dict[str, object] = {"refresh_token": refresh_token, "next_token": next_token}
-        return await self.ask("POST", "/v1/refresh", Tokens, body=body, params={"explain": "true"})
+        return await self.ask("POST", "/v1/refresh", Tokens, body=body)
 
     async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
         """A new access token, without replacing ``refresh_token``.

@@ -28,7 +28,6 @@ from cloudverge_client.account.authserver import AuthClient, SpaceInfo, Ticket
 from cloudverge_client.account.credentials import USER_NAME, CredentialFile, Credentials
 from cloudverge_client.account.tokens import SignIn
 from cloudverge_protocol.errors import (
-    ACCOUNT_DELETED_FOR_GOOD,
     CloudVergeError,
     Code,
     Denied,
@@ -233,7 +232,10 @@ class Identity(TicketKeeper):
         # The account was deleted, and a new user with the same name has signed in on this device, into the same file of
         # credentials.
         if fresh.account != self._account:
-            raise Denied(Code.FORBIDDEN, f"{ACCOUNT_DELETED_FOR_GOOD}, and {self.user} is another user now")
+            raise Denied(
+                Code.FORBIDDEN,
+                f"an administrator has deleted this account for good, and {self.user} is another user now",
+            )
         self._wanted = fresh.space  # from now on ask by id, because another space can get this name
         return fresh
 

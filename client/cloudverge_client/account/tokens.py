@@ -34,13 +34,13 @@ from cloudverge_client.waiting import RetryPolicy
 from cloudverge_host import strictpath
 from cloudverge_host.locks import release
 from cloudverge_protocol.errors import (
+    NEEDS_FACTOR,
     CloudVergeError,
     Code,
     Denied,
     ProtocolFault,
     Unavailable,
 )
-from cloudverge_protocol.refusals import Deletion, SignInStep, deletion_in, step_after
 
 # An access token is renewed when it has this long left. Even an idle mount makes a request within this time. So it can
 # renew with ``prolong``, which needs a valid access token, but keeps the refresh token and so writes to no disk.
@@ -200,10 +200,10 @@ class SignIn:
                 return await self._auth.refresh(known.refresh_token, known.next_token)
             except Denied as error:
                 # Do not fall back to the stored password: that would undo a revocation of this device.
-                if error.code == Code.FORBIDDEN:
-                    advice = self._advice(known, deletion_in(error))
+                if error.code in (Code.FORBIDDEN, Code.ACCOUNT_DELETED, Code.ACCOUNT_DELETED_FOR_GOOD):
+                    advice = self._advice(known, error.code)
                     raise Denied(Code.FORBIDDEN, f"{error.message}: {advice}") from None
-                if step_after(error) is SignInStep.PROVIDER:
+                if error.code == Code.SUSPENDED:
                     raise Suspended(Code.UNAUTHORIZED, error.message) from None
                 if known.spare_token:
                     with suppress(Denied):
@@ -224,10 +224,10 @@ class SignIn:
                 raise
         return await self._by_password(known)
 
-    def _advice(self, known: Credentials, deletion: Deletion | None) -> str:
-        if deletion is None:
+    def _advice(self, known: Credentials, refusal: Code) -> str:
+        if refusal == Code.FORBIDDEN:
             return f"cv login signs {known.user} in again"
-        if deletion is Deletion.RESTORABLE:
+        if refusal == Code.ACCOUNT_DELETED:
             return f"ask for cv admin user restore {known.user}, then sign in and mount again"
         # Never sign up again automatically: a new, empty space in the place of the old one would look like lost files.
         first = f"remove {self._file.path}, then " if known.password else ""
@@ -238,7 +238,7 @@ class SignIn:
         try:
             return await self._auth.sign_in(known.user, known.password, self._device)
         except Denied as error:
-            if step_after(error) in (SignInStep.CODE, SignInStep.ENROLMENT):
+            if error.code in NEEDS_FACTOR:
                 raise self._signed_out(known, Expired) from None
             raise self._signed_out(known) if error.code == Code.UNAUTHORIZED else error from None
 

@@ -38,7 +38,6 @@ from cloudverge_client.journal.records import ACKED, AckedRecord, encode
 from cloudverge_client.journal.uploadmarks import Mark, UploadMarks
 from cloudverge_client.waiting import RetryPolicy, Signal
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable, make_error
-from cloudverge_protocol.fulldisk import is_batch_refusal
 from cloudverge_protocol.ids import EntryNumber, Epoch, Incarnation, SessionId
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Batch, BatchReply, Empty, IncarnationClose, Message, Receipt
@@ -132,7 +131,7 @@ class Shipper:
             except CloudVergeError as error:
                 if not self.trouble:
                     _log.warning("changes cannot be sent now", reason=error.message)
-                reason = self._disk.error() if is_batch_refusal(error) else error
+                reason = self._disk.error() if error.code == Code.DATABASE_FULL else error
                 self.trouble = f"changes are not uploaded yet: {reason.message}"
                 failures += 1
                 await RETRY.pause(failures)
@@ -305,7 +304,7 @@ class Shipper:
                 self._marks.committed(uploads, items, reply.seqs)
             return reply
         except (Unavailable, Denied) as error:
-            if is_batch_refusal(error):
+            if error.code == Code.DATABASE_FULL:
                 self._disk.search()
                 if self._disk.deletes_after(len(items)) and not batch.deletes_later:
                     return await self._send(items)

@@ -44,7 +44,7 @@ class Authors:
         return f"{user}/{name}" if is_shared or name in self._qualified else name
 
     def called(self, label: str) -> set[Author]:
-        """The device with this label, under all its names. Raises Refused(INVALID), which lists the labels."""
+        """The device with this label, under all its names. Raises Refused(NO_DEVICE), which lists the labels."""
         found = {
             each
             for each in self._authors
@@ -54,7 +54,7 @@ class Authors:
             labels = sorted({self.label(each.user, each.name) for each in self._authors})
             known = ", ".join(labels[:LISTED_MAX]) + (", and more" if len(labels) > LISTED_MAX else "")
             what = "several users have a device" if self._users[label] else "this space knows no device"
-            raise Refused(Code.INVALID, f"{what} '{label}': choose one of {known}")
+            raise Refused(Code.NO_DEVICE, f"{what} '{label}': choose one of {known}")
         devices = {each.device for each in found if each.device and not each.is_former}
         return found | {each for each in self._authors if each.is_former and each.device in devices}
 

@@ -20,7 +20,6 @@ from cloudverge_client.words.rightsentences import sentence_of
 from cloudverge_client.words.units import quota_in_words, seconds_of
 from cloudverge_protocol.displaynames import person
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
-from cloudverge_protocol.refusals import SignInStep, step_after
 from cloudverge_protocol.typed import parse_size
 from cloudverge_web.pages.entering import proof_url
 from cloudverge_web.pages.forms import Form, form_of, outdated
@@ -84,7 +83,7 @@ def make_admin_routes(pages: Pages) -> APIRouter:
                 return question
             await _change(people, form)
         except CloudVergeError as error:
-            if step_after(error) is SignInStep.PROOF:
+            if error.code == Code.NEEDS_PROOF:
                 if do == "transfer":
                     return _to_proof(form)
                 raise

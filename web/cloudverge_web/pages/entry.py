@@ -12,8 +12,7 @@ from starlette.responses import JSONResponse, RedirectResponse, Response
 
 from cloudverge_client.account.answers import Offer
 from cloudverge_client.account.authserver import Tokens
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Refused
-from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_protocol.errors import NEEDS_FACTOR, CloudVergeError, Code, Denied, Refused
 from cloudverge_protocol.translation import N_
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
@@ -122,13 +121,11 @@ def _add_forms(router: APIRouter, entering: Entering) -> None:
             check_repeated(form)
             return await entering.sign_in(request, how, target)
         except CloudVergeError as error:
-            if step_after(error) not in (SignInStep.CODE, SignInStep.ENROLMENT):
+            if error.code not in NEEDS_FACTOR:
                 known = {"next": target, "name": form.text("user").strip(), "invite": invite}
                 known["display_name"] = display_name
                 return await entering.form(request, status_of(error.code), message=error.message, **known)
-            offer = (
-                await entrance.offer(user, password) if step_after(error) is SignInStep.ENROLMENT else None
-            )
+            offer = await entrance.offer(user, password) if error.code == Code.NEEDS_ENROLMENT else None
         step = secrets.token_urlsafe(24)
         waiting[step] = Halfway(user, password, target, offer)
         return _code_page(entering.pages, step, offer)

@@ -9,8 +9,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.account.answers import Offer
-from cloudverge_protocol.errors import Denied, Refused
-from cloudverge_protocol.refusals import SignInStep, step_after
+from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_web.download import status_for
 from cloudverge_web.pages.entering import Entering, proof_url
 from cloudverge_web.pages.forms import form_of, outdated
@@ -65,7 +64,7 @@ async def _change(entering: Entering, request: Request) -> Response:
             try:
                 return await _added(pages, request, await people.confirm_totp(form.text("code")))
             except Denied as error:
-                if step_after(error) is not SignInStep.ANOTHER_CODE:
+                if error.code != Code.FORBIDDEN:  # the answer to a wrong code
                     raise
                 return await _offer_page(
                     pages, request, Offer(form.text("secret"), form.text("uri")), error.message
