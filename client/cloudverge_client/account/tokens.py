@@ -188,8 +188,7 @@ class SignIn:
         except CloudVergeError as error:
             if error.code in (Code.TIMEOUT, Code.UNREACHABLE):
                 raise
-            # Fall back to a refresh. An older auth lacks this route, and for any other refusal the refresh gives the
-            # proper error.
+            # Fall back to a refresh. If the sign-in has ended, its refusal says why.
             return False
         return True
 
