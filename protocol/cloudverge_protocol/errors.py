@@ -92,9 +92,8 @@ class CloudVergeError(Exception):
     def __init__(self, code: Code, message: str = "") -> None:
         super().__init__(message or code.name)
         self.code = code
-        self.is_before_request = (
-            False  # the connection could not be made, so no server has judged the request
-        )
+        # True if the connection could not be made, so that no server has judged the request.
+        self.is_before_request = False
         self.retry_after_s = 0.0  # a hint for the caller; 0: none
         self.message = message or code.name.lower().replace("_", " ")
         self.suspicious: bool | None = (

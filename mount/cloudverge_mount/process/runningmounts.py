@@ -80,7 +80,8 @@ def _record_of(fields: dict[str, Any]) -> MountRecord:
         kind = list if name in ("arguments", "shares") else MountRecord.__annotations__[name]
         if not isinstance(value, kind):
             raise TypeError(name)
-    record = MountRecord(**{"protocol": UNNAMED_VERSION} | known)
+    known.setdefault("protocol", UNNAMED_VERSION)
+    record = MountRecord(**known)
     return record._replace(
         arguments=tuple(known.get("arguments", ())), shares=tuple(map(_record_of, known.get("shares", ())))
     )
