@@ -9,7 +9,7 @@ from tests.web.tour import Tour
 def test_both_lists_of_shares_have_a_member_of_a_personal_space(ann, bob):
     members = f"/teams/{ann.space}"
     assert f'href="{members}"' not in ann.get("/teams").text
-    ann.post(members, data={"do": "add", "user": bob.name, "role": "reader"})  # the released form
+    ann.post(members, data={"do": "add", "user": bob.name, "role": "reader"})  # as after the question
     assert f'href="{members}"' in ann.get("/teams").text
     given = ann.get("/shared/by-me").text
     assert (f"<div>{bob.name}</div><small>may read it" in given, "all your files" in given) == (True, True)

@@ -152,8 +152,11 @@ def test_undoing_a_move_neither_takes_nor_replaces_a_newer_file(ann):
 
 def test_rows_cannot_be_dropped_into_themselves_or_where_the_user_may_not_write(ann, bob):
     fill(ann, "Trip/a")
-    for to in ("", "/files/", f"{ann.home}/Trip", f"{ann.home}/..", bob.home):
+    for to in ("", "/files/", f"{ann.home}/Trip", f"{ann.home}/.."):
         assert ann.do("move-selected", item="Trip", to=to).is_client_error
+    question = ann.do("move-selected", item="Trip", to=bob.home)
+    assert bob.name not in question.text
+    assert ann.post(question.url, data={"do": "move"}).is_client_error
     for item in ([], "..", "Trip%2Fa"):
         assert ann.do("rename", item=item, name="b").is_client_error
     assert (ann.listed(), ann.listed("Trip"), bob.listed()) == (["Trip"], ["a"], [])

@@ -183,7 +183,7 @@ def test_a_folder_that_is_shared_twice_is_shown_once_with_the_higher_right(ann, 
     ann.upload("Offers/a.txt", b"1")
     ann.share("Offers", f"team:{bob.name}")
     weaker = re.search(r"/files/g\d+", bob.get("/shared/with-me").text)[0]
-    ann.share("Offers", bob.name, rw="1")
+    ann.share("Offers", f"user:{bob.name}", rw="1")
     pages, name = bob.get("/shared/with-me").text + bob.get("/recent").text, f"Offers ({ann.name})"
     assert set(re.findall(r"/files/g\d+", pages)) == {bob.enter(name).home}
     assert bob.get(weaker).url.path == bob.home != weaker
@@ -207,7 +207,7 @@ def test_the_last_owner_is_not_offered_to_leave_and_a_display_name_gets_advice(a
     assert ">Leave<" not in team.text
     for answer in (
         ann.post(team.url.path, data={"do": "add", "user": "Bob Miller", "role": "editor", "typed": "1"}),
-        ann.post(ann.home, data={"do": "share", "to": "Bob Miller", "typed": "1"}),
+        ann.post(ann.home, data={"do": "share", "to": "Bob Miller"}),
     ):
         assert "choose a suggestion" in answer.text
 
@@ -246,7 +246,7 @@ def test_sharing_a_whole_space_says_so_and_asks(browser, web_url, ann, bob):
 
 def test_the_dialog_takes_the_name_of_an_own_team_and_the_address_of_a_known_user(cluster, ann, bob):
     def share(to):
-        return ann.do("share", "docs", to=to, typed="1")
+        return ann.do("share", "docs", to=to)
 
     address = f"{bob.name}@example.org"
     cluster.sql("insert into auth.emails select id, $2 from auth.users where name = $1", bob.name, address)

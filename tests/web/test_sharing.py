@@ -26,7 +26,7 @@ def test_a_shared_folder_appears_on_the_page_of_the_other_user(ann, bob):
 
 def test_a_stranger_opens_a_public_link(ann):
     ann.upload("cat.jpg", b"miau")
-    page = ann.post(f"{ann.home}/cat.jpg", data={"do": "share", "max_downloads": "1"}).text
+    page = ann.post(f"{ann.home}/cat.jpg", data={"do": "link", "max_downloads": "1"}).text
     url = re.search(r'<a href="([^"]*/l/[^"]*)"', page)[1]
     assert "cat.jpg" in httpx.get(url, timeout=60).text
     assert "everybody with the link" in ann.get(f"{ann.home}/cat.jpg").text

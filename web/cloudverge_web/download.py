@@ -8,14 +8,12 @@ from collections.abc import Mapping, Sequence
 from contextlib import AsyncExitStack
 from email.utils import formatdate
 from typing import Final
-from urllib.parse import quote
 
 import structlog
 import trio
 from starlette.responses import Response
 from starlette.types import Receive, Scope, Send
 
-from cloudverge_client.api.contenttags import etag_of as etag_of  # released here
 from cloudverge_client.api.files import Files
 from cloudverge_client.words.utf8names import for_apps
 from cloudverge_protocol.checksum import Buffer
@@ -25,9 +23,7 @@ from cloudverge_protocol.jsontext import readable
 from cloudverge_web.locks import Locked
 from cloudverge_wire import httpranges
 from cloudverge_wire.httperrors import status_of
-from cloudverge_wire.mediatypes import headers_for
-from cloudverge_wire.mediatypes import is_shown as is_shown
-from cloudverge_wire.mediatypes import type_of as type_of
+from cloudverge_wire.mediatypes import disposition, headers_for, is_shown, type_of
 
 READ_BYTES: Final = 1024 * 1024
 TRIES: Final = 10
@@ -74,10 +70,10 @@ class Download(Response):
     ) -> None:
         kind = type_of(name)
         self._files, self._inode, self._start, self._end = files, inode, 0, inode.size
-        shown = "inline" if is_shown(kind) and not is_attachment else "attachment"
+        is_inline = is_shown(kind) and not is_attachment
         answer = {
             **headers_for(kind),
-            "content-disposition": f"{shown}; filename*=UTF-8''{quote(for_apps(name))}",
+            "content-disposition": disposition(for_apps(name).decode(), is_inline=is_inline),
             "accept-ranges": "bytes",
             "cache-control": "private, no-cache",
         }

@@ -43,10 +43,7 @@ class FileLinks:
 
     async def open(self, visitor: Visitor) -> LinkedFile:
         """The file as it is now."""
-        try:
-            facts = msgspec.json.decode(await self.fetch(visitor, "?facts", {}), type=FileFacts)
-        except msgspec.DecodeError:  # a metaserver that is still to be upgraded
-            raise _unavailable() from None
+        facts = msgspec.json.decode(await self.fetch(visitor, "?facts", {}), type=FileFacts)
         return LinkedFile(self, visitor, facts)
 
     async def download(self, visitor: Visitor, request: Request) -> Response:

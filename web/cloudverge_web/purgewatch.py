@@ -10,6 +10,7 @@ files are made again when somebody looks at them.
 
 from collections.abc import Awaitable, Callable, Mapping
 from contextlib import suppress
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -65,8 +66,8 @@ class PurgeWatch:
         """Delete the pictures of each space with a new purge. Raises CloudVergeError and OSError."""
         spaces, seqs = await self._store.spaces(), dict(self._seqs)
         failure = None
-        for start in range(0, len(spaces), AT_ONCE):
-            answer = await self._ask({space: seqs.get(space, 0) for space in spaces[start : start + AT_ONCE]})
+        for some in batched(spaces, AT_ONCE, strict=False):
+            answer = await self._ask({space: seqs.get(space, 0) for space in some})
             for space in answer.purged:
                 try:
                     await self._store.forget(space)

@@ -9,8 +9,8 @@ from typing import Final, NamedTuple
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _
-from cloudverge_web.download import type_of
 from cloudverge_web.extractor.plaintext import BOM, ENCODINGS, text_in
+from cloudverge_wire.mediatypes import type_of
 
 TEXT_BYTES: Final = 256 * 1024
 LINE_ENDS: Final = {"LF": "\n", "CRLF": "\r\n", "CR": "\r"}

@@ -18,7 +18,7 @@ from cloudverge_client.api.contenttags import etag_of
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.searchwords import DOCUMENTS, ending_of
 from cloudverge_web.converters import PAGES_MAX, Converters, Recipe, recipe_for
-from cloudverge_web.download import READ_BYTES, type_of
+from cloudverge_web.download import READ_BYTES
 from cloudverge_web.extraction import Extraction, Facts
 from cloudverge_web.readable import Readable, user_behind
 from cloudverge_web.sandbox import NoSandbox, Sandbox
@@ -26,6 +26,7 @@ from cloudverge_web.thumbnailstore import Entry, ThumbnailStore
 from cloudverge_web.workerpipe import NO_SUCH_PAGE
 from cloudverge_web.workers import Worker
 from cloudverge_wire.limits import Turns
+from cloudverge_wire.mediatypes import type_of
 
 SOURCE_BYTES_MAX: Final = 64 * 1024 * 1024
 READERS: Final = 3

@@ -19,10 +19,10 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _
 from cloudverge_protocol.typed import folded
 from cloudverge_web.devices import Place
-from cloudverge_web.download import type_of
 from cloudverge_web.localtexts import local_size
 from cloudverge_web.textfiles import may_be_editable
 from cloudverge_web.thumbnails import has_thumbnail, thumbnail_version
+from cloudverge_wire.mediatypes import type_of
 
 PAGE_ROWS: Final = 200
 DEPTH_MAX: Final = 256

@@ -350,9 +350,9 @@ def _add_headers(request: Request, headers: MutableHeaders) -> None:
 
 async def _note_language(request: Request, visit: Visit) -> None:
     """Tell auth the language for mail when a user opens the page. No page fails or waits long for it."""
-    headers, known = request.headers, visit.who.browser_language  # a released auth tells none
+    headers, known = request.headers, visit.who.browser_language
     is_opened = "text/html" in headers.get("accept", "") and "hx-request" not in headers
-    if not (known and is_opened and "accept-language" in headers) or basic_of(request)[1]:
+    if not (is_opened and "accept-language" in headers) or basic_of(request)[1]:
         return
     if (code := browser_language(request)) != known and not visit.device.is_auth_away:
         with trio.move_on_after(NOTED_WITHIN_S), suppress(CloudVergeError):

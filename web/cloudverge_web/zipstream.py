@@ -13,7 +13,6 @@ import tempfile
 import time
 from collections.abc import Iterable, Iterator
 from typing import IO, Final
-from urllib.parse import quote
 from zlib import crc32
 
 import trio
@@ -28,6 +27,7 @@ from cloudverge_protocol.ids import NAME_MAX
 from cloudverge_protocol.inodes import Inode
 from cloudverge_web.download import READ_BYTES, until_gone
 from cloudverge_web.wholefolders import numbers_by_name
+from cloudverge_wire.mediatypes import disposition
 
 VERSION: Final = 45  # of the format, with zip64
 UNIX: Final = 3
@@ -49,7 +49,7 @@ class Zip(Response):
         super().__init__(media_type="application/zip")
         self._has_symlinks = has_symlinks
         del self.headers["content-length"]
-        self.headers["content-disposition"] = f"attachment; filename*=UTF-8''{quote(for_zip(title))}.zip"
+        self.headers["content-disposition"] = disposition(f"{for_zip(title).decode()}.zip")
         self._files = files  # of the folder that is being sent
         self._due: IO[bytes] = tempfile.SpooledTemporaryFile(PIECE_BYTES)  # noqa: SIM115  closed in __call__
         self._sources: list[tuple[Files, Iterator[bytes], int, bytes]] = []

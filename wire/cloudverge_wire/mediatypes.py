@@ -3,6 +3,7 @@
 import mimetypes
 import os
 from typing import Final
+from urllib.parse import quote
 
 SHOWN_BY_BROWSERS: Final = frozenset(
     ("image/png", "image/jpeg", "image/gif", "image/webp", "image/avif", "image/bmp", "image/svg+xml",
@@ -31,3 +32,10 @@ def headers_for(kind: str) -> dict[str, str]:
         # PDF viewers of browsers do not work in a sandbox. All others need no right at all.
         "content-security-policy": _POLICY if kind == "application/pdf" else f"{_POLICY}; sandbox",
     }
+
+
+def disposition(name: str, *, is_inline: bool = False) -> str:
+    """The header Content-Disposition, with a name in ASCII for ``curl -OJ`` and the exact one (RFC 6266, 8187)."""
+    plain = "".join(each if " " <= each <= "~" and each not in '"\\%' else "_" for each in name)
+    how = "inline" if is_inline else "attachment"
+    return f"{how}; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='', errors='replace')}"

@@ -23,7 +23,6 @@ from cloudverge_metaserver.publiclinks.filereader import Contents
 from cloudverge_metaserver.publiclinks.pages import (
     ABSENT,
     HEADERS,
-    disposition,
     file_page,
     password_page,
     shown_name,
@@ -49,7 +48,7 @@ from cloudverge_wire.linkrules import (
     password_form,
     sender_of,
 )
-from cloudverge_wire.mediatypes import headers_for, is_shown, type_of
+from cloudverge_wire.mediatypes import disposition, headers_for, is_shown, type_of
 
 _log = structlog.get_logger("cloudverge.metaserver")
 

@@ -128,10 +128,3 @@ def shown_name(name: str) -> str:
     """The name of a file without folders, control characters and direction marks, which could mislead."""
     last = name.rpartition("/")[2]
     return "".join(letter for letter in last if letter.isprintable())[:255] or "file"
-
-
-def disposition(name: str, *, is_inline: bool = False) -> str:
-    """Content-Disposition of a download: a name for old programs, and the exact one (RFC 6266, 8187)."""
-    plain = "".join(each if " " <= each <= "~" and each not in '"\\%' else "_" for each in name)
-    how = "inline" if is_inline else "attachment"
-    return f"{how}; filename=\"{plain}\"; filename*=UTF-8''{quote(name, safe='', errors='replace')}"

@@ -13,6 +13,7 @@ from collections.abc import Callable, Mapping, Sequence
 from contextlib import suppress
 from functools import partial
 from hashlib import blake2b
+from itertools import batched
 from pathlib import Path
 from typing import Final
 
@@ -64,9 +65,8 @@ class ChecksumStore:
                 if rows := database.execute(_SELECT, (key,)).fetchall():
                     found[key] = " ".join(f"{kind}:{value}" for kind, value in rows)
 
-        for at in range(0, len(keys), KEYS_AT_ONCE):
-            work = partial(select, keys[at : at + KEYS_AT_ONCE])
-            await trio.to_thread.run_sync(self._try, work, limiter=self._thread)
+        for some in batched(keys, KEYS_AT_ONCE, strict=False):
+            await trio.to_thread.run_sync(self._try, partial(select, some), limiter=self._thread)
         return found
 
     def _try(self, work: Callable[[sqlite3.Connection], None]) -> None:

@@ -48,10 +48,11 @@ from cloudverge_web.dav.announced import time_ns_of
 from cloudverge_web.dav.facts import Facts, file_id
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.dav.xmlbodies import xml_in
-from cloudverge_web.download import modified_s, status_for, type_of
+from cloudverge_web.download import modified_s, status_for
 from cloudverge_web.favourites import set_favourite
 from cloudverge_web.views import shown, shown_in_xml
 from cloudverge_web.wholefolders import holding
+from cloudverge_wire.mediatypes import type_of
 
 Environ = dict[str, Any]
 

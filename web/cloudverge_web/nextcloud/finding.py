@@ -26,13 +26,14 @@ from cloudverge_web.dav.facts import Facts
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.dav.xmlbodies import xml_in
 from cloudverge_web.devices import Place
-from cloudverge_web.download import modified_s, type_of
+from cloudverge_web.download import modified_s
 from cloudverge_web.favourites import current_favourites
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.nextcloud.ocs import answered
 from cloudverge_web.nextcloud.searchquery import FOUND_MAX, NODES_MAX, USUAL_LIMIT, Query, query_of
 from cloudverge_web.views import url_of
 from cloudverge_web.visits import body_of, own_address, visit_of
+from cloudverge_wire.mediatypes import type_of
 
 ROOT: Final = "/remote.php/dav"
 OFFERED: Final = {"allow": "OPTIONS, SEARCH", "dav": "1, 2, 3", "dasl": "<DAV:basicsearch>"}

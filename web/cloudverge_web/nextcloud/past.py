@@ -20,11 +20,12 @@ from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
-from cloudverge_web.download import Download, type_of
+from cloudverge_web.download import Download
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
 from cloudverge_web.pages.past import item_in, item_key
 from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import holding
+from cloudverge_wire.mediatypes import type_of
 
 TRASH = "/remote.php/dav/trashbin/{user}/trash"
 VERSIONS = "/remote.php/dav/versions/{user}/versions/{number}"
@@ -152,13 +153,10 @@ def _add_versions(router: APIRouter) -> None:
     async def use(request: Request, number: str, item: int) -> Response:
         """Download a version, or restore it."""
         files, names = await Tree(visit := visit_of(request)).with_number(number)
-        if not moment_of(item):  # else an inode of the past, by which older versions named it
-            found = by_second(await files.past.versions(text_of(names)))
-            if item not in found:
-                raise Refused(
-                    Code.NOT_FOUND, "this file has no version of that time: list its versions again"
-                )
-            item = found[item]["item"]
+        found = by_second(await files.past.versions(text_of(names)))
+        if item not in found:
+            raise Refused(Code.NOT_FOUND, "this file has no version of that time: list its versions again")
+        item = found[item]["item"]
         if request.method in ("MOVE", "COPY"):
             await visit.check_unlocked(files, names)
             await files.past.restore(path=text_of(names), item=item)

@@ -34,7 +34,7 @@ class Query(NamedTuple):
     @property
     def endings(self) -> list[str]:
         """Those of the files with these types."""
-        mimetypes.guess_type("")  # loads the tables of the system
+        mimetypes.guess_file_type("")  # loads the tables of the system
         known = mimetypes.types_map | mimetypes.common_types
         found = {end[1:].lower() for end, kind in known.items() if kind.startswith(self.types)}
         return sorted((end for end in found if end.isalnum() and len(end) <= 10), key=len)[:ENDINGS_MAX]

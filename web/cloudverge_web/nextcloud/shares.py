@@ -24,13 +24,13 @@ from cloudverge_protocol.typed import USER_NAME_CHARS, folded, is_user, user_of
 from cloudverge_web.dav.facts import SHARE_TYPES, number_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.devices import Place
-from cloudverge_web.download import type_of
 from cloudverge_web.nextcloud.ocs import answered, fields_of
 from cloudverge_web.nextcloud.permissions import CHANGE, MAY_DOWNLOAD, READ, may_change, refuse_others
 from cloudverge_web.pages.sharing import end_of, make_link, path_for_auth
 from cloudverge_web.thumbnails import has_thumbnail
 from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import numbers_by_name
+from cloudverge_wire.mediatypes import type_of
 
 API: Final = "/ocs/{version}/apps/files_sharing/api/v1"
 KINDS_OF_RECEIVERS: Final = ("users", "groups", "remotes", "remote_groups", "emails", "circles", "rooms")

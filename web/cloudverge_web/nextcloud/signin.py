@@ -17,7 +17,7 @@ from starlette.responses import JSONResponse, Response
 
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_web.devices import Devices
-from cloudverge_web.pages.entry import browser_name
+from cloudverge_web.pages.entering import browser_name
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages
 from cloudverge_web.visits import HEADERS, own_address, visit_of

@@ -97,7 +97,7 @@ def _add_teams(router: APIRouter, pages: Pages) -> None:
         """Do what one of the forms asks for."""
         visit, form = visit_of(request), await form_of(request)
         try:
-            if form.has("asks"):  # the released form lacks this field, and adds the member at once
+            if form.has("asks"):  # the form that confirms the question lacks this field
                 user = await _new_member(visit.device.people, form)
                 return await pages.page(
                     visit,
@@ -143,7 +143,7 @@ async def _team(people: People, space: Space, who: Who) -> dict[str, Any]:
 async def _new_member(people: People, form: Form) -> str:
     """The name of the user or group that a form adds. Raises Refused if a typed name is unclear."""
     user = form.text("user")
-    if not form.has("typed") or group_in(user) is not None:  # in the released form, a name is a user name
+    if not form.has("typed") or group_in(user) is not None:  # the other forms have a stored name
         return user
     refuse_unknown(user)
     refuse_ambiguous(user, (), await people.suggested())

@@ -158,7 +158,7 @@ async def _drop(asked: Asked) -> str:
     if not (to := asked.form.text("to")).startswith("/files/"):
         raise outdated()
     (place, path), selection = where(os.fsencode(to)), await _selected(asked)
-    if place != asked.place and selection.items and asked.form.has("ask"):  # the released form moves at once
+    if place != asked.place and selection.items:
         return (
             f"{url_of('choose', place, path)}?what={asked.selections.add(asked.visit.who.key, selection)}&ask"
         )

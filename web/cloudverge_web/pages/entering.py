@@ -46,7 +46,7 @@ def proof_url(back: str) -> str:
 
 
 def check_repeated(form: Form) -> None:
-    """Raise Refused if the two new passwords differ. Released forms have only one."""
+    """Raise Refused if the two new passwords differ. A script may leave out the second one."""
     if form.has("repeated") and form.text("repeated") != form.text("password"):
         raise Refused(Code.INVALID, "the two passwords differ: type them again")
 

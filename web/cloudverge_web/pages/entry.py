@@ -16,9 +16,7 @@ from cloudverge_protocol.errors import NEEDS_FACTOR, CloudVergeError, Code, Deni
 from cloudverge_protocol.translation import N_
 from cloudverge_protocol.typed import user_of
 from cloudverge_web.devices import BROWSER, Devices
-from cloudverge_web.pages.entering import Entering, check_repeated
-from cloudverge_web.pages.entering import browser_name as browser_name  # released here
-from cloudverge_web.pages.entering import next_page as next_page
+from cloudverge_web.pages.entering import Entering, check_repeated, next_page
 from cloudverge_web.pages.forms import form_of
 from cloudverge_web.pages.rendering import Pages, qr_code
 from cloudverge_web.visits import COOKIE, visit_of

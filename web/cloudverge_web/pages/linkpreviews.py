@@ -6,13 +6,13 @@ from starlette.requests import Request
 from starlette.responses import Response
 
 from cloudverge_protocol.inodes import Inode
-from cloudverge_web.download import type_of
 from cloudverge_web.pages.previews import preview_of
 from cloudverge_web.readable import Readable
 from cloudverge_web.thumbnails import Thumbnails, picture
 from cloudverge_web.views import row_of
 from cloudverge_web.workers import Worker
 from cloudverge_wire.linkrules import LIMITED
+from cloudverge_wire.mediatypes import type_of
 
 
 def is_picture(name: bytes | str) -> bool:

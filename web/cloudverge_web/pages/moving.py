@@ -50,7 +50,7 @@ def make_moving_routes(pages: Pages, selections: Selections) -> APIRouter:
                 raise outdated()
             is_move, then = form.text("do") == "move", url_of("files", place, path)
             is_leaving = any(each.place != place for each in selection.parts)
-            if is_move and is_leaving and form.has("ask"):  # the released form moves at once
+            if is_move and is_leaving and form.has("ask"):  # the form that confirms lacks this field
                 return await _question(pages, request, selection, what)
             url = await transfer_all(visit, selections, selection, place, path, is_move=is_move, then=then)
             return RedirectResponse(url, 303)

@@ -10,13 +10,13 @@ from cloudverge_protocol.errors import Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import translated
 from cloudverge_web.converters import PAGES_MAX, recipe_for
-from cloudverge_web.download import is_shown, type_of
 from cloudverge_web.extractor.plaintext import text_in
 from cloudverge_web.pages.tables import table_of
 from cloudverge_web.readable import Readable
 from cloudverge_web.textfiles import TEXT_BYTES, editable, is_text, may_be_editable
 from cloudverge_web.thumbnails import has_thumbnail, thumbnail_version
 from cloudverge_web.workers import FileParts, Read, Worker
+from cloudverge_wire.mediatypes import is_shown, type_of
 
 MARKDOWN_CHARS: Final = 64 * 1024  # longer files are shown as text
 WITHIN_S: Final = 20.0

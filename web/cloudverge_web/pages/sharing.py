@@ -20,7 +20,7 @@ from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _, translated
 from cloudverge_protocol.typed import parse_count
 from cloudverge_web.devices import Place
-from cloudverge_web.pages.forms import Form
+from cloudverge_web.pages.forms import Form, outdated
 from cloudverge_web.pages.sharerows import MAY, is_link, people_first, share_row, suggestions
 from cloudverge_web.uploadlinks import INSTRUCTIONS_MAX, UploadLink, UploadLinks
 from cloudverge_web.views import shown, url_of
@@ -140,14 +140,15 @@ async def share(request: Request, upload_links: UploadLinks, place: Place, path:
         "path": path_for_auth(path),
         **end_of(form.text("until"), form.text("offset")),
     }
-    # Without a name, it is the released form for a file's public link.
-    if do == "share" and (inode.is_dir or form.has("to")):
+    if do == "share":
         await _share_with(visit, place, inode, body, form)
         return ""
-    if do == "link" or not inode.is_dir:
+    if do == "link":
         if count := form.text("max_downloads"):
             body["max_downloads"] = parse_count(count)
         return (await make_link(request, inode, body, form.text("password")))[1]
+    if not inode.is_dir:
+        raise outdated()
     instructions, mark = _instructions_in(form), _("name not verified") if form.has("ask_name") else ""
     made = await people.grant(body | {"root": inode.ino, "rw": True, "label": UPLOADS})
     name = shown(path[-1]) if path else await visit.name_for_others(place)
@@ -184,10 +185,7 @@ async def _share_with(visit: Visit, place: Place, inode: Inode, body: Body, form
             await people.grant(body | {"root": inode.ino} | fields)
 
     spaces, known = await people.spaces(), await people.suggested()
-    # In the released form, a name is a user name.
-    if form.has("typed") and (
-        receiver := await receiver_in_dialog(form.text("to"), spaces, known, people.mail.users_at)
-    ):
+    if receiver := await receiver_in_dialog(form.text("to"), spaces, known, people.mail.users_at):
         await give(receiver)
     else:
         await give_to_named(form.text("to"), spaces, give, known)

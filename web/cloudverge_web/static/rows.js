@@ -207,7 +207,7 @@
     const link = folderUnder(event);
     if (!link) return;
     event.preventDefault();
-    fill(find("#row-form"), [["do", "move-selected"], ["to", link.pathname], ["ask", "1"], ...dragged.fields]).requestSubmit();
+    fill(find("#row-form"), [["do", "move-selected"], ["to", link.pathname], ...dragged.fields]).requestSubmit();
   });
   document.addEventListener("dragend", () => {
     dragged = null;
