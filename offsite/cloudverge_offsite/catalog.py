@@ -9,6 +9,7 @@ import math
 import sqlite3
 import threading
 import time
+import weakref
 from collections.abc import Iterable, Iterator
 from itertools import islice
 from pathlib import Path
@@ -67,6 +68,7 @@ class Catalog:
 
     def _open(self, path: Path | None) -> None:
         self._database = sqlite3.connect(path or "", check_same_thread=False, timeout=60)
+        weakref.finalize(self, self._database.close)  # if this constructor or that of its owner fails
         self._database.executescript(_SCHEMA)
         if self._run("pragma quick_check") != [("ok",)]:
             raise sqlite3.DatabaseError

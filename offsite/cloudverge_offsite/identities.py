@@ -6,6 +6,7 @@ other bytes. So a chunk is identified by its *birth* (the time of its allocation
 """
 
 import threading
+import weakref
 from collections.abc import Callable
 from datetime import UTC, datetime, timedelta
 from typing import Final, NamedTuple
@@ -71,6 +72,7 @@ class Identities:
 
     def __init__(self, dump: Dump) -> None:
         self._database, self._lock = scratch_database(_SCHEMA), threading.Lock()
+        weakref.finalize(self, self._database.close)  # a damaged dump ends this constructor
         for table, fields in dump.rows(_COLUMNS):
             if table == "meta.digests":
                 digest = int(fields[0]), fields[1].decode(), bytes_in(fields[2])

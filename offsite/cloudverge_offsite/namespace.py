@@ -3,6 +3,7 @@
 import heapq
 import os
 import stat
+import weakref
 from collections import Counter
 from collections.abc import Collection, Iterator, Mapping
 from contextlib import closing
@@ -131,6 +132,7 @@ class Namespace:
 
     def __init__(self, dump: Dump, seqs: Mapping[int, int]) -> None:
         self._database = database = scratch_database(_SCHEMA)
+        weakref.finalize(self, self._database.close)  # a damaged dump ends this constructor
         self.uploads: dict[tuple[int, int], Upload] = {}
         prefixes = ("meta.", "meta.past_") if min(seqs.values(), default=ID_MAX) < ID_MAX else ("meta.",)
         columns = {

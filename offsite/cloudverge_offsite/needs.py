@@ -1,5 +1,6 @@
 """The bytes that a dump refers to: all pages that the extents of present, earlier and deleted files use."""
 
+import weakref
 from collections.abc import Iterator
 from itertools import groupby
 from typing import Final, NamedTuple
@@ -51,6 +52,7 @@ class Needs:
 
     def __init__(self, dump: Dump) -> None:
         self._database = database = scratch_database(_SCHEMA)
+        weakref.finalize(self, self._database.close)  # a damaged dump ends this constructor
         self.identities = Identities(dump)
         for table, fields in dump.rows(_COLUMNS):
             if table != "meta.chunks":

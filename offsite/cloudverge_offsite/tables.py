@@ -78,7 +78,11 @@ def _unescaped(field: bytes) -> bytes:
 def scratch_database(schema: str) -> sqlite3.Connection:
     """A database in a file without a name, in ``TMPDIR``. One thread at a time may use it."""
     database = sqlite3.connect("", check_same_thread=False)
-    database.executescript(f"pragma journal_mode = off; pragma synchronous = off; {schema}")
+    try:
+        database.executescript(f"pragma journal_mode = off; pragma synchronous = off; {schema}")
+    except sqlite3.Error:
+        database.close()
+        raise
     return database
 
 

@@ -8,6 +8,7 @@ import os
 import pickle
 import random
 import shutil
+import threading
 from concurrent.futures import ThreadPoolExecutor
 
 import pytest
@@ -15,6 +16,7 @@ import trio
 
 from cloudverge_client import connect, list_spaces, open_space
 from cloudverge_client.api import calls, processspaces
+from cloudverge_client.space.openspace import OpenSpace
 from tests.fixtures.cluster import program, wait_until
 from tests.fixtures.sharing import Sharer
 
@@ -330,3 +332,19 @@ def test_a_revoked_folder_is_not_taken_for_a_missing_file(ann, space, folder):
     ann.end(f"/v1/grants/{grant['id']}")
     with pytest.raises(PermissionError):
         shared.exists("a")
+
+
+def test_a_space_that_is_closed_during_its_revocation_keeps_no_file_open(ann, folder, token, monkeypatch):
+    """The fixture ``sqlite_connections_closed`` checks the closing."""
+    is_cleaning_up = threading.Event()
+
+    async def slow_server(_):
+        is_cleaning_up.set()
+        await trio.sleep_forever()
+
+    monkeypatch.setattr(OpenSpace, "_was_restored", slow_server)
+    job = connect(folder, server=ann.cluster.report["auth_url"], token=token["token"])
+    job.write_bytes("a", LARGE)
+    ann.end(f"/v1/grants/{token['id']}")
+    assert is_cleaning_up.wait(30)
+    job.close()

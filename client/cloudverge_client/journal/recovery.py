@@ -18,6 +18,7 @@ Example: Ann's laptop crashes with entries 1 to 9 in its journal, and the high w
 The next start forgets the rows of that rename, applies entries 8 and 9 to fresh rows, and sends only these two.
 """
 
+import contextlib
 import sqlite3
 from collections.abc import Iterable, Sequence
 from pathlib import Path
@@ -62,11 +63,12 @@ def open_replica(path: Path) -> Replica:
     """Open the database in ``path``. A damaged one is replaced."""
     fall_back(path)
     try:
-        replica = Replica(path, encode)
-        if replica.state("format") == FORMAT:
-            replica.forget_past()
-            return replica
-        replica.close()
+        with contextlib.ExitStack() as unless_returned:
+            replica = unless_returned.enter_context(contextlib.closing(Replica(path, encode)))
+            if replica.state("format") == FORMAT:
+                replica.forget_past()
+                unless_returned.pop_all()
+                return replica
     except sqlite3.DatabaseError as error:
         # On a full disk, do not replace the database. After a restore of the servers, its rows may be needed to find
         # the last copies of files in the cache (I34).

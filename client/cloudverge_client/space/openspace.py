@@ -9,7 +9,7 @@ cache folder is used again.
 import socket
 import ssl
 from collections.abc import Awaitable, Callable, Mapping
-from contextlib import suppress
+from contextlib import AsyncExitStack, suppress
 from dataclasses import dataclass, field
 from functools import partial
 from importlib.metadata import PackageNotFoundError, version
@@ -162,6 +162,8 @@ class OpenSpace:
         self.needs_sign_in = False  # auth has refused the last request for a ticket
         self._is_serving, self._may_resume = False, True
         self._dead_work = ""
+        # An error, a cancellation or a revocation can skip ``_close``, in a process that goes on with other spaces.
+        self._at_end = AsyncExitStack()
 
     @property
     def ticket(self) -> Ticket:
@@ -173,7 +175,8 @@ class OpenSpace:
 
         Raises CloudVergeError if the space cannot be opened.
         """
-        try:
+        async with self._at_end:
+            self._at_end.callback(self.folder.unlock)
             # Repeat after a failed offline start. If a copy of the cache folder has taken over the session, repeat with
             # a new session.
             while not self._is_serving:
@@ -181,10 +184,6 @@ class OpenSpace:
                     if await self._open(nursery):
                         await (self._give_way() if self._is_taken else self._serve(work))
                     nursery.cancel_scope.cancel()
-        finally:
-            if self.on_device is not None:
-                self.on_device.close()
-            self.folder.unlock()
 
     async def evict(self, refusal: Denied) -> Denied:
         """Clean up after auth has refused a start, as a running mount does after a revocation.
@@ -395,6 +394,7 @@ class OpenSpace:
                 must_keep_cache=lambda: self._guard.is_due or self.eviction.is_lost, data_folders=use.data_folders,
                 reuses=use.reuses,
             )  # fmt: skip
+            self._at_end.push_async_callback(self.content.aclose)
             if self.room is not None:
                 self.room.cache_gives_way = self.content.give_way
             return self.content
@@ -415,11 +415,13 @@ class OpenSpace:
             spare_ids=spare_ids,
             room=self.room,
         )
+        self._at_end.callback(self.vfs.abandon)
         session.on_reopened(self.content.reopened)
         if store is not None:
             self.on_device = OnDevice(
                 self.vfs, self.content, store, cache, use.limits, is_on_servers_disk=use.is_on_servers_disk
             )
+            self._at_end.callback(self.on_device.close)
             session.contact.on_change(lambda _: self._offline.note_use(session))
 
     async def _open_past_guard(self, session: Session) -> range | None:

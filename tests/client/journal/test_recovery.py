@@ -2,10 +2,13 @@
 
 import errno
 import os
+import sqlite3
+from contextlib import closing
 
 import pytest
 
 from cloudverge_client.journal.records import ASIDE
+from cloudverge_client.journal.recovery import open_replica
 from cloudverge_client.journal.segments import records_in
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol.errors import CloudVergeError, Code
@@ -284,3 +287,12 @@ async def test_after_a_failed_sync_of_the_journal_changes_are_sent_and_the_disk_
     assert mounts.server.applied == [(1, 1)]
     with pytest.raises(CloudVergeError, match="cannot be synced"):
         await vfs.disk.sync()
+
+
+async def test_a_database_whose_damage_shows_after_its_opening_is_closed_and_replaced(tmp_path) -> None:
+    """The fixture ``sqlite_connections_closed`` checks the closing."""
+    open_replica(path := tmp_path / "replica.sqlite3").close()
+    with closing(sqlite3.connect(path)) as database:
+        database.execute("drop table xattr")
+    with closing(open_replica(path)) as replica:
+        assert replica.inode(1) is None

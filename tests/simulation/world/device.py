@@ -106,7 +106,6 @@ class Device:
         space, self._ended = OpenSpace(tickets, tickets.new(), lambda _: endpoints, folder, use), trio.Event()
         with trio.CancelScope() as self._life:
             await space.run(work)
-        space.vfs.abandon()
         self._ended.set()
 
     async def kill(self):
