@@ -15,7 +15,7 @@ PAGE = ROOT / "docs" / "TROUBLESHOOTING.md"
 # The function around a feed is always read.
 OF_THE_COMMAND = """
     cli/commands/verdict: cli/commands/localcluster: cli/commands/status:status_of
-    client/words/protection:backup_state mount/process/statefolders:in_words
+    client/words/protection:backup_state mount/process/statefolders:in_words mount/process/controlclient:OTHER_VERSION
 """
 FEEDS = {
     "*self._troubles.notes": "client/filedata/upload/spill:",

@@ -23,7 +23,7 @@ from cloudverge_client.status import MountStatus
 from cloudverge_client.words.pendingwork import pending_in_words, pinned_in_words, size_in_words
 from cloudverge_client.words.protection import backup_state, disk_warning
 from cloudverge_host.clusterfolder import REPORT
-from cloudverge_mount.process.controlclient import ask, other_version
+from cloudverge_mount.process.controlclient import OTHER_VERSION, ask
 from cloudverge_mount.process.openvaults import all_vaults
 from cloudverge_mount.process.runningmounts import MountRecord, all_mounts
 from cloudverge_mount.process.statefolders import unmounted
@@ -135,7 +135,7 @@ def status_of(record: MountRecord) -> MountStatus:
     except CloudVergeError as error:
         problem = f"{error}; if this lasts, run cvumount --force, then mount it again"
         if error.code == Code.VERSION:
-            problem = other_version("this folder", record.protocol).message
+            problem = OTHER_VERSION
         return {
             "mountpoint": record.mountpoint,
             "pid": record.pid,

@@ -15,17 +15,12 @@ from cloudverge_protocol.ids import PROTOCOL_VERSION
 ANSWER_TIMEOUT_S: Final = 30.0  # between two lines
 # A mount of any protocol version answers these requests, because ending it needs them. Their keys never change.
 FOR_ENDING: Final = ("progress", "sync", "end")
+OTHER_VERSION: Final = (
+    "it was mounted by another version of CloudVerge: unmount it with cvumount, and mount it again. "
+    "Unsent changes are kept"
+)
 
 Status = dict[str, Any]
-
-
-def other_version(mountpoint: str, version: int) -> Unavailable:
-    """The error for a request between a command and a mount whose protocol versions differ."""
-    return Unavailable(
-        Code.VERSION,
-        f"{mountpoint} was mounted by another version of CloudVerge (protocol version {version}): "
-        "unmount it with cvumount, and mount it again. Unsent changes are kept",
-    )
 
 
 def ask(
@@ -36,7 +31,7 @@ def ask(
 ) -> Iterator[Status]:
     """The answers of a mount. Raises its error, or Unavailable if it ends first or has another version."""
     if mount.protocol != PROTOCOL_VERSION and do not in FOR_ENDING:
-        raise other_version(mount.mountpoint, mount.protocol)
+        raise Unavailable(Code.VERSION, f"{mount.mountpoint}: {OTHER_VERSION}")
     request = {"do": do, "protocol": PROTOCOL_VERSION, **(arguments or {})}
     answer: Status = {}
     with socket.socket(socket.AF_UNIX) as client, client.makefile("rb") as lines:

@@ -37,7 +37,7 @@ from cloudverge_client.status import (
     MountStatus,
 )
 from cloudverge_client.waiting import Rounds
-from cloudverge_mount.process.controlclient import FOR_ENDING, other_version
+from cloudverge_mount.process.controlclient import FOR_ENDING, OTHER_VERSION
 from cloudverge_protocol.errors import CloudVergeError, Code
 from cloudverge_protocol.ids import PROTOCOL_VERSION
 
@@ -101,8 +101,7 @@ class ControlServer:
     async def _answer(self, stream: trio.SocketStream) -> None:
         request = await _read_request(stream)
         if request.get("protocol") != PROTOCOL_VERSION and request.get("do") not in FOR_ENDING:
-            error = other_version("this folder", PROTOCOL_VERSION)
-            await _say(stream, {"error": error.message, "code": int(error.code)})
+            await _say(stream, {"error": OTHER_VERSION, "code": int(Code.VERSION)})
         elif request.get("do") == "status":
             await _say(stream, await self._status())
         elif request.get("do") == "progress":

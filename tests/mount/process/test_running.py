@@ -120,7 +120,7 @@ def test_a_mount_of_another_version_is_only_asked_what_its_end_needs(tmp_path):
             encode_record(mount_behind(served.path)).replace(b'"protocol"', b'"x"')
         )
         other = read_record(tmp_path / "c.json")
-        with pytest.raises(Unavailable, match="/cloud was mounted by another version"):
+        with pytest.raises(Unavailable, match="/cloud: it was mounted by another version"):
             list(ask(other, "status"))
         assert next(ask(other, "progress")) == STATUS
         assert list(ask(other, "sync"))[-1]["done"]
