@@ -31,8 +31,9 @@ from cloudverge_client.space.memory import YOUNG_OBJECTS
 from tests import durations, tiers
 from tests.fixtures.cluster import Cluster, is_running
 from tests.fixtures.postgres import database, postgres
+from tests.fixtures.sqliteleaks import sqlite_connections_closed
 
-__all__ = ["anyio_backend", "database", "postgres"]
+__all__ = ["anyio_backend", "database", "postgres", "sqlite_connections_closed"]
 
 # So that a failed check shows its values. It must precede each import, and tests of other folders import these, too.
 pytest.register_assert_rewrite(
