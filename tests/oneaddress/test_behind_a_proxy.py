@@ -326,6 +326,8 @@ def test_the_relay_answers_while_the_server_is_silent_and_ends_at_a_message_that
         assert [bytes(each.data) for each in client.events()] == [b""]
         wire.sendall(client.send(events.BytesMessage(bytes(MESSAGE_BYTES_MAX + 1), message_finished=False)))
         with contextlib.suppress(ConnectionResetError):
+            client.receive_data(wire.recv(100))
+            assert [each.code for each in client.events()] == [1009]  # the message is too big
             assert wire.recv(100) == b""
 
 
