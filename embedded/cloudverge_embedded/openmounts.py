@@ -1,6 +1,7 @@
 """Finds the mounts that use a cluster, before ``cv down`` stops it."""
 
 import time
+from contextlib import suppress
 from pathlib import Path
 from typing import Final
 
@@ -30,22 +31,32 @@ class OpenMount(msgspec.Struct, frozen=True):
 
 
 def open_mounts(folder: Folder) -> list[OpenMount]:
-    """The mounts that the metaservers know. If none answers, no mount can work."""
+    """The mounts that the metaservers know. If none answers, no mount can work.
+
+    Raises Refused(BUSY) if the servers have another protocol version.
+    """
     try:
         return RunningCluster(folder.root).metaserver(
             "GET", "mounts", list[OpenMount], timeout_s=ASK_WITHIN_S
         )
-    except CloudVergeError:
+    except CloudVergeError as error:
+        if error.code == Code.VERSION:
+            raise Refused(
+                Code.BUSY,
+                f"the cluster in {folder.root} runs another version of CloudVerge, so its mounts cannot be listed: "
+                "unmount them, and stop it with cv down --force",
+            ) from None
         return []
 
 
 def wait_for_local_mounts(folder: Folder) -> None:
     """At a shutdown, systemd stops the mounts of users and of fstab together with the cluster. Let them upload."""
     give_up_at = time.monotonic() + UPLOADS_WITHIN_S
-    local = {mount for mount in open_mounts(folder) if _is_mounted_here(mount)}
-    while local and time.monotonic() < give_up_at:
-        time.sleep(ASK_EVERY_S)
-        local = set(filter(_is_mounted_here, local.intersection(open_mounts(folder))))
+    with suppress(Refused):
+        local = {mount for mount in open_mounts(folder) if _is_mounted_here(mount)}
+        while local and time.monotonic() < give_up_at:
+            time.sleep(ASK_EVERY_S)
+            local = set(filter(_is_mounted_here, local.intersection(open_mounts(folder))))
 
 
 def _is_mounted_here(mount: OpenMount) -> bool:

@@ -3,7 +3,6 @@
 import ssl
 import time
 from collections.abc import Callable, Sequence
-from contextlib import suppress
 from functools import cached_property
 from itertools import cycle
 from pathlib import Path
@@ -106,10 +105,15 @@ class RunningCluster:
     def _metaservers(self) -> list[str]:
         """Their URLs. Only auth knows those on other machines."""
         further = [self._settings.url(name) for name in metaserver_names(self._settings)[1:]]
-        with suppress(CloudVergeError):
+        try:
             url = f"{self._report['auth_url']}/v1/metaservers"
             listed = ask(self._folder, "GET", url, list[_Metaserver], timeout_s=PROBE_WITHIN_S)
             further += [each.url for each in listed[1:]]
+        except CloudVergeError as error:
+            if (
+                error.code == Code.VERSION
+            ):  # stop here, because a server that names no version would obey a request
+                raise
         return list(dict.fromkeys([str(self._report["metaserver_url"]), *further]))
 
     def auth[T](self, method: str, path: str, reply: type[T], body: object = None) -> T:

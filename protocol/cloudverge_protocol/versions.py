@@ -32,11 +32,18 @@ def version_in(header: str | None) -> int:
     return int(header) if header and header.isdecimal() and len(header) < 10 else UNNAMED_VERSION
 
 
-def check_answer(name: str, headers: Mapping[str, str]) -> None:
-    """Raise Unavailable(VERSION) if the server ``name`` has answered with another version.
+def mismatch_in(name: str, headers: Mapping[str, str]) -> Unavailable | None:
+    """The error if the server ``name`` has answered with another version.
 
     Only JSON counts, because the error page of a proxy says nothing about the server behind it.
     """
     version = version_in(headers.get(HEADER))
     if version != PROTOCOL_VERSION and headers.get("content-type") == "application/json":
-        raise mismatch(PROTOCOL_VERSION, version, name)
+        return mismatch(PROTOCOL_VERSION, version, name)
+    return None
+
+
+def check_answer(name: str, headers: Mapping[str, str]) -> None:
+    """Raise the error of ``mismatch_in``."""
+    if error := mismatch_in(name, headers):
+        raise error

@@ -8,6 +8,8 @@ import itertools
 from pathlib import Path
 from typing import NamedTuple
 
+import pytest
+
 from cloudverge_cli.commands import syncing
 from cloudverge_host import mounts as kernel
 from cloudverge_mount.process.runningmounts import MountRecord, encode_record
@@ -45,10 +47,10 @@ def make_paths(root: Path) -> dict[str, tuple[str, ...]]:
     return paths
 
 
-def listed(root: Path, world: list[Mount]) -> list[MountRecord]:
+def listed(root: Path, world: list[Mount], *, has_devices: bool) -> list[MountRecord]:
     def record_of(mount: Mount) -> MountRecord:
         record = MountRecord(str(root / mount.place), mount.number, 1, "ann", "", f"{mount.number}.sock")
-        return record._replace(device=f"0:{mount.number}")
+        return record._replace(device=f"0:{mount.number}") if has_devices else record
 
     alive = [each for each in world if each.state != "dead"]
     shares = tuple(record_of(each) for each in alive if each.place == SHARE)
@@ -84,15 +86,18 @@ def asked(path: Path) -> set[int] | None:
         return None
 
 
-def test_sync_asks_exactly_the_mounts_that_can_hold_a_write(tmp_path, monkeypatch):
+@pytest.mark.parametrize("has_devices", [True, False], ids=["now", "released"])
+def test_sync_asks_exactly_the_mounts_that_can_hold_a_write(tmp_path, monkeypatch, has_devices):
     root = tmp_path.resolve()
     paths, wrong = make_paths(root), []
     for world in worlds():
+        if not has_devices and len({each.place for each in world}) < len(world):
+            continue  # without its device, a record does not tell which of two mounts at one place it is
         attached = [each for each in world if each.state != "ejected"]
         table = "".join(
             f"9 8 0:{each.number} / {root / each.place} rw - fuse.cloudverge x rw\n" for each in attached
         )
-        records = listed(root, world)
+        records = listed(root, world, has_devices=has_devices)
         monkeypatch.setattr(kernel, "_table", table.__str__)
         monkeypatch.setattr(syncing, "all_mounts", records.copy)
         for path, places in paths.items():

@@ -1,12 +1,14 @@
 """A mount and its servers have different protocol versions, because only one side was upgraded."""
 
+import json
+import os
 import sqlite3
 from contextlib import closing
 
 import pytest
 
 from cloudverge_protocol.ids import PROTOCOL_VERSION
-from tests.fixtures.cluster import is_mounted, try_program
+from tests.fixtures.cluster import is_mounted, program, try_program
 from tests.fixtures.otherversion import as_version
 from tests.fixtures.waiting import wait_until
 
@@ -52,6 +54,34 @@ def test_a_refused_mount_works_offline_and_its_changes_arrive_after_the_upgrade(
     assert (second / "report").read_text() == "second"
     with closing(sqlite3.connect(second / "notes.db")) as database:
         assert database.execute("select * from notes").fetchall() == [("unsent",)]
+
+
+@pytest.mark.slow
+def test_a_revocation_reaches_a_mount_of_another_version(cluster, monkeypatch):
+    mount = cluster.mount()
+    (mount / "secret").write_text("secret")
+    program("cv", "pin", mount / "secret")
+    mount.umount()
+    monkeypatch.setattr(cluster, "enter", as_version(PROTOCOL_VERSION - 1, cluster.new_path("version")))
+    mount = cluster.mount_again(mount)
+    assert (mount / "secret").read_text() == "secret"
+    assert (mount.cache / "mark").exists()  # so the mount asks whether the refusal comes from a rollback
+    account = "--cluster", cluster.home, "--user", mount.user
+    (device,) = json.loads(program("cv", "devices", *account, "--json"))
+    program("cv", "devices", "revoke", device["id"], *account, "--yes")
+    wait_until(lambda: not os.access(mount / "secret", os.R_OK), 60, "the mount has lost its files")
+
+
+@pytest.mark.slow
+def test_commands_of_another_version_change_nothing_and_stop_no_cluster(cluster):
+    other = as_version(PROTOCOL_VERSION + 1, cluster.new_path("version"))
+    for words, refusal in [
+        (("down",), "cv down --force"),
+        (("full-disk", "keep-history"), "upgrade CloudVerge"),
+    ]:
+        done = try_program("cv", *words, "--dir", cluster.home, enter=other)
+        assert done.returncode
+        assert refusal in done.stderr
 
 
 def test_a_first_mount_of_another_version_is_refused_with_the_side_to_upgrade(cluster, monkeypatch):

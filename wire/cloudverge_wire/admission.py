@@ -45,8 +45,12 @@ def is_small_hello(prefix: Buffer) -> bool:
 
 
 def check_version(hello: Hello) -> None:
-    """Raise Unavailable for a caller with another protocol version."""
-    if hello.version == PROTOCOL_VERSION:
+    """Raise Unavailable for a caller with another protocol version.
+
+    A HELLO without a token is refused in any case. With it, a mount that auth has refused asks whether the servers
+    were rolled back. It must get the true answer in every version, or it would ignore its revocation.
+    """
+    if hello.version == PROTOCOL_VERSION or not hello.token:
         return
     refusal = mismatch(hello.version, PROTOCOL_VERSION)
     # A mount of version 2 takes VERSION for a refusal of its changes, and sets them aside. After UNAVAILABLE, its file

@@ -62,7 +62,7 @@ def describe(app: FastAPI, *, public: Collection[str], token: str) -> None:
         return app.openapi_schema
 
     app.openapi = openapi  # type: ignore[method-assign]
-    # Released servers answer HEAD at these two paths. FastAPI declares only GET there, and we refuse other methods.
+    # Link checkers send HEAD to these two pages. FastAPI declares only GET there, and we refuse other methods.
     for route in app.routes:
         if isinstance(route, Route) and route.path in (app.docs_url, app.openapi_url):
             route.methods = {"GET", "HEAD"}

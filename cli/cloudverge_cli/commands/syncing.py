@@ -72,7 +72,7 @@ def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> li
     """
     above = [str(each) for each in (path, *path.parents)]
     device = next((table[at] for at in above if at in table), "")
-    serving = [each for each in listed if device and device == each.device]
+    serving = [each for each in listed if device and device == (each.device or table.get(each.mountpoint))]
     if device and not serving:
         raise not_mounted(path)
     # A later mount at a folder above, as with -o nonempty, hides the deeper one and gets the writes.
@@ -82,7 +82,7 @@ def _holders(path: Path, listed: list[MountRecord], table: dict[str, str]) -> li
 
 
 def _is_ejected(record: MountRecord, table: dict[str, str]) -> bool:
-    return table.get(record.mountpoint) != record.device
+    return record.mountpoint not in table or record.device not in ("", table[record.mountpoint])
 
 
 def _sync(record: MountRecord) -> CloudVergeError | None:

@@ -94,8 +94,8 @@ async def auth_behind(url: str) -> str:
     """
     parts = urlsplit(url)
     try:
-        async with JsonHttp("page", url, _without_verification(), is_versioned=False) as page:
-            port = await page.ask("GET", "/sign-in-port", int, timeout_s=ASKED_WITHIN_S)
+        async with JsonHttp("page", url, _without_verification()) as page:
+            port = await page.ask("GET", "/sign-in-port", int, timeout_s=ASKED_WITHIN_S, in_any_version=True)
     except CloudVergeError:
         return url
     host = parts.netloc.removesuffix(f":{parts.port}")

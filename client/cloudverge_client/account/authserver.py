@@ -120,7 +120,11 @@ class SpaceInfo(msgspec.Struct, frozen=True):
 
 
 class AuthClient(JsonHttp):
-    """The routes of one auth server that a mount uses."""
+    """The routes of one auth server that a mount uses.
+
+    Those on the way to a ticket work between all protocol versions, so that a mount that is not upgraded still learns
+    of its revocation. Their bodies may only get further fields.
+    """
 
     def __init__(
         self,
@@ -136,7 +140,7 @@ class AuthClient(JsonHttp):
 
     async def keys(self) -> Keys:
         """The cluster of this server."""
-        return await self.ask("GET", "/v1/keys", Keys)
+        return await self.ask("GET", "/v1/keys", Keys, in_any_version=True)
 
     async def authority(self) -> Authority:
         """The cluster's CA certificate."""
@@ -157,7 +161,7 @@ class AuthClient(JsonHttp):
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""
         body: dict[str, object] = {"refresh_token": refresh_token, "next_token": next_token}
-        return await self.ask("POST", "/v1/refresh", Tokens, body=body)
+        return await self.ask("POST", "/v1/refresh", Tokens, body=body, in_any_version=True)
 
     async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
         """A new access token, without replacing ``refresh_token``.
@@ -165,18 +169,27 @@ class AuthClient(JsonHttp):
         auth refuses this unless the refresh token was issued in the present hour. The caller must then ``refresh``.
         """
         body: dict[str, object] = {"refresh_token": refresh_token}
-        return await self.ask("POST", "/v1/prolong", Tokens, body=body, token=access_token)
+        return await self.ask(
+            "POST", "/v1/prolong", Tokens, body=body, token=access_token, in_any_version=True
+        )
 
     async def ticket(self, access_token: str, space: int | str, grant: int | None = None) -> Ticket:
         """An identity ticket for a space (id, name, or "" for the user's first), or for a grant."""
         body: dict[str, object] = {"space": space} if grant is None else {"space": "", "grant": grant}
-        return await self.ask("POST", "/v1/tickets", Ticket, body=body, token=access_token)
+        ticket = await self.ask(
+            "POST", "/v1/tickets", Ticket, body=body, token=access_token, in_any_version=True
+        )
+        self.check_version()
+        return ticket
 
     async def machine_ticket(self, machine_token: str) -> Ticket:
         """An identity ticket for a machine."""
-        return await self.ask(
-            "POST", "/v1/machine", Ticket, body={"token": machine_token}, headers=self._proof
+        body: dict[str, object] = {"token": machine_token}
+        ticket = await self.ask(
+            "POST", "/v1/machine", Ticket, body=body, headers=self._proof, in_any_version=True
         )
+        self.check_version()
+        return ticket
 
     async def spaces(self, access_token: str) -> list[SpaceInfo]:
         """The spaces that the user may mount."""

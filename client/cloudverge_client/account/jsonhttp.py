@@ -15,16 +15,13 @@ from cloudverge_client.servers.httpways import way_to_servers
 from cloudverge_client.servers.transport import http_fault, reason_of
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.refusals import read_answer
-from cloudverge_protocol.versions import HEADERS, check_answer
+from cloudverge_protocol.versions import HEADERS, mismatch_in
 
 TIMEOUT_S: Final = 10.0
 
 
 class JsonHttp:
-    """One server at one URL; an async context manager over its connections. ``what`` names it in errors.
-
-    ``is_versioned`` is false for the web server, which speaks to browsers and so has no protocol version.
-    """
+    """One server at one URL; an async context manager over its connections. ``what`` names it in errors."""
 
     def __init__(
         self,
@@ -32,14 +29,11 @@ class JsonHttp:
         url: str,
         tls: ssl.SSLContext | None = None,
         transport: httpx.AsyncBaseTransport | None = None,
-        *,
-        is_versioned: bool = True,
     ) -> None:
-        self._is_versioned = is_versioned
+        self._mismatch: Unavailable | None = None  # of the protocol version in the last answer
         self._name, self._url = f"the {what} {url}", url
         self._http = httpx.AsyncClient(
             base_url=url,
-            headers=HEADERS,
             timeout=TIMEOUT_S,
             verify=tls if tls is not None else url.startswith("https:"),
             transport=transport or way_to_servers(tls),
@@ -72,8 +66,17 @@ class JsonHttp:
         token: str = "",
         headers: dict[str, str] | None = None,
         timeout_s: float = TIMEOUT_S,
+        in_any_version: bool = False,
     ) -> T:
-        """The answer to one request; raises CloudVergeError."""
+        """The answer to one request; raises CloudVergeError.
+
+        Unless ``in_any_version``, a server with another protocol version causes Unavailable(VERSION).
+        """
+        if not in_any_version:
+            headers = {**(headers or {}), **HEADERS}
+            if method != "GET" and self._mismatch is not None:
+                # A server that names no version would obey the request. This raises unless it was upgraded meanwhile.
+                await self.ask("GET", "/healthz", object)
         headers = (headers or {}) | ({"Authorization": f"Bearer {token}"} if token else {})
         try:
             query = f"?{urlencode(params, errors='surrogateescape')}" if params else ""
@@ -90,11 +93,17 @@ class JsonHttp:
             raise await http_fault(error, self._url) or Unavailable(
                 Code.UNREACHABLE, f"{self._name} cannot be reached: {reason_of(error)}"
             ) from None
-        if self._is_versioned:
-            check_answer(self._name, answer.headers)
+        self._mismatch = mismatch_in(self._name, answer.headers)
+        if not in_any_version:
+            self.check_version()
         try:
             return read_answer(self._name, answer.status_code, answer.content, reply)
         except CloudVergeError as error:
             if error.code != Code.BAD_REQUEST:
                 raise
             raise Refused(Code.INVALID, error.message) from None
+
+    def check_version(self) -> None:
+        """Raise Unavailable(VERSION) if the last answer has come from a server with another protocol version."""
+        if self._mismatch is not None:
+            raise self._mismatch

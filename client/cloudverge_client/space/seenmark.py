@@ -19,7 +19,7 @@ from cloudverge_client.servers.answering import first_answering
 from cloudverge_client.servers.connection import Connection
 from cloudverge_client.servers.outage import ping
 from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
-from cloudverge_protocol.ids import PROTOCOL_VERSION
+from cloudverge_protocol.ids import UNNAMED_VERSION
 from cloudverge_protocol.messages import Hello
 
 MARK: Final = "mark"
@@ -60,7 +60,8 @@ class SeenMark:
         """
 
         async def hello() -> Hello:
-            return Hello(PROTOCOL_VERSION, "", mark=self.text)
+            # Servers of this version answer only their own version. Later ones answer any.
+            return Hello(UNNAMED_VERSION, "", mark=self.text)
 
         if not self.text:
             return

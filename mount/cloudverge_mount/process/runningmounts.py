@@ -20,6 +20,7 @@ from typing import Any, NamedTuple
 import platformdirs
 
 from cloudverge_host import strictpath
+from cloudverge_host.mounts import mountpoint_behind
 from cloudverge_host.processes import start_time
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.ids import PROTOCOL_VERSION, UNNAMED_VERSION
@@ -53,7 +54,7 @@ class MountRecord(NamedTuple):
     shares: tuple[MountRecord, ...] = ()
     share_of: str = ""  # of a share: the mountpoint of the user's own space
     is_idle: bool = False  # a share without a session; most requests open one
-    device: str = ""  # MAJOR:MINOR in the mount table
+    device: str = ""  # MAJOR:MINOR in the mount table; empty in a mount of release 5 or earlier
     protocol: int = PROTOCOL_VERSION
 
 
@@ -204,7 +205,10 @@ def _read(file: Path) -> MountRecord | None:
     if record is None:
         return None
     if is_alive(record):
-        return record
+        if record.device:
+            return record
+        # A mount of release 5 or earlier has noted the symlink that it was given. cvumount must find it, to end it.
+        return record._replace(mountpoint=str(mountpoint_behind(Path(record.mountpoint))))
     # A container can have the folder at another path than the record names.
     if is_listening(record._replace(socket=str(file.with_suffix(".sock")))):
         return None

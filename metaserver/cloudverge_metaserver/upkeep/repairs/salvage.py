@@ -124,6 +124,11 @@ class Salvage:
         for target in plan.targets:  # if one fails, the next is tried
             if len(made) < plan.missing and await self._fetch(chunk, target, sources, lost):
                 made.append(target.server)
+        # Copies have failed, perhaps because a source has more damage by now. Gateways do not report that, so forget
+        # the cached readings, and read all replicas again next time.
+        if plan.targets and len(made) < plan.missing:
+            for server in chunk.replicas:
+                self._readings.pop((chunk.chunk, server), None)
         holders = sorted({*plan.now.holders, *made})
         async with self._database.on_space(chunk.space) as connection:
             await connection.execute(_STORE, chunk.chunk, lost, holders, sorted({*readings, *made}))
