@@ -194,7 +194,7 @@ def remove_outdated(environment: Path) -> None:
     source needs that one even to end a mount.
     """
     python = (environment / "bin" / "python").resolve()
-    outdated = [each for each in environment.glob("python-*") if not python.is_relative_to(each)]
+    outdated = [each for each in environment.glob("python-*") if not python.is_relative_to(each.resolve())]
     for libraries in environment.glob("lib/python*/site-packages"):
         if libraries != environment / LIBRARIES:
             outdated += [each for each in libraries.iterdir() if not each.name.startswith(_POSTGRES)]

@@ -64,11 +64,14 @@ def credentials_in(text: str, name: str) -> tuple[str, str]:
         )
         raise Refused(Code.INVALID, f"{name} has {fault}: {_TWO_LINES}")
     key_id, secret = key_ids.pop(), found_secrets.pop()
-    is_quoted = key_id.startswith(("'", '"'))  # in an INI file, the marks would be a part of the key
-    if is_quoted or not (key_id.isascii() and (key_id + secret).isprintable()) or "\ufffd" in secret:
+    # The parser of INI keeps quotes, and that of NAME=VALUE keeps a semicolon with all that follows it.
+    has_syntax = (
+        ";" in key_id or " ;" in secret or any(each[0] == each[-1] in "'\"" for each in (key_id, secret))
+    )
+    if has_syntax or not (key_id.isascii() and (key_id + secret).isprintable()) or "\ufffd" in secret:
         raise Refused(
             Code.INVALID,
-            f"the access key in {name} has invalid characters, such as quotes or colour codes: {_TWO_LINES}",
+            f"the access key in {name} has invalid characters, such as quotes, a comment or colour codes: {_TWO_LINES}",
         )
     return key_id, secret
 

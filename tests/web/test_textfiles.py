@@ -1,10 +1,13 @@
 """Texts are read in their encodings, and the editor gives back the bytes that it got."""
 
+import io
+
 import pytest
 from hypothesis import given
 from hypothesis import strategies as st
 
 from cloudverge_protocol.errors import Refused
+from cloudverge_web.extractor.documents import text_of
 from cloudverge_web.extractor.plaintext import BOM, ENCODINGS, encoding_of, text_in
 from cloudverge_web.textfiles import editable, format_of
 
@@ -67,6 +70,19 @@ def test_a_letter_behind_much_ascii_decides():
 def test_a_text_with_damaged_bytes_is_not_edited(data):
     with pytest.raises(Refused, match="do not fit its encoding"):
         editable(data, encoding_of(data))
+
+
+@pytest.mark.parametrize("sentence", ["Grüße aus Köln. ", "Привет! Это отчёт. ", "明日は会議があります。"])
+@pytest.mark.parametrize("stray", [b"\xd0", "Müller".encode("cp1252")])
+def test_a_stray_byte_spoils_no_other_letter_of_utf_8(sentence, stray):
+    data = sentence.encode() * 500 + stray + b"\n" + sentence.encode()
+    assert text_in(data, encoding_of(data)).count(sentence) == 501
+
+
+@pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
+def test_a_log_that_a_power_cut_has_ended_with_zeroes_is_searched(encoding):
+    data = "Grüße aus Köln\n".encode(encoding) + bytes(4096)
+    assert text_of(io.BytesIO(data), "log").startswith("Grüße aus Köln")
 
 
 @given(st.sampled_from(SENTENCES), st.binary(max_size=3), st.integers(0, 40))

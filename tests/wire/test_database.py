@@ -161,6 +161,13 @@ def test_the_files_of_a_server_may_be_saved_on_windows(tmp_path, encoding):
     assert read_dsn(path) == read_join_token(path) == dsn
 
 
+def test_a_password_that_looks_like_a_port_and_a_parameter_is_refused():
+    with pytest.raises(Refused, match="%3F"):
+        for_asyncpg("postgresql://ann:hunter?a=b@db/cloudverge")
+    for hosts in ("db:5432", "[::1]", "[::1]:5432,db"):
+        assert for_asyncpg(f"postgresql://{hosts}/cloudverge?user=ann@db")
+
+
 @pytest.mark.parametrize("mark", "/?#@[")
 def test_a_password_that_breaks_its_url_is_refused_and_not_shown(mark):
     with pytest.raises(Refused, match="%2F") as refusal:

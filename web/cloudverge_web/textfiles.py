@@ -88,17 +88,10 @@ def editable(data: bytes, encoding: str) -> tuple[str, Format]:
         )
     marked = next((each for each in _MARKED if data.startswith(BOM.encode(each))), "")
     found = Format(marked or encoding, line_end, has_bom=bool(marked))
-    if (BOM * found.has_bom + text).encode(found.encoding, "ignore") != data or _is_damaged_utf8(data, found):
+    if (BOM * found.has_bom + text).encode(found.encoding, "ignore") != data:
         raise Refused(
             Code.INVALID,
             "this file cannot be edited here, because some of its bytes do not fit its encoding, "
             "and a save would change them. Download it to edit it",
         )
     return with_lf(text), found
-
-
-def _is_damaged_utf8(data: bytes, found: Format) -> bool:
-    """Such a file can fit an encoding of single bytes, but a save would then mix the two encodings."""
-    valid = data.decode(errors="ignore")
-    letters = len(valid) - len(valid.encode("ascii", "ignore"))
-    return not found.encoding.startswith("utf") and letters > len(data) - len(valid.encode())

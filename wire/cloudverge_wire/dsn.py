@@ -72,7 +72,10 @@ def _has_clear_login(url: str) -> bool:
     """Otherwise asyncpg takes a part of the password for the host or the port, and prints it in its error."""
     start, _, query = url.partition("://")[2].partition("?")
     login, at, _ = start.rpartition("@")
-    return not {*login} & {*"/#@[]"} if at else "@" not in query.partition("=")[0]
+    if at:
+        return not {*login} & {*"/#@[]"}
+    ports = (each.rpartition("]")[2].partition(":")[2] for each in start.partition("/")[0].split(","))
+    return "@" not in query.partition("=")[0] and all(port.isdecimal() for port in ports if port)
 
 
 def _split(dsn: str) -> tuple[str, dict[str, str]]:

@@ -30,8 +30,9 @@ def text_of(file: BinaryIO, ending: str) -> str:
 
 def _plain_text(file: BinaryIO) -> Iterator[str]:
     data = file.read(4 * CHARS_MAX)
+    if data.endswith(bytes(16)):  # as a log does after a power cut
+        data = data.rstrip(b"\0")
     if not (encoding := encoding_of(data)):
         raise ValueError("the file is not a text")
-    yield re.sub(
-        r"\x1b\[[\d;]*m", "", text_in(data, encoding)
-    )  # the colours in the saved output of a terminal
+    # Remove the colours in the saved output of a terminal.
+    yield re.sub(r"\x1b\[[\d;]*m", "", text_in(data, encoding))

@@ -14,13 +14,8 @@ ENCODINGS: Final = {
     "cp874": "Windows-874", "cp949": "Windows-949", "iso8859-2": "ISO 8859-2", "koi8-r": "KOI8-R",
     "cp932": "Shift JIS", "euc_jis_2004": "EUC-JP", "gb18030": "GB 18030", "big5hkscs": "Big5",
 }  # fmt: skip
-_CANDIDATES: Final = (
-    *ENCODINGS,
-    "ascii",
-    "utf-8-sig",
-    "utf-16",
-    "utf-32",
-)  # the last three have a byte order mark
+# The last three have a byte order mark.
+_CANDIDATES: Final = (*ENCODINGS, "ascii", "utf-8-sig", "utf-16", "utf-32")
 
 
 def encoding_of(data: bytes) -> str:
@@ -32,7 +27,16 @@ def encoding_of(data: bytes) -> str:
         compat_names=False,
         prefer_superset=False,
     )["encoding"]
-    return "utf-8" if found == "ascii" else found or ""
+    if found and not found.startswith("utf") and (found == "ascii" or _is_mostly_utf8(data)):
+        return "utf-8"
+    return found or ""
+
+
+def _is_mostly_utf8(data: bytes) -> bool:
+    """chardet rules UTF-8 out for a single stray byte, which would spoil all other letters of a log or a table."""
+    valid = data.decode(errors="ignore")
+    letters = len(valid) - len(valid.encode("ascii", "ignore"))
+    return letters > len(data) - len(valid.encode())
 
 
 def text_in(data: bytes, encoding: str) -> str:
