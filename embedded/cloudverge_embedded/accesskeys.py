@@ -66,7 +66,7 @@ def credentials_in(text: str, name: str) -> tuple[str, str]:
     key_id, secret = key_ids.pop(), found_secrets.pop()
     # The parser of INI keeps quotes, and that of NAME=VALUE keeps a semicolon with all that follows it.
     has_syntax = (
-        ";" in key_id or " ;" in secret or any(each[0] == each[-1] in "'\"" for each in (key_id, secret))
+        ";" in key_id or " ;" in secret or secret.endswith(";") or {key_id[0], secret[0]} & {"'", '"'}
     )
     if has_syntax or not (key_id.isascii() and (key_id + secret).isprintable()) or "\ufffd" in secret:
         raise Refused(

@@ -81,8 +81,17 @@ def test_a_stray_byte_spoils_no_other_letter_of_utf_8(sentence, stray):
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
 def test_a_log_that_a_power_cut_has_ended_with_zeroes_is_searched(encoding):
-    data = "Grüße aus Köln\n".encode(encoding) + bytes(4096)
+    data = "Grüße aus Köln".encode(encoding) + bytes(4096)
     assert text_of(io.BytesIO(data), "log").startswith("Grüße aus Köln")
+
+
+@pytest.mark.parametrize(
+    ("text", "encoding"),
+    [("id,状态\n" + "1,未通过\n" * 100, "gb18030"), ("解析名稱時發生暫時性錯誤", "big5")],
+)
+def test_a_text_that_resembles_utf_8_by_chance_is_read_in_its_own_encoding(text, encoding):
+    data = text.encode(encoding)
+    assert text_in(data, encoding_of(data)) == text
 
 
 @given(st.sampled_from(SENTENCES), st.binary(max_size=3), st.integers(0, 40))

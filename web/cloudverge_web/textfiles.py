@@ -9,7 +9,7 @@ from typing import Final, NamedTuple
 from cloudverge_protocol.errors import Code, Refused
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.translation import _
-from cloudverge_web.extractor.plaintext import BOM, ENCODINGS, text_in
+from cloudverge_web.extractor.plaintext import BOM, ENCODINGS, is_damaged_utf8, text_in
 from cloudverge_wire.mediatypes import type_of
 
 TEXT_BYTES: Final = 256 * 1024
@@ -88,7 +88,9 @@ def editable(data: bytes, encoding: str) -> tuple[str, Format]:
         )
     marked = next((each for each in _MARKED if data.startswith(BOM.encode(each))), "")
     found = Format(marked or encoding, line_end, has_bom=bool(marked))
-    if (BOM * found.has_bom + text).encode(found.encoding, "ignore") != data:
+    # Damaged UTF-8 can fit another encoding, but a save would then mix the two. So even a doubt is refused.
+    is_doubtful = not found.encoding.startswith("utf") and is_damaged_utf8(data, times=1)
+    if is_doubtful or (BOM * found.has_bom + text).encode(found.encoding, "ignore") != data:
         raise Refused(
             Code.INVALID,
             "this file cannot be edited here, because some of its bytes do not fit its encoding, "

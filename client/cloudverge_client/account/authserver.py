@@ -161,7 +161,10 @@ class AuthClient(JsonHttp):
     async def refresh(self, refresh_token: str, next_token: str) -> Tokens:
         """New tokens for a signed-in device. Afterwards, ``refresh_token`` only serves to repeat this request."""
         body: dict[str, object] = {"refresh_token": refresh_token, "next_token": next_token}
-        return await self.ask("POST", "/v1/refresh", Tokens, body=body, in_any_version=True)
+        explain = {
+            "explain": "true"
+        }  # without it, auth of version 2 calls a disabled user's sign-in merely expired
+        return await self.ask("POST", "/v1/refresh", Tokens, body=body, params=explain, in_any_version=True)
 
     async def prolong(self, access_token: str, refresh_token: str) -> Tokens:
         """A new access token, without replacing ``refresh_token``.

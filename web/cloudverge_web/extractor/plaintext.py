@@ -14,6 +14,7 @@ ENCODINGS: Final = {
     "cp874": "Windows-874", "cp949": "Windows-949", "iso8859-2": "ISO 8859-2", "koi8-r": "KOI8-R",
     "cp932": "Shift JIS", "euc_jis_2004": "EUC-JP", "gb18030": "GB 18030", "big5hkscs": "Big5",
 }  # fmt: skip
+CLEARLY: Final = 8  # Chinese and Thai encodings reach lower ratios in ``is_damaged_utf8`` by chance
 # The last three have a byte order mark.
 _CANDIDATES: Final = (*ENCODINGS, "ascii", "utf-8-sig", "utf-16", "utf-32")
 
@@ -27,16 +28,19 @@ def encoding_of(data: bytes) -> str:
         compat_names=False,
         prefer_superset=False,
     )["encoding"]
-    if found and not found.startswith("utf") and (found == "ascii" or _is_mostly_utf8(data)):
+    if found and not found.startswith("utf") and (found == "ascii" or is_damaged_utf8(data, CLEARLY)):
         return "utf-8"
     return found or ""
 
 
-def _is_mostly_utf8(data: bytes) -> bool:
-    """chardet rules UTF-8 out for a single stray byte, which would spoil all other letters of a log or a table."""
+def is_damaged_utf8(data: bytes, times: int) -> bool:
+    """Whether the bytes have more than so many valid letters beyond ASCII for each stray byte.
+
+    chardet rules UTF-8 out for a single stray byte, which would spoil all other letters of a log or a table.
+    """
     valid = data.decode(errors="ignore")
     letters = len(valid) - len(valid.encode("ascii", "ignore"))
-    return letters > len(data) - len(valid.encode())
+    return letters > times * (len(data) - len(valid.encode()))
 
 
 def text_in(data: bytes, encoding: str) -> str:
