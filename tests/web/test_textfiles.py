@@ -53,6 +53,12 @@ def test_ascii_can_get_any_letter(data):
     assert editable(data, encoding_of(data))[1].encoding == "utf-8"
 
 
+@pytest.mark.parametrize(("text", "encoding"), [each for each in SENTENCES if "utf" not in each[1]])
+def test_many_rows_of_ascii_before_a_sentence_do_not_change_its_reading(text, encoding):
+    data = b"00874;2026-03-01;12,50\r\n" * 900 + text.encode(encoding)
+    assert text_in(data, encoding_of(data)).endswith(text)
+
+
 def test_a_letter_behind_much_ascii_decides():
     data = b"word " * 50_000 + "Grüße aus Köln".encode("cp1252")
     assert text_in(data, encoding_of(data)).endswith("Grüße aus Köln")

@@ -1,6 +1,7 @@
 """Turns the bytes of a text file into text, for previews, the search and the editor."""
 
 import codecs
+from itertools import filterfalse
 from typing import Final
 
 lazy import chardet  # the web server needs only the rest of this module
@@ -21,8 +22,10 @@ _CANDIDATES: Final = (*ENCODINGS, "ascii", "utf-8-sig", "utf-16", "utf-32")
 
 def encoding_of(data: bytes) -> str:
     """The likeliest encoding; empty if the bytes are no text. ASCII counts as UTF-8, so that it can get any letter."""
+    # chardet judges by the first 16 KiB, so leave out lines of ASCII. Texts with zeroes, as in UTF-16, stay whole.
+    telling = data if b"\0" in data else b"".join(filterfalse(bytes.isascii, data.splitlines(keepends=True)))
     found = chardet.detect(
-        data,
+        telling or data,
         max_bytes=len(data) + 1,
         include_encodings=_CANDIDATES,
         compat_names=False,
