@@ -302,12 +302,8 @@ async def test_the_client_gets_all_grants_of_both_directions_page_by_page(auth, 
         query = {name: value for name, value in params.items() if value is not None}
         return msgspec.convert((await ann.request(method, path, params=query)).json(), reply)
 
-    async def ask_an_earlier_release(method, path, reply, body, **params):
-        return await ask(method, path, reply, body)
-
-    for server in (ask, ask_an_earlier_release):
-        found = await serverapi.People.grants(SimpleNamespace(_ask=server))
-        assert [each.id for each in found] == [each["id"] for each in whole]
+    found = await serverapi.People.grants(SimpleNamespace(_ask=ask))
+    assert [each.id for each in found] == [each["id"] for each in whole]
 
 
 async def test_an_old_grant_is_found_for_a_path_behind_very_many_newer_ones(auth, people):

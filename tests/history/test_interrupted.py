@@ -5,6 +5,7 @@ import os
 import socket
 
 from cloudverge_mount.process.runningmounts import mount_at
+from cloudverge_protocol.ids import PROTOCOL_VERSION
 from tests.fixtures.cluster import program, wait_until
 
 
@@ -24,7 +25,7 @@ def test_a_restore_or_purge_whose_command_has_ended_does_not_begin(mount):
     for request in requests:
         with socket.socket(socket.AF_UNIX) as command:
             command.connect(mount_at(mount.path).socket)
-            command.sendall(json.dumps(request).encode() + b"\n")
+            command.sendall(json.dumps(request | {"protocol": PROTOCOL_VERSION}).encode() + b"\n")
     (mount / "notes").write_text("newer work")
     program("cv", "limit", "--path", mount.path, "upload=none")
     wait_until(lambda: mount.log.count("a request was dropped") == len(requests))

@@ -27,10 +27,10 @@ STAND_INS = {
     "downloaded": A_PYTHON,
 }
 # The system's Python runs this to download another one.
-DEVENV = """import os, shutil, sys
+DEVENV = """import os, sys
 if sys.argv[1:] != ["python"] or os.path.exists(os.environ["CALLS"] + ".offline"):
     sys.exit(1)
-print(shutil.which("downloaded"))
+print(os.path.join(os.path.dirname(os.environ["CALLS"]), "bin", "downloaded"))
 """
 
 

@@ -209,11 +209,9 @@ def test_a_mount_is_synced_before_a_command_asks_about_its_paths(cv, enter, peop
     done = []
     record = mount(server_url=URL, user="ann")
     monkeypatch.setattr("cloudverge_cli.commands.paths.all_mounts", lambda: [record])
-    monkeypatch.setattr(
-        "cloudverge_cli.commands.paths.ask", lambda path, do: done.append((str(path), do)) or []
-    )
+    monkeypatch.setattr("cloudverge_cli.commands.paths.ask", lambda asked, do: done.append((asked, do)) or [])
     assert cv("grant", "/home/ann/cloud/photos", "--to", "bob") == 0
-    assert done == [("/run/1.sock", "sync")]
+    assert done == [(record, "sync")]
 
 
 # --- explaining -------------------------------------------------------------------------------------------------

@@ -9,9 +9,9 @@ import typer
 
 from cloudverge_cli.commands import localcluster, status
 
-OLD = {
+MOUNT = {
     "mountpoint": "/home/ann/cloud", "pid": 7, "space": "ann", "lease": "EXCLUSIVE", "cache_bytes": 0, "degraded": [],
-    "pending_files": 0, "pending_bytes": 0, "pending_entries": 0, "fuse": {"binding": "pyfuse3", "missing": []},
+    "pending_files": 0, "pending_bytes": 0, "pending_entries": 0,
 }  # fmt: skip
 
 BACKUP = {"is_set_up": True, "age_s": 60, "is_paused": False, "is_failing": False, "is_running": False}
@@ -21,7 +21,7 @@ OF_CLUSTER = [
     ({"backup": BACKUP | {"is_paused": True}}, "backups are paused"),
     ({"backup": BACKUP | {"is_failing": True}}, "the last backup failed"),
     ({"has_unreadable_files": True}, "some files cannot be read"),
-    ({"servers": [{"name": "chunkserver:1", "state": "silent"}]}, "do not answer"),
+    ({"servers": [{"label": "chunkserver:1", "state": "silent"}]}, "do not answer"),
     ({"problems": ["a problem that a later version knows"]}, "a later version knows"),
 ]
 
@@ -70,7 +70,7 @@ def first_line_of_failed_check(capsys):
 )
 def test_only_a_check_fails_for_a_problem_of_a_mount(monkeypatch, capsys, facts, said):
     monkeypatch.setattr(status, "all_mounts", lambda: [None])
-    monkeypatch.setattr(status, "status_of", lambda record: OLD | facts)
+    monkeypatch.setattr(status, "status_of", lambda record: MOUNT | facts)
     assert said in first_line_of_failed_check(capsys)
 
 
@@ -95,7 +95,7 @@ def test_a_stopped_cluster_is_named_before_the_mount_that_is_offline_because_of_
     said = f"the cluster in {folder}: it is stopped: start it with cv up"
     assert first_line_of_failed_check(capsys) == said
     monkeypatch.setattr(status, "all_mounts", lambda: [None])
-    monkeypatch.setattr(status, "status_of", lambda record: OLD | {"degraded": ["offline since 10:02"]})
+    monkeypatch.setattr(status, "status_of", lambda record: MOUNT | {"degraded": ["offline since 10:02"]})
     assert first_line_of_failed_check(capsys) == f"{said} (and 1 more, see below)"
 
 
@@ -117,7 +117,7 @@ def test_cv_up_is_advised_only_for_a_server_that_nothing_restarts(answer, folder
 )
 def test_a_shared_folder_is_named_with_its_origin(monkeypatch, capsys, label, shown):
     monkeypatch.setattr(status, "all_mounts", lambda: [None])
-    monkeypatch.setattr(status, "status_of", lambda record: OLD | {"space": label})
+    monkeypatch.setattr(status, "status_of", lambda record: MOUNT | {"space": label})
     status.status()
     assert f"space      {shown}" in capsys.readouterr().out
 
@@ -127,15 +127,8 @@ def test_a_check_cannot_watch():
         status.status(check=True, watch=True)
 
 
-def test_a_mount_that_an_older_version_started_is_shown(monkeypatch, capsys):
-    monkeypatch.setattr(status, "all_mounts", lambda: [None])
-    monkeypatch.setattr(status, "status_of", lambda record: OLD)
-    status.status(verbose=True)
-    assert "pyfuse3 (mounted by an older version)" in capsys.readouterr().out
-
-
 def test_the_devices_that_share_a_space_are_named(monkeypatch, capsys):
-    shared = OLD | {"shared_with": ["desktop", "phone"], "waits_for": ["phone"]}
+    shared = MOUNT | {"shared_with": ["desktop", "phone"], "waits_for": ["phone"]}
     monkeypatch.setattr(status, "all_mounts", lambda: [None])
     monkeypatch.setattr(status, "status_of", lambda record: shared)
     status.status()

@@ -5,7 +5,7 @@ import pytest
 from cloudverge_cli.commands.verdict import problems_of, verdict
 
 MIB = 1024 * 1024
-UP = {"name": "chunkserver:1", "state": "up"}
+UP = {"label": "chunkserver:1", "state": "up"}
 
 
 def a_mount(**facts):
@@ -43,7 +43,7 @@ def test_all_is_well(mounts, said):
         ),
         (
             {
-                "servers": [UP, UP | {"name": "chunkserver:2", "state": "silent"}],
+                "servers": [UP, UP | {"label": "chunkserver:2", "state": "silent"}],
                 "degraded": ["uploading is slow"],
             },
             "1 of 2 storage servers do not answer: start chunkserver:2 again, "
@@ -72,7 +72,7 @@ def test_the_most_important_problem_comes_first(facts, said):
 
 
 def test_the_operator_is_told_of_full_servers_if_too_few_others_have_room():
-    full = [{"name": f"chunkserver:{number}", "state": "full"} for number in (2, 3)]
+    full = [{"label": f"chunkserver:{number}", "state": "full"} for number in (2, 3)]
     assert problems_of({"servers": [UP, UP, *full], "degraded": [], "most_copies": 2}) == []
     (problem,) = problems_of({"servers": [UP, *full], "degraded": [], "most_copies": 2})
     assert problem.startswith("some storage servers are full (chunkserver:2, chunkserver:3)")

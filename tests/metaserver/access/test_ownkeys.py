@@ -18,7 +18,7 @@ class Metaserver:
     """The keys of one process."""
 
     def __init__(self, world):
-        self._world, self.of_auth = world, AuthKeys("a", "a")
+        self._world, self.of_auth = world, AuthKeys("a", "a", frozenset("a"))
 
     async def start(self):
         present = await load_keys(self._world.database)
@@ -63,7 +63,7 @@ async def test_a_key_of_30_days_is_replaced_in_steps_that_outlast_a_restart(serv
 
 async def test_the_cookie_of_a_link_is_valid_as_long_as_its_key_is_published(server):
     cookie = server.keys.seal("link", "sesame", 0)
-    server.of_auth = AuthKeys("a", "b")
+    server.of_auth = AuthKeys("a", "b", frozenset("ab"))
     await server.after(0)
     await server.after(181)
     assert server.keys.password_in(cookie, "link", 0) == "sesame"
@@ -72,10 +72,10 @@ async def test_the_cookie_of_a_link_is_valid_as_long_as_its_key_is_published(ser
 
 
 async def test_all_keys_end_when_auth_has_dropped_its_own_even_one_that_waits(server):
-    server.of_auth = AuthKeys("a", "b")
+    server.of_auth = AuthKeys("a", "b", frozenset("ab"))
     _, old = await server.after(0)
     assert len(old) == 2
-    server.of_auth = AuthKeys("c", "c")
+    server.of_auth = AuthKeys("c", "c", frozenset("c"))
     await server.start()
     signer, ring = await server.after(7)
     assert ring == {signer}
@@ -85,7 +85,7 @@ async def test_all_keys_end_when_auth_has_dropped_its_own_even_one_that_waits(se
 
 async def test_a_chunkserver_of_any_age_knows_the_database_without_a_common_signing_key(server):
     first = server.keys.present
-    server.of_auth = AuthKeys("b", "b")
+    server.of_auth = AuthKeys("b", "b", frozenset("b"))
     await server.after(0)
     _, ring = await server.after(7)
     assert server.keys.present.database_key == first.database_key

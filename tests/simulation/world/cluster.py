@@ -150,6 +150,11 @@ class Cluster:
         if request.url.port == AUTH_PORT:
             keys = self._key.ring().to_json() | {"cluster": CLUSTER}
             nothing_revoked = {"spaces": {}, "links": [], "deleted": [], "version": "first"}
+            nothing_revoked["keys"] = {
+                "oldest": self._key.kid,
+                "newest": self._key.kid,
+                "published": [self._key.kid],
+            }
             if request.url.params.get("version"):
                 await asyncio.sleep(float(request.url.params["wait_s"]))
             return httpx.Response(

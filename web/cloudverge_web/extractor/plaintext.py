@@ -1,7 +1,6 @@
 """Turns the bytes of a text file into text, for previews, the search and the editor."""
 
 import codecs
-from itertools import filterfalse
 from typing import Final
 
 lazy import chardet  # the web server needs only the rest of this module
@@ -23,7 +22,8 @@ _CANDIDATES: Final = (*ENCODINGS, "ascii", "utf-8-sig", "utf-16", "utf-32")
 def encoding_of(data: bytes) -> str:
     """The likeliest encoding; empty if the bytes are no text. ASCII counts as UTF-8, so that it can get any letter."""
     # chardet judges by the first 16 KiB, so leave out lines of ASCII. Texts with zeroes, as in UTF-16, stay whole.
-    telling = data if b"\0" in data else b"".join(filterfalse(bytes.isascii, data.splitlines(keepends=True)))
+    lines = (line for line in data.splitlines(keepends=True) if not line.isascii())
+    telling = data if b"\0" in data else b"".join(lines)
     found = chardet.detect(
         telling or data,
         max_bytes=len(data) + 1,
