@@ -54,9 +54,10 @@ async def rest_of(connection):
 @pytest.mark.parametrize("parts", [8, 9, 10, 30])  # Hypercorn's queue has ten places
 async def test_the_next_request_is_answered_or_the_connection_closes(parts):
     last = GET.replace(b"\r\n\r\n", b"\r\nconnection: close\r\n\r\n")
-    answers = await answers_to(HEAD + b"1\r\nx\r\n" * parts + b"0\r\n\r\n" + last)
-    _, first, *second = answers.split(b"HTTP/1.1 401")
-    assert bool(second) != (b"\r\nconnection: close\r\n" in first)
+    for _ in range(20):  # trio runs the reader and the handler in a random order
+        answers = await answers_to(HEAD + b"1\r\nx\r\n" * parts + b"0\r\n\r\n" + last)
+        _, first, *second = answers.split(b"HTTP/1.1 401")
+        assert bool(second) != (b"\r\nconnection: close\r\n" in first)
 
 
 async def test_a_refused_client_cannot_keep_its_connection_with_an_unfinished_body(monkeypatch):

@@ -67,6 +67,14 @@ class _Http1(H11Protocol):
                 await self.send(Updated(idle=True))
         await super().stream_send(event)
 
+    async def _maybe_recycle(self) -> None:
+        """Read the next request only when the handler of this one has returned.
+
+        Hypercorn does so already when both bodies are complete, and then drops the connection without an answer.
+        """
+        if self.stream is None:
+            await super()._maybe_recycle()
+
 
 class _Failures(Logger):
     async def exception(self, message: str, *args: object, **kwargs: object) -> None:
