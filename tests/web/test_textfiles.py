@@ -59,6 +59,11 @@ def test_many_rows_of_ascii_before_a_sentence_do_not_change_its_reading(text, en
     assert text_in(data, encoding_of(data)).endswith(text)
 
 
+def test_the_encoding_that_an_xml_file_declares_counts():
+    text = '<?xml version="1.0" encoding="windows-1252"?>\n<a>\n<b>così è</b>\n</a>\n'
+    assert encoding_of(text.encode("cp1252")) == "cp1252"
+
+
 def test_a_letter_behind_much_ascii_decides():
     data = b"word " * 50_000 + "Grüße aus Köln".encode("cp1252")
     assert text_in(data, encoding_of(data)).endswith("Grüße aus Köln")
@@ -86,9 +91,9 @@ def test_a_stray_byte_spoils_no_other_letter_of_utf_8(sentence, stray):
 
 
 @pytest.mark.parametrize("encoding", ["utf-8", "utf-16", "cp1252"])
-def test_a_log_that_a_power_cut_has_ended_with_zeroes_is_searched(encoding):
-    data = "Grüße aus Köln".encode(encoding) + bytes(4096)
-    assert text_of(io.BytesIO(data), "log").startswith("Grüße aus Köln")
+@pytest.mark.parametrize("text", ["Grüße aus Köln", "Grüße aus Köln!", "Hallo Welt!"])
+def test_a_log_that_a_power_cut_has_ended_with_zeroes_is_searched(text, encoding):
+    assert text_of(io.BytesIO(text.encode(encoding) + bytes(4096)), "log") == text
 
 
 @pytest.mark.parametrize(

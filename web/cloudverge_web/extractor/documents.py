@@ -31,8 +31,9 @@ def text_of(file: BinaryIO, ending: str) -> str:
 def _plain_text(file: BinaryIO) -> Iterator[str]:
     data = file.read(4 * CHARS_MAX)
     if data.endswith(bytes(16)):  # as a log does after a power cut
-        end = len(data.rstrip(b"\0"))
-        data = data[: end + end % 2]  # a letter of UTF-16 can end with a zero
+        data = data.rstrip(b"\0")
+        if b"\0" in data:  # the text is in UTF-16, whose last letter can end with a zero
+            data += bytes(len(data) % 2)
     if not (encoding := encoding_of(data)):
         raise ValueError("the file is not a text")
     # Remove the colours in the saved output of a terminal.

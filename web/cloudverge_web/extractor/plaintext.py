@@ -21,8 +21,9 @@ _CANDIDATES: Final = (*ENCODINGS, "ascii", "utf-8-sig", "utf-16", "utf-32")
 
 def encoding_of(data: bytes) -> str:
     """The likeliest encoding; empty if the bytes are no text. ASCII counts as UTF-8, so that it can get any letter."""
-    # chardet judges by the first 16 KiB, so leave out lines of ASCII. Texts with zeroes, as in UTF-16, stay whole.
-    lines = (line for line in data.splitlines(keepends=True) if not line.isascii())
+    # chardet judges by the first 16 KiB, so leave out lines of ASCII, except for the declaration of an XML file. Texts
+    # with zeroes, as in UTF-16, stay whole.
+    lines = (line for line in data.splitlines(keepends=True) if not line.isascii() or line[:5] == b"<?xml")
     telling = data if b"\0" in data else b"".join(lines)
     found = chardet.detect(
         telling or data,
