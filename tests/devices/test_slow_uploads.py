@@ -184,7 +184,7 @@ def test_an_earlier_state_never_gives_a_part_of_a_file_as_the_whole(devices):
         log.write(VIDEO[:1_000_000])
     wait_until(lambda: has_size(other / "log", 1_000_000), 30, "the closes are known")
     done = try_program("cv", "snapshot", other.path, "early")
-    assert (done.returncode, "1 of the files in this snapshot cannot be read" in done.stderr) == (0, True)
+    assert (done.returncode, "1 of the files in this snapshot cannot be read" in done.stderr) == (1, True)
     finish_upload(slow.path)
     for mount in devices:
         with pytest.raises(OSError, match=os.strerror(errno.EIO)):

@@ -385,9 +385,12 @@ def snapshot(
     """Keep the present state of a folder until you delete the snapshot. It is in PATH/.snapshots/NAME."""
     if not name:
         raise Refused(Code.INVALID, "the name of the snapshot is empty: choose one, such as draft-1")
-    _warn(ask_about(path, "snapshot", name=name, remove=delete))
+    answer = ask_about(path, "snapshot", name=name, remove=delete)
+    _warn(answer)
     other = path / ".cv-snapshots"  # it exists if a real folder is called .snapshots
     place = (other if os.path.isdir(other) else path / ".snapshots") / name
+    if answer["incomplete"]:
+        raise Refused(Code.INVALID, f"the snapshot in {place} is incomplete: {answer['incomplete']}")
     typer.echo(clean(f"snapshot {name} deleted" if delete else f"the snapshot is in {place}"))
 
 

@@ -564,6 +564,7 @@ class PastRequests:
             self._vfs.view.drop_in_kernel([snapshots_in(now.ino)], [(snapshots_in(now.ino), name)])
         return {
             "warning": reply.warning,
+            "incomplete": reply.incomplete,
             "snapshots": [
                 {
                     "path": path_of(folders, each.folder, b""),

@@ -104,16 +104,17 @@ class Snapshots:
         warning = "" if message.remove else await self._warning(message.space)
         if message.name and warning == _SNAPSHOTS_TOO_LARGE:
             raise NoRoom(Code.QUOTA, warning)
+        incomplete = ""
         async with self._database.on_space(message.space) as connection:
             if message.remove:
                 await self._remove(connection, identity, message)
             elif message.name:
                 await self._add(connection, identity, message)
-                warning = "; ".join(filter(None, (await _unfinished(connection, message), warning)))
+                incomplete = await _unfinished(connection, message)
             rows = await connection.fetch(_ALL, message.space)
             folders = await places_of(connection, message.space, list({row["folder"] for row in rows}))
             folders += tuple((await deleted_with_snapshots(connection, message.space)).items())
-        return SnapshotsReply(tuple(Named(*row) for row in rows), folders, warning)
+        return SnapshotsReply(tuple(Named(*row) for row in rows), folders, warning, incomplete)
 
     async def _remove(self, connection: Connection, identity: Identity, message: Snapshot) -> None:
         by_owner = await connection.fetchval(_REMOVE, message.space, message.folder, message.name)
@@ -139,9 +140,10 @@ class Snapshots:
 
 
 async def _unfinished(connection: Connection, message: Snapshot) -> str:
-    """A warning if the new snapshot contains files whose upload is not finished.
+    """The message for a new snapshot that contains files whose upload is not finished.
 
-    The snapshot is made nevertheless. Otherwise one device that sleeps during an upload would prevent all snapshots.
+    The command fails, but the snapshot stays. Otherwise one device that sleeps during an upload would prevent all
+    snapshots.
     """
     rows = await connection.fetch(_UPLOADING, message.space)
     marks = {ino: mark for ino, mark in rows if is_partial(mark)}

@@ -236,12 +236,13 @@ class Named(Message, frozen=True):
 class SnapshotsReply(Message, frozen=True):
     """All named snapshots, the newest first. ``folders``: their folders with their paths.
 
-    ``warning``: as in ``RetentionReply``.
+    ``warning``: as in ``RetentionReply``. ``incomplete``: why the new snapshot has files that cannot be read.
     """
 
     snapshots: tuple[Named, ...]
     folders: tuple[tuple[InodeId, bytes], ...] = ()
     warning: str = ""
+    incomplete: str = ""
 
 
 class Retention(Message, frozen=True):
