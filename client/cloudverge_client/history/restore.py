@@ -373,7 +373,7 @@ class Restoring:
                 raise changed_meanwhile(database)
 
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> Iterator[Job]:
-        source, parent, name, path = job
+        source, parent, name, _ = job
         below, cut, pace = ScratchList[tuple[bytes, int]](), set[bytes](), Pace()
         links = self._links.get(source, {})
         async for each, inode in self._listing.children(source):
@@ -399,7 +399,7 @@ class Restoring:
             self._folders[folder] = job
         jobs = ScratchList[Job]()
         async for each, ino in paced(below):
-            jobs.append(Job(ino, folder, each, f"{path.rstrip('/')}/{os.fsdecode(each)}"))
+            jobs.append(Job(ino, folder, each, job.path_below(each)))
         logs = await self.logs.fitting_among(jobs)
         restored = (each for each in cut if not each.endswith(LOGS) or (folder, each) in self.logs.places)
         self._cut.update(database_of((folder, each)) for each in restored)

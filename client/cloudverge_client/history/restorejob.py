@@ -1,10 +1,13 @@
 """The unit of work of a restore, and the work that is left."""
 
+import os
 from collections.abc import Iterable
-from typing import NamedTuple
+from typing import Final, NamedTuple
 
 from cloudverge_client.scratch import ScratchList
 from cloudverge_protocol.errors import CloudVergeError, NoRoom
+
+PATH_MAX: Final = 4096  # no system call takes a longer path
 
 
 class Job(NamedTuple):
@@ -17,6 +20,14 @@ class Job(NamedTuple):
     parent: int
     name: bytes
     path: str
+
+    def path_below(self, name: bytes) -> str:
+        """The path of a name in this folder. A very long one has "…" for its middle.
+
+        A restore keeps a job for each level, so whole paths would need memory by the square of the depth.
+        """
+        path, half = f"{self.path.rstrip('/')}/{os.fsdecode(name)}", PATH_MAX // 2
+        return path if len(path) <= PATH_MAX else f"{path[:half]}…{path[-half:]}"
 
 
 class Leftovers:

@@ -255,12 +255,13 @@ class Planner:
         found = {place: now for place, now in named.items() if now is not None and now.ino != before[place]}
         leaving = {place: now for place, now in found.items() if now.is_dir or now.ino not in theirs}
         movable, wanted = {now.ino for now in leaving.values()}, dict[Place, Wanted]()
-        for place, ino in before.items():
-            if not ino or (named[place] is not None and place not in found):
-                continue
-            # This lookup loads all files of the folder in that snapshot with one request.
+        lacking = {at: ino for at, ino in before.items() if ino and (named[at] is None or at in found)}
+        # A lookup loads the folder in that snapshot, and much of the tree below it. Outer folders usually have lower
+        # numbers. In the order of ``rm -r``, each level would load all deeper ones again.
+        for (parent, name), ino in sorted(lacking.items()):
             if moment := self._states.get(ino, (0,))[0]:
-                await self._rows.named(at_moment(place[0], moment), place[1])
+                await self._rows.named(at_moment(parent, moment), name)
+        for place, ino in lacking.items():
             alive, then = await self._rows.row(ino), await self._then(ino)
             is_elsewhere = ino not in movable and (
                 ino in theirs or ino in moved or self._scope.top is not None

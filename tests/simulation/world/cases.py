@@ -1111,3 +1111,19 @@ async def offline_the_status_offers_the_previous_version_of_a_pinned_file_that_w
     desktop.link.is_cut = True
     await until(lambda: "cv pin --previous" in str(desktop.space.on_device.troubles()))
     assert "keep that device online" not in str(desktop.space.on_device.troubles())
+
+
+@case
+async def an_undo_loads_each_level_of_a_deep_tree_only_a_few_times(world):
+    laptop, _, _ = await world.start()
+    paths = ["videos" + "/n" * depth for depth in range(1, 41)]
+    for path in paths:
+        await laptop.mkdir(path)
+    await ask_past(laptop, "snapshot", path="", name="early")
+    for path in reversed(paths):
+        await laptop.rmdir(path)
+    loader = laptop.space.vfs.loader
+    with patch.object(loader, "_put_tree", wraps=loader._put_tree) as loaded:
+        await ask_past(laptop, "undo", path="", name="early", go=True)
+    assert await laptop.listdir(paths[-2]) == ["n"]
+    assert (count := sum(len(call.args[0].folders) for call in loaded.call_args_list)) < 3 * len(paths), count
