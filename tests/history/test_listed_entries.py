@@ -127,3 +127,13 @@ def test_a_file_that_is_restored_into_a_folder_that_was_made_anew_takes_its_vers
     assert {5, 11} <= {
         each["size"] for each in json.loads(program("cv", "history", mount / "moved", "--json"))
     }
+
+
+def test_each_listed_version_restores_although_the_saves_are_only_seconds_apart(cluster):
+    mount, times = cluster.mount(), {}
+    for text in ("one", "two", "six", "ten"):
+        (mount / "notes").write_text(text)
+        times[text] = ask(mount, "history", path="notes", keep=True)["versions"][0]["version"]
+    for text, time in times.items():
+        program("cv", "restore", mount / "notes", "--at", time, "--to", mount / text)
+        assert (mount / text).read_text() == text

@@ -204,7 +204,10 @@ class PastFiles:
         )
 
     async def is_recorded(self, current: Inode) -> bool:
-        """Whether a snapshot has this version."""
+        """Whether a snapshot has this one of ``versions``.
+
+        The mount's own row will not do, because the mount's commits do not raise its ``version``.
+        """
         return any(each.seq >= current.version for each in (await self._moments(current.ino))[-1:])
 
     async def called(self, path: Sequence[bytes], name: bytes) -> Moment | None:

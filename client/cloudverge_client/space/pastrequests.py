@@ -220,11 +220,12 @@ class PastRequests:
         but = await self._uploads_beside(request.path)
         await self._vfs.barriers.sync(but)
         path = _names(request.path)
-        if request.keep and not self._vfs.ledger.rights.read_only:
-            now, folder = await self._files.now(path), await self._files.now(path[:-1])
-            if now and folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
-                await self._keep_present(folder.ino, but)
         versions = await self._files.versions(path)
+        if request.keep and not self._vfs.ledger.rights.read_only and versions:
+            now, folder = versions[0].inode, await self._files.now(path[:-1])
+            if folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
+                await self._keep_present(folder.ino, but)
+                versions = await self._files.versions(path)
         return {
             "versions": [
                 {
