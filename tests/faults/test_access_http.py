@@ -21,6 +21,8 @@ from cloudverge_auth.keys import SigningKey
 from cloudverge_auth.tokens import Access, Identity, ServerTicket, sign_access, sign_identity, sign_server
 from cloudverge_chunkserver import app as chunkserver_app
 from cloudverge_metaserver.api import routes as metaserver_routes
+from cloudverge_protocol.ids import PROTOCOL_VERSION
+from cloudverge_protocol.versions import HEADER
 from tests.fixtures.accounts import ABSENT, Person, sign_up
 from tests.fixtures.cluster import Cluster
 from tests.fixtures.forgeries import forge
@@ -352,7 +354,9 @@ def _bearing(token: str, scheme: str = "Bearer") -> list[tuple[bytes, bytes]]:
 def _assert_is_the_one_refusal(response: httpx.Response) -> None:
     assert (response.status_code, response.json()) == (401, UNAUTHORIZED)
     assert response.headers["www-authenticate"] == "Bearer"
-    assert set(response.headers) <= {"content-type", "content-length", "www-authenticate", "date", "server"}
+    assert response.headers[HEADER] == str(PROTOCOL_VERSION)  # the same in every answer
+    usual = {"content-type", "content-length", "www-authenticate", "date", "server"}
+    assert set(response.headers) <= {*usual, HEADER}
 
 
 @pytest.mark.parametrize(("server", "method", "path"), CLOSED)

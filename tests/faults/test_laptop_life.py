@@ -156,7 +156,7 @@ def full_disk(day: Day) -> None:
     ballast = day.disk / "ballast"
     with day.work():
         day.pass_time(2)
-        with ballast.open("wb") as file, contextlib.suppress(OSError):
+        with contextlib.suppress(OSError), ballast.open("wb") as file:  # closing writes, too
             while True:
                 file.write(bytes(1 << 20))
         day.pass_time(10)

@@ -35,7 +35,8 @@ def test_each_entry_is_on_one_page_and_all_come_back(cluster, ann):
     assert sorted(path for page in pages for path in paths_on(page)) == sorted(
         f"/{file.name}" for file in files
     )
-    ann.post(f"/trash/{ann.space}", data={"do": "restore", "everything": "1", "seq": until_of(pages[0])})
+    form = {"do": "restore", "everything": "1", "seq": until_of(pages[0])}
+    ann.post(f"/trash/{ann.space}", data=form, timeout=None)  # the answer comes after the last file
     assert ann.trash() == {}
     assert all(file.read_text() == "x" for file in files)
 
