@@ -834,6 +834,10 @@ create table meta.past_dentries (
     -- otherwise null. The deletion may have been a step of a save. So thinning removes the row if a later save
     -- continues the item (commit/history.py).
     is_brief boolean,
+    -- The deletion that removed the name: the number that a device gave to all that one process or request deleted
+    -- (Unlink.deletion), or the negative seq of a rename that replaced the name. Null if the name was not deleted, or
+    -- if it was deleted by a program of release 6 or earlier.
+    deletion bigint,
     primary key (space, parent, name, until)
 );
 create index past_dentries_brief on meta.past_dentries ((space + 0)) where is_brief and deleted;

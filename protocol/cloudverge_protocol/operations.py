@@ -11,6 +11,7 @@ import msgspec
 
 from cloudverge_protocol.ids import (
     BATCH_EXTENTS_MAX,
+    ID_MAX,
     ChunkId,
     DentryId,
     EntryNumber,
@@ -25,6 +26,8 @@ RENAME_EXCHANGE = 2
 XATTR_CREATE = 1  # as in setxattr(2)
 XATTR_REPLACE = 2
 RESTORE_NAME = b".cv-restore-%d"  # of a restored copy, until it replaces the inode with this number
+
+DeletionNumber = Annotated[int, msgspec.Meta(ge=0, le=ID_MAX)]
 
 
 class Op(msgspec.Struct, frozen=True, array_like=True, tag_field="op"):
@@ -80,6 +83,9 @@ class Unlink(Op, frozen=True, tag="unlink"):
 
     ``trashed``: it stays in the trash even if it was new. Mounts also ask for that when a program deletes an old file
     soon after a save. ``by_user``: the user has moved it to the trash, so this is no step of a save.
+
+    ``deletion`` is the same number for all that one process or request deletes, which a restore brings back together.
+    It is 0 in the journals of earlier releases.
     """
 
     parent: InodeId
@@ -89,10 +95,11 @@ class Unlink(Op, frozen=True, tag="unlink"):
     now_ns: int
     trashed: bool = False
     by_user: bool = False
+    deletion: DeletionNumber = 0
 
 
 class Rmdir(Op, frozen=True, tag="rmdir"):
-    """Remove the empty folder ``ino``. ``keep`` and ``trashed`` as in Unlink."""
+    """Remove the empty folder ``ino``. ``keep``, ``trashed`` and ``deletion`` as in Unlink."""
 
     parent: InodeId
     name: bytes
@@ -100,6 +107,7 @@ class Rmdir(Op, frozen=True, tag="rmdir"):
     keep: bool
     now_ns: int
     trashed: bool = False
+    deletion: DeletionNumber = 0
 
 
 class Rename(Op, frozen=True, tag="rename"):

@@ -171,7 +171,8 @@ class Space:
 
             removed = found.inode
             found.check_no_folder()
-            await self._files.delete(found.path, check)
+            with self._files.fs.names.deleters.of(0) as deletion:
+                await self._files.delete(found.path, check, number=deletion)
             await self._files.store(removed)
 
         await self._at(path, remove, follows=False)

@@ -24,6 +24,7 @@ from cloudverge_client.journal.refused import WasSetAside
 from cloudverge_client.metadata.cache import UNKNOWN
 from cloudverge_client.metadata.virtualfolders import FILES, SNAPSHOTS, is_of_file_manager, is_snapshots
 from cloudverge_client.metadata.workingset import NotLoaded
+from cloudverge_client.operations.deleters import new_deletion
 from cloudverge_client.operations.filesystem import Caller, SetattrRequest
 from cloudverge_client.operations.removal import Deletion, Removal
 from cloudverge_client.pacing import paced
@@ -332,11 +333,12 @@ class Files:
             raise
 
     async def delete(
-        self, path: Path, check: Check = unconditional, deletion: Deletion | None = None
+        self, path: Path, check: Check = unconditional, deletion: Deletion | None = None, *, number: int = 0
     ) -> None:
         """Move a file, or a folder with all that is in it, to the trash.
 
-        For a folder, ``deletion`` records what was deleted, so that an undo can bring back exactly that.
+        Calls with the same ``deletion`` are restored together. For a folder, it records what was deleted, so that an
+        undo can bring back exactly that. Without it, a file joins the deletion with this ``number``, if there is one.
         """
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted here")
@@ -347,7 +349,9 @@ class Files:
             check()
             if there is not None and there.is_dir:
                 return there
-            self.fs.names.try_trash(parent.ino, path[-1])
+            self.fs.names.try_trash(
+                parent.ino, path[-1], deletion.number if deletion else number or new_deletion()
+            )
             return None
 
         if (folder := await self.fs.runner.change(delete_file)) is None:

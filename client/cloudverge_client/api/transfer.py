@@ -18,6 +18,7 @@ import trio
 
 from cloudverge_client.api.files import Check, Files, Path, caller_in, text_of
 from cloudverge_client.api.upload import WRITE_BYTES, NewFile, free_name
+from cloudverge_client.operations.deleters import new_deletion
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_client.pacing import paced
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
@@ -116,6 +117,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
     Others can still write there, so each file is checked for changes in the same attempt that removes it.
     """
     above, unlinked = await files.find(path[:-1]), set[int]()
+    deletion = new_deletion()
 
     def remove_file(folder: int, at: Path, copied: Inode) -> None:
         there = files.held(folder, at[-1])
@@ -126,7 +128,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
         is_touched = now.ctime_ns != copied.ctime_ns and now.ino not in unlinked
         if is_touched or (now.ino, now.size, now.mtime_ns) != (copied.ino, copied.size, copied.mtime_ns):
             raise _changed(at)
-        files.fs.names.try_trash(folder, at[-1])
+        files.fs.names.try_trash(folder, at[-1], deletion)
         unlinked.add(now.ino)
 
     with trio.CancelScope(shield=True):  # a caller's timeout must not leave the folder half removed
@@ -135,7 +137,7 @@ async def _remove_copied(files: Files, path: Path, entries: dict[Path, Inode]) -
             at, folder = (*path, *below), entries[below[:-1]] if below else above
             try:
                 if inode.is_dir:
-                    await files.fs.names.rmdir(folder.ino, at[-1], trashed=True)
+                    await files.fs.names.rmdir(folder.ino, at[-1], trashed=True, deletion=deletion)
                 else:
                     await files.fs.runner.change(remove_file, folder.ino, at, inode)
                 # If a kernel uses this space, the inode would otherwise stay as an orphan, and count for the quota.

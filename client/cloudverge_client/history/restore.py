@@ -59,6 +59,7 @@ from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.attributes import Attributes
 from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.copyrange import Copying
+from cloudverge_client.operations.deleters import new_deletion
 from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.operations.inheritance import changes_to, traits_of
 from cloudverge_client.operations.inodeview import InodeView
@@ -148,6 +149,7 @@ class Restoring:
         self._manner, self._own_versions = manner, own_versions
         self.notices = Notices(ledger.subscribers, view, on_begin, is_announced=manner.is_announced)
         self._progress, self._total = Progress(), 0
+        self._deletion = new_deletion()  # for all that this restore removes
         self.count = 0
         self.stayed = ScratchList[str]()
         self.made = ScratchMap[int, Inode]()  # the source of each new inode
@@ -626,7 +628,9 @@ class Restoring:
     async def remove(self, parent: int, name: bytes, there: Inode) -> None:
         """Remove a file or an empty folder. The history keeps it."""
         self.note(parent, name)
-        await (self._names.rmdir if there.is_dir else self._names.unlink)(parent, name, trashed=True)
+        await (self._names.rmdir if there.is_dir else self._names.unlink)(
+            parent, name, trashed=True, deletion=self._deletion
+        )
         await self._let_go(there.ino)
 
     async def _let_go(self, ino: int) -> None:

@@ -58,17 +58,17 @@ class TrashEmptying(Layer):
             after = page[-1][2]
         return page
 
-    async def _unlink(self, parent: int, name: bytes) -> None:
+    async def _unlink(self, parent: int, name: bytes, thread: int = 0) -> None:
         if parent == FILES:
             await self._erase(name)
         elif moment_of(parent) == DELETED:
             self._hidden[_key(parent, name)] = 0
         else:
-            await self._files.unlink(parent, name)
+            await self._files.unlink(parent, name, thread)
 
-    async def _rmdir(self, parent: int, name: bytes) -> None:
+    async def _rmdir(self, parent: int, name: bytes, thread: int = 0) -> None:
         if parent != FILES and moment_of(parent) != DELETED:
-            return await self._files.rmdir(parent, name)
+            return await self._files.rmdir(parent, name, thread)
         folder = (await self._files.lookup(parent, name)).ino
         if [
             child

@@ -89,9 +89,9 @@ class TrashTexts(Layer):
             return await self._files.setattr(ino, changes, ctx)
         return self._resize(ino, len(text) if changes.size is None else changes.size)
 
-    async def _unlink(self, parent: int, name: bytes) -> None:
+    async def _unlink(self, parent: int, name: bytes, thread: int = 0) -> None:
         if parent < VIRTUAL_START or not _is_text(parent, name):
-            await self._files.unlink(parent, name)
+            await self._files.unlink(parent, name, thread)
         else:  # the trash's own description stays for as long as its item does
             self._named.pop((parent, name), None)
 

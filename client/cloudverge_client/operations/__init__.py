@@ -8,7 +8,7 @@ Reading order:
   listing, holes, copyrange, xattrs;
 - appends: keeps an append whole while another device waits for the file;
 - incomplete: waits for files that another device is uploading;
-- removal: deletes a whole folder;
+- removal: deletes a whole folder; deleters: tells which calls are one deletion;
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;
 - file locks: locktable, locking;

@@ -23,6 +23,7 @@ from cloudverge_client.metadata.virtualfolders import (
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
+from cloudverge_client.operations.deleters import Deleters
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
@@ -77,6 +78,7 @@ class Names:
         self._aside, self._gate, self._pages, self._orphans = aside, gate, pages, orphans
         self._acls, self._preserver, self._behaviour = acls, preserver, behaviour
         self.shows_trash = behaviour.shows_past
+        self.deleters = Deleters()
         self.emptying: dict[object, set[int]] = {}  # the folders that each running ``Removal`` has entered
 
     async def lookup(self, parent: int, name: bytes) -> Inode:
@@ -268,12 +270,18 @@ class Names:
 
     # --- removing ----------------------------------------------------------------------------------------
 
-    async def unlink(self, parent: int, name: bytes, *, trashed: bool = False) -> None:
-        """Delete a name, except that of a folder. With ``trashed``, the file goes to the trash, however young it is."""
-        is_saved = not trashed and await self._preserver.store_last_save(parent, name)
-        return await self._runner.change(self._unlink, parent, name, trashed, is_saved)
+    async def unlink(
+        self, parent: int, name: bytes, thread: int = 0, *, trashed: bool = False, deletion: int = 0
+    ) -> None:
+        """Delete a name, except that of a folder. With ``trashed``, the file goes to the trash, however young it is.
 
-    def _unlink(self, parent: int, name: bytes, trashed: bool, is_saved: bool = False) -> None:
+        This is a part of ``deletion``, or else of the deletion that the calling ``thread`` is making (``deleters``).
+        """
+        with self.deleters.of(thread) as own:
+            is_saved = not trashed and await self._preserver.store_last_save(parent, name)
+            return await self._runner.change(self._unlink, parent, name, trashed, deletion or own, is_saved)
+
+    def _unlink(self, parent: int, name: bytes, trashed: bool, deletion: int, is_saved: bool = False) -> None:
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name))
         self._guard.check_writable(parent)
@@ -282,16 +290,20 @@ class Names:
         if trashed:
             self._preserver.check_stored(ino)
         keep = self._orphans.must_outlive_name(ino)
+        now_ns = self._ledger.clock_ns()
         self._ledger.accept(
-            Unlink(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed or is_saved, trashed)
+            Unlink(InodeId(parent), name, ino, keep, now_ns, trashed or is_saved, trashed, deletion)
         )
         self._orphans.pin_nameless(ino)
 
-    async def rmdir(self, parent: int, name: bytes, *, trashed: bool = False) -> None:
-        """Delete an empty folder."""
-        return await self._runner.change(self._rmdir, parent, name, trashed)
+    async def rmdir(
+        self, parent: int, name: bytes, thread: int = 0, *, trashed: bool = False, deletion: int = 0
+    ) -> None:
+        """Delete an empty folder. See ``unlink``."""
+        with self.deleters.of(thread) as own:
+            return await self._runner.change(self._rmdir, parent, name, trashed, deletion or own)
 
-    def _rmdir(self, parent: int, name: bytes, trashed: bool) -> None:
+    def _rmdir(self, parent: int, name: bytes, trashed: bool, deletion: int) -> None:
         self._guard.check_writable(parent)
         if name == b"." or name == b"..":
             raise Refused(Code.INVALID if name == b"." else Code.NOT_EMPTY, "this name cannot be deleted")
@@ -299,17 +311,21 @@ class Names:
         self._guard.check_writable(parent, ino)
         keep = self._orphans.must_outlive_name(ino)
         trashed = trashed or self._preserver.keeps_folder(parent, ino)
-        self._ledger.accept(Rmdir(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed))
+        self._ledger.accept(
+            Rmdir(InodeId(parent), name, ino, keep, self._ledger.clock_ns(), trashed, deletion)
+        )
         self._orphans.pin_nameless(ino)
 
-    async def remove(self, parent: int, name: bytes, check: Callable[[], None], *, trashed: bool) -> None:
+    async def remove(
+        self, parent: int, name: bytes, check: Callable[[], None], *, trashed: bool, deletion: int
+    ) -> None:
         """Delete a file or an empty folder. ``check`` runs immediately before, and can raise to prevent that."""
 
         def attempt() -> None:
             self._guard.check_writable(parent)
             check()
             is_dir = self._view.row(self._entry(parent, name).ino).is_dir
-            (self._rmdir if is_dir else self._unlink)(parent, name, trashed)
+            (self._rmdir if is_dir else self._unlink)(parent, name, trashed, deletion)
 
         await self._runner.change(attempt)
 
@@ -481,9 +497,9 @@ class Names:
         """See ``link``."""
         return self._link(ino, parent, name)
 
-    def try_trash(self, parent: int, name: bytes) -> None:
+    def try_trash(self, parent: int, name: bytes, deletion: int) -> None:
         """See ``unlink``. The history keeps the file."""
-        self._unlink(parent, name, True)
+        self._unlink(parent, name, True, deletion)
 
     def try_move(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
         """See ``rename``. The history keeps what it replaces."""

@@ -8,6 +8,7 @@ from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
+from cloudverge_client.operations.deleters import new_deletion
 from cloudverge_client.operations.listing import Listing
 from cloudverge_client.operations.names import Names
 from cloudverge_client.pacing import Pace
@@ -31,6 +32,7 @@ class Deletion:
     """
 
     def __init__(self) -> None:
+        self.number = new_deletion()  # see ``Unlink.deletion``
         self._keys = ScratchMap[bytes, None]()
         self.count = 0  # the number of deleted names
         # An undo has found a name that is not recorded here, and left it in the trash.
@@ -84,6 +86,7 @@ class Removal:
         deletion: Deletion | None = None,
     ) -> None:
         self._check, self._deletion = check, deletion
+        self._number = new_deletion() if deletion is None else deletion.number
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
 
@@ -124,7 +127,7 @@ class Removal:
             removed = self._names.inode_at(parent, name)  # a save may have replaced the file since the lookup
             self._check(removed)
 
-        await self._names.remove(parent, name, check, trashed=self._trashed)
+        await self._names.remove(parent, name, check, trashed=self._trashed, deletion=self._number)
         await self._deleted(parent, name, removed, inode.ino)
 
     async def _go_on(self, level: _Level) -> None:
@@ -135,7 +138,9 @@ class Removal:
                 level.due = [name for name, _, _ in reversed(page) if name not in (b".", b"..")]
                 level.cookie = page[-1][2]
                 return
-            await self._names.remove(level.parent, level.name, self._check_way, trashed=self._trashed)
+            await self._names.remove(
+                level.parent, level.name, self._check_way, trashed=self._trashed, deletion=self._number
+            )
         except Refused as error:
             if error.code == Code.NOT_EMPTY and level.passes < PASSES_MAX:
                 level.cookie, level.passes = 0, level.passes + 1

@@ -128,11 +128,11 @@ class KernelFiles(Layer):
     async def _link(self, ino: int, new_parent: int, new_name: bytes) -> Inode:
         return self._found(await self._files.link(ino, self._real(new_parent), new_name))
 
-    async def _unlink(self, parent: int, name: bytes) -> None:
-        await self._files.unlink(self._real(parent), name)
+    async def _unlink(self, parent: int, name: bytes, thread: int = 0) -> None:
+        await self._files.unlink(self._real(parent), name, thread)
 
-    async def _rmdir(self, parent: int, name: bytes) -> None:
-        await self._files.rmdir(self._real(parent), name)
+    async def _rmdir(self, parent: int, name: bytes, thread: int = 0) -> None:
+        await self._files.rmdir(self._real(parent), name, thread)
 
     async def _rename(self, parent: int, name: bytes, new_parent: int, new_name: bytes, flags: int) -> None:
         await self._files.rename(self._real(parent), name, self._real(new_parent), new_name, flags)

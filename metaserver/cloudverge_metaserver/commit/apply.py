@@ -63,6 +63,7 @@ from cloudverge_protocol.operations import (
     PunchHole,
     Removexattr,
     Rename,
+    Rmdir,
     Setattr,
     Setxattr,
     Unlink,
@@ -243,6 +244,10 @@ class Applier:
         self._apply(op)
         if deleted:
             self._ws.item_births[deleted[0]] = deleted[1]
+        if isinstance(op, Unlink | Rmdir):
+            self._ws.deletions.setdefault(op.ino, {})[op.parent, op.name] = op.deletion
+        elif type(op) is Rename and op.target:
+            self._ws.deletions.setdefault(op.target, {})[op.new_parent, op.new_name] = -(self.result.seq + 1)
         self._ws.items.apply(
             op, Seq(self.result.seq + 1), self._standing.session, inode or inodes[op.ino], target
         )

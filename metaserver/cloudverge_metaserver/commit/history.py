@@ -42,10 +42,10 @@ _INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, delete
     cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # a list of columns
 _NAME: Final = "space, parent, name, ino, kind, dentry, version, item, generation"
-_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, is_brief, ended_at)
-    select d.*, k.until, k.deleted, nullif(k.is_brief, false), (select now())
-    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[], {{4}}::boolean[])
-        k(parent, name, until, deleted, is_brief)
+_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, is_brief, deletion, ended_at)
+    select d.*, k.until, k.deleted, nullif(k.is_brief, false), k.deletion, (select now())
+    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[], {{4}}::boolean[], {{5}}::bigint[])
+        k(parent, name, until, deleted, is_brief, deletion)
     cross join lateral (
         select {_NAME} from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
 """  # noqa: S608
@@ -72,6 +72,7 @@ class Past(NamedTuple):
     regions: Ended[Region]
     attributes: Ended[Attribute]
     brief: Collection[Name] = ()  # the names in ``dentries`` that get the flag *brief*
+    deletion_of: Callable[[Name], int | None] = lambda _: None  # for the deleted names in ``dentries``
 
     def delay_s(self, ws: BatchSet) -> float:
         """By how much the next moment comes later, because of long lists of extents."""
@@ -133,6 +134,7 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
             lambda key: is_in_trash(key[0], versions.attributes[key]),
         ),
         {key for key, ino in left.items() if ino in brief} if brief else (),
+        ws.deletion_of,
     )
 
 
@@ -156,7 +158,11 @@ def write_past(statement: Statement, past: Past) -> None:
     Other parts of the statement may replace the same rows, because all parts see the state before the statement.
     """
     statement.add_rows(_INODES, [(ino, *end) for ino, end in past.inodes.items()])
-    statement.add_rows(_DENTRIES, [(*key, *end, key in past.brief) for key, end in past.dentries.items()])
+    names = [
+        (*key, until, deleted, key in past.brief, past.deletion_of(key) if deleted else None)
+        for key, (until, deleted) in past.dentries.items()
+    ]
+    statement.add_rows(_DENTRIES, names)
     for template, rows in ((_REGIONS, past.regions), (_XATTRS, past.attributes)):
         statement.add_rows(template, _columns(rows))
 

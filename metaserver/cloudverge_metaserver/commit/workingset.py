@@ -77,6 +77,8 @@ class BatchSet:
         self.trash_versions: dict[InodeId, Seq] = {}  # by inode, the version of its state in the trash
         self.unlinked: set[Name] = set()  # removed names of files that have other hard links
         self.left: dict[Name, InodeId] = {}  # what a changed name referred to before the batch
+        # For each inode that has lost names, the deletion that has removed each of them, the latest one last.
+        self.deletions: dict[InodeId, dict[Name, int]] = {}
         self.items = Items()  # needs no undo, because it follows an entry only after that is accepted
         self.known = KnownKeys()
         # keys of the changed rows, with the seq of the last change
@@ -160,6 +162,7 @@ class BatchSet:
         self.item_births.clear()
         self.unlinked.clear()
         self.left.clear()
+        self.deletions.clear()
         for changed in (
             self.changed_inodes,
             self.changed_dentries,
@@ -236,6 +239,11 @@ class BatchSet:
         if key in rows:
             self._log.append((rows, key, rows[key]))
             del rows[key]
+
+    def deletion_of(self, key: Name) -> int | None:
+        """The deletion that has removed this stored name, or else the name to which its file was moved first."""
+        names = self.deletions.get(self.left.get(key, InodeId(0)), {})
+        return names.get(key, next(reversed(names.values()), None)) or None
 
     # --- the WorkingSet interface ---
 

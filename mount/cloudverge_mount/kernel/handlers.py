@@ -250,12 +250,12 @@ class Handlers:
 
     async def _unlink(self, request: Request, body: arguments.Unlink) -> bytes:
         refuse_copier(request.node, request.pid)
-        await self._files.unlink(request.node, body.name)
+        await self._files.unlink(request.node, body.name, request.pid)
         return replies.ok(request.unique)
 
     async def _rmdir(self, request: Request, body: arguments.Rmdir) -> bytes:
         refuse_copier(request.node, request.pid)
-        await self._files.rmdir(request.node, body.name)
+        await self._files.rmdir(request.node, body.name, request.pid)
         return replies.ok(request.unique)
 
     async def _rename(self, request: Request, body: arguments.Rename) -> bytes:

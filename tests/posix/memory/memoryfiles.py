@@ -111,11 +111,11 @@ class MemoryFiles:
         )
         return self._inode(ino)
 
-    async def unlink(self, parent: int, name: bytes) -> None:
+    async def unlink(self, parent: int, name: bytes, thread: int = 0) -> None:
         ino = (await self.lookup(parent, name)).ino
         apply(ops.Unlink(InodeId(parent), name, ino, self._is_open(ino), time.time_ns()), self.rows)
 
-    async def rmdir(self, parent: int, name: bytes) -> None:
+    async def rmdir(self, parent: int, name: bytes, thread: int = 0) -> None:
         ino = (await self.lookup(parent, name)).ino
         apply(ops.Rmdir(InodeId(parent), name, ino, self._is_open(ino), time.time_ns()), self.rows)
 

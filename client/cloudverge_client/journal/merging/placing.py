@@ -89,6 +89,13 @@ class Placing:
         # Inodes that were folders on this device, even if their rows are gone.
         self._parents: set[int] = set()
         self._places: dict[int, Place] = {}  # where inodes were put
+        self._deletions = defaultdict[int, dict[Place, int]](dict)  # by inode and name
+        for op in self._mine.name_changes:
+            if isinstance(op, Unlink | Rmdir):
+                self._deletions[op.ino][op.parent, op.name] = op.deletion
+        self._own_deletion = (
+            facts.now_ns
+        )  # for files that this device has not deleted, but replaced by a rename
         self.ops: list[Operation] = []
         # Own inode -> the equal file or folder of another device that replaces it.
         self.united: dict[int, int] = {}
@@ -151,7 +158,15 @@ class Placing:
             return
         is_open, is_old = self._facts.is_open(ino), ino not in self._mine.created
         kind = Rmdir if row.is_dir else Unlink
-        self.do(kind(InodeId(place[0]), place[1], row.ino, is_open, self._facts.now_ns, is_old))
+        deletion = self._deletion_of(ino, was)
+        self.do(
+            kind(InodeId(place[0]), place[1], row.ino, is_open, self._facts.now_ns, is_old, deletion=deletion)
+        )
+
+    def _deletion_of(self, ino: int, place: Place) -> int:
+        """The deletion by which this device has removed this name, or else the last name of the inode."""
+        names = self._deletions.get(ino, {})
+        return names.get(place) or next(reversed(names.values()), self._own_deletion)
 
     # --- folders -----------------------------------------------------------------------------------------
 
@@ -416,7 +431,18 @@ class Placing:
             # the metaserver could take the two operations for an undo, and the public links of the old file could stay
             # valid.
             is_open, at_ns = self._facts.is_open(there), self._facts.now_ns - SAVE_GAP_NS - 1
-            self.do(Unlink(InodeId(place[0]), place[1], InodeId(there), is_open, at_ns, True, True))
+            self.do(
+                Unlink(
+                    InodeId(place[0]),
+                    place[1],
+                    InodeId(there),
+                    is_open,
+                    at_ns,
+                    True,
+                    True,
+                    self._deletion_of(there, was),
+                )
+            )
 
     def _link(self, ino: int, place: Place, *, by_user: bool = False) -> None:
         dentry, now_ns = DentryId(self._facts.new_id()), self._facts.now_ns

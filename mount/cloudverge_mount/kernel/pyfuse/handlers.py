@@ -210,11 +210,11 @@ class PyfuseHandlers(pyfuse3.Operations):
 
     async def unlink(self, parent_inode: int, name: bytes, ctx: RequestContext) -> None:
         refuse_copier(parent_inode, ctx.pid)
-        await self._files.unlink(parent_inode, name)
+        await self._files.unlink(parent_inode, name, ctx.pid)
 
     async def rmdir(self, parent_inode: int, name: bytes, ctx: RequestContext) -> None:
         refuse_copier(parent_inode, ctx.pid)
-        await self._files.rmdir(parent_inode, name)
+        await self._files.rmdir(parent_inode, name, ctx.pid)
 
     async def rename(
         self,

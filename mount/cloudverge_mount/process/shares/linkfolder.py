@@ -136,14 +136,14 @@ class LinkFolder:
         names += [(name, link, link.ino - START) for name, link in self._links.items()]
         return [each for each in names if each[2] > after][:budget]
 
-    async def _unlink(self, parent: int, name: bytes) -> None:
+    async def _unlink(self, parent: int, name: bytes, thread: int = 0) -> None:
         if self._links.pop(name, None) is None:
             raise Refused(Code.NOT_FOUND, "no share has this name")
         self._hidden.add(name)
 
-    async def _rmdir(self, parent: int, name: bytes) -> None:
+    async def _rmdir(self, parent: int, name: bytes, thread: int = 0) -> None:
         if parent != _ROOT or not await self._is_in_root():
-            return await self._files.rmdir(parent, name)
+            return await self._files.rmdir(parent, name, thread)
         if self._links:
             raise Refused(Code.NOT_EMPTY, "the folder has links to shares")
         self._is_shown = False

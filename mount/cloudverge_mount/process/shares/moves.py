@@ -23,14 +23,16 @@ class Moves:
         self._synced[space] = None
         files = space.vfs.for_kernel()
 
-        async def unlink_later(others: list[OpenSpace], parent: int, name: bytes) -> None:
+        async def unlink_later(others: list[OpenSpace], parent: int, name: bytes, thread: int) -> None:
             for other in others:
                 await self.secure(other)
-            await files.unlink(parent, name)
+            await files.unlink(parent, name, thread)
 
-        def unlink(parent: int, name: bytes) -> Coroutine[Any, Any, None]:
+        def unlink(parent: int, name: bytes, thread: int = 0) -> Coroutine[Any, Any, None]:
             others = [each for each in self._synced if each is not space and self._is_exposed(each)]
-            return unlink_later(others, parent, name) if others else files.unlink(parent, name)
+            return (
+                unlink_later(others, parent, name, thread) if others else files.unlink(parent, name, thread)
+            )
 
         layer = Layer(files)
         layer.unlink = unlink
