@@ -10,7 +10,7 @@ from cloudverge_mount.process.controlclient import ask as answers_to
 from cloudverge_mount.process.runningmounts import mount_at
 from cloudverge_protocol.errors import Refused
 from tests.fixtures import libc
-from tests.fixtures.cluster import program, wait_until
+from tests.fixtures.cluster import program, try_program, wait_until
 from tests.history.conftest import ask, space_of
 
 
@@ -166,11 +166,20 @@ def test_a_mount_without_unsent_changes_purges_a_folder_that_another_device_keep
     assert trash(mount) == set()
 
 
-def test_the_question_before_the_purge_of_a_folder_says_that_snapshots_lose_its_unchanged_files(mount):
-    (mount / "docs").mkdir()
-    (mount / "docs/unchanged").write_text("stays in the present")
-    program("cv", "snapshot", mount.path, "named")
-    (mount / "docs/later").write_text("changes the folder")
-    assert "even its unchanged files" in program("cv", "purge", mount / "docs", input="y\n")
-    wait_until(lambda: not (mount / ".snapshots/named/docs").exists())
-    assert (mount / "docs/unchanged").read_text() == "stays in the present"
+def test_a_purge_names_the_snapshots_that_keep_a_file_and_a_flag_removes_it_there(mount):
+    docs, named = mount / "docs", mount / "docs/.snapshots/named"
+    docs.mkdir()
+    for name in ("unchanged", "secret"):
+        (docs / name).write_text(name)
+    program("cv", "snapshot", docs, "named")
+    (docs / "secret").rename(docs / "renamed")
+    mount.sync()
+    (docs / "renamed").unlink()
+    for path in (docs / "renamed", docs):
+        done = try_program("cv", "purge", path, input="y\n")
+        assert (done.returncode, "named of /docs" in done.stderr) == (1, True)
+        assert "keep their versions of the files: named of /docs" in done.stdout
+    assert (named / "secret").read_text() == "secret"
+    assert program("cv", "purge", docs / "renamed", "--yes", "--from-snapshots").startswith("all earlier")
+    wait_until(lambda: [path.read_text() for path in named.iterdir()] == ["unchanged"])
+    program("cv", "purge", docs, "--yes")

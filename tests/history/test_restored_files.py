@@ -77,8 +77,9 @@ def test_the_purge_of_a_restored_and_renamed_file_removes_its_originals(mount, f
     mount.sync()
     if is_deleted:
         (mount / "b").unlink()
-    ask(mount, "purge", path="b")
+    assert ask(mount, "purge", path="b")["snapshots"] == [{"path": "/", "name": "kept"}]
     assert in_trash(mount) == []
+    ask(mount, "purge", path="b", from_snapshots=True)
     assert list((mount / ".snapshots/kept/r").iterdir()) == []
 
 

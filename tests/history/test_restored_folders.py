@@ -193,8 +193,9 @@ def test_the_old_path_of_a_folder_without_later_versions_is_purged(mount, then):
     do(mount, "mkdir r; touch r/f; echo secret > r/key")
     ask(mount, "snapshot", path="", name="kept")
     do(mount, f"rm r/key; mv r s; {then}")
-    assert try_program("cv", "purge", mount / "r", "--yes").returncode == 0
-    assert not (mount / ".snapshots/kept/r").exists()
+    assert try_program("cv", "purge", mount / "r", "--yes", "--from-snapshots").returncode == 0
+    assert not (mount / ".snapshots/kept/r/key").exists()
+    assert (mount / ".snapshots/kept/r").is_dir()
     assert in_trash(mount) == []
 
 
@@ -222,14 +223,14 @@ def test_a_purge_of_an_old_path_spares_the_versions_of_a_hard_link_elsewhere(mou
     assert (mount / ".snapshots/kept/h").read_text() == "first\n"
 
 
-def test_a_purge_of_its_old_path_leaves_a_folder_in_earlier_snapshots_only_under_other_names(mount):
+def test_a_purge_of_its_old_path_leaves_a_folder_in_earlier_snapshots(mount):
     do(mount, "mkdir -p s/sub")
     ask(mount, "snapshot", path="", name="kept")
     do(mount, "mv s r")
-    ask(mount, "snapshot", path="", name="purged")
+    ask(mount, "snapshot", path="", name="renamed")
     do(mount, "mv r s; mv s r; mv r s")
-    ask(mount, "purge", path="r")
-    assert not (mount / ".snapshots/purged/r").exists()
+    ask(mount, "purge", path="r", from_snapshots=True)
+    assert (mount / ".snapshots/renamed/r/sub").is_dir()
     assert (mount / ".snapshots/kept/s/sub").is_dir()
 
 
@@ -269,7 +270,7 @@ def test_a_renamed_folder_that_only_a_snapshot_keeps_is_purged_under_its_old_pat
     assert "purge the new path" in try_program("cv", "purge", mount / "r/key", "--yes").stderr
     for table in ("inodes", "dentries"):  # the trash expires
         cluster.sql(f"update meta.past_{table} set deleted = false where space = $1", space_of(mount))
-    ask(mount, "purge", path="r/key")
+    ask(mount, "purge", path="r/key", from_snapshots=True)
     assert not (mount / ".snapshots/kept/r/key").exists()
 
 

@@ -63,7 +63,7 @@ def test_mounts_that_have_read_a_purged_version_forget_it(cluster, mount):
     here, there = (each / ".snapshots/before" for each in (mount, other))
     for folder in (here, there):
         assert [(folder / name).read_text() for name in sorted(os.listdir(folder))] == ["stays", "password"]
-    program("cv", "purge", mount / "secret", "--yes")
+    program("cv", "purge", mount / "secret", "--yes", "--from-snapshots")
     for folder in (here, there):
         wait_until(
             lambda folder=folder: not (folder / "secret").exists(), 30, f"the version is gone in {folder}"

@@ -5,6 +5,7 @@ import re
 
 import pytest
 
+from tests.fixtures.cluster import program
 from tests.history.conftest import record_always
 from tests.web.browsing import mount_of
 
@@ -50,6 +51,16 @@ def test_what_is_deleted_after_the_page_was_loaded_stays_in_the_trash(ann, form)
     ann.do("delete-selected", item=["b"])
     ann.post(f"/trash/{ann.space}", data=form | {"seq": until})
     assert list(ann.trash()) == ["/b"]
+
+
+@pytest.mark.parametrize("do", ["empty", "purge"])
+def test_the_page_names_the_snapshots_that_keep_a_file_from_the_trash(cluster, ann, do):
+    ann.upload("a", b"x")
+    program("cv", "snapshot", mount_of(cluster, ann.name).path, "handed-in")
+    ann.do("delete-selected", item=["a"])
+    page = ann.post(f"/trash/{ann.space}", data={"do": do, "item": ann.trash()["/a"]})
+    assert "still have some of them: handed-in." in page.text
+    assert ann.trash() == {}
 
 
 @pytest.mark.parametrize("is_deleted", [True, False])

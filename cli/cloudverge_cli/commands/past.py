@@ -262,8 +262,17 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
         )
-    _ask_to_change(place, "empty-trash", until=until)
-    typer.echo(f"the trash of {space} is emptied; named snapshots keep their files")
+    snapshots = _ask_to_change(place, "empty-trash", until=until)["snapshots"]
+    typer.echo(f"the trash of {space} is emptied")
+    if snapshots:
+        say(
+            f"named snapshots still have some of these files: {_listed(snapshots)}. "
+            "Delete the snapshots, or run cv purge --from-snapshots PATH for each file"
+        )
+
+
+def _listed(snapshots: list[dict[str, str]]) -> str:
+    return ", ".join(f"{clean(each['name'])} of {clean(each['path'])}" for each in snapshots)
 
 
 def _only_mount() -> Path:
@@ -456,7 +465,7 @@ def retention(
     typer.echo(answer["policy"] + ("  (the default of the cluster)" if answer["is_default"] else ""))
 
 
-def _show_purge(path: Path) -> None:
+def _show_purge(path: Path, *, from_snapshots: bool) -> None:
     """Paths outside PATH are all shown, because the user may not expect them."""
     preview = ask_about(path, "purge-preview")
     top = Path("/", located(path)[1])
@@ -471,29 +480,41 @@ def _show_purge(path: Path) -> None:
         typer.echo(f"  and {more} more")
     for each in others:
         typer.echo(f"  {clean(each)} (another name of a purged file or folder)")
+    if not strictpath.is_file(path):
+        typer.echo("Automatic snapshots can lose a whole purged folder, even its unchanged files.")
+    if snapshots := preview["snapshots"]:
+        verb = "lose" if from_snapshots else "keep"
+        typer.echo(f"These named snapshots {verb} their versions of the files: {_listed(snapshots)}")
 
 
-def purge(path: AnyPath, yes: Yes = False) -> None:
+def purge(
+    path: AnyPath,
+    yes: Yes = False,
+    from_snapshots: Annotated[
+        bool, typer.Option("--from-snapshots", help="Remove the versions from named snapshots, too.")
+    ] = False,
+) -> None:
     """Remove all earlier versions of a file or folder for good. Its present state stays. Only for owners.
 
-    Named snapshots lose these versions, too, and can lose a whole purged folder. The command first waits for the
-    uploads of the mount.
+    Without --from-snapshots, named snapshots keep their versions: the command removes the others, names these
+    snapshots, and exits with 1. It first waits for the uploads of the mount.
     """
+    name = clean(str(path))
     if not yes:
-        _show_purge(path)
-        if not strictpath.is_file(path):
-            typer.echo(
-                "Snapshots, also named ones, can lose a whole purged folder, even its unchanged files."
-            )
-        typer.confirm(f"Remove all earlier versions of {clean(str(path))}, also in snapshots?", abort=True)
-    answer = _ask_to_change(path, "purge")
-    which = "only some" if answer["moved"] else "all"
-    typer.echo(
-        f"{which} earlier versions of {clean(str(path))} are removed, also from named snapshots; cv log lists the purge"
-    )
+        _show_purge(path, from_snapshots=from_snapshots)
+        typer.confirm(f"Remove the earlier versions of {name} for good?", abort=True)
+    answer = _ask_to_change(path, "purge", from_snapshots=from_snapshots)
+    which = "only some" if answer["moved"] or answer["snapshots"] else "all"
+    typer.echo(f"{which} earlier versions of {name} are removed; cv log lists the purge")
     if answer["moved"]:
         say(
             "an earlier folder on this path was renamed or moved, and keeps its versions: purge it under its new path"
+        )
+    if answer["snapshots"]:
+        raise Refused(
+            Code.NOT_EMPTY,
+            f"named snapshots still have earlier versions of {name}: {_listed(answer['snapshots'])}. "
+            "To remove the versions there, too, run the command again with --from-snapshots",
         )
     say("the bytes are not overwritten: earlier backups keep them until these backups expire")
     say("the storage disks, later backups and the caches of devices can keep them, too, with no time limit")

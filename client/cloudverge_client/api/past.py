@@ -48,9 +48,9 @@ class Past:
                 return found
             request = replace(request, before=page["next"])
 
-    async def empty_trash(self, until: int = 0) -> None:
-        """Empty the trash for good; with ``until``, only what it had at that seq. Named snapshots keep their files."""
-        await self._past.empty_trash(until)
+    async def empty_trash(self, until: int = 0) -> list[str]:
+        """Empty the trash for good; with ``until``, only what it had at that seq. The result is that of ``purge``."""
+        return [each["name"] for each in await self._past.empty_trash(until)]
 
     async def restore(self, path: str, item: int) -> None:
         """Restore a version or a deleted file. ``item`` is its number in the list from ``versions`` or ``trash``.
@@ -74,10 +74,12 @@ class Past:
         """
         return await self._past.undelete(items, only, copies)
 
-    async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> None:
-        """Delete these items of the trash for good. Named snapshots keep them.
+    async def purge(self, items: Sequence[int], paths: Sequence[str] = ()) -> list[str]:
+        """Delete these items of the trash for good. Returns the names of the snapshots that still have some of them.
 
         ``paths`` says which names are meant if a file had several hard links.
         """
-        if items:
-            await self._past.purge(PurgeRequest(items=tuple(items), paths=tuple(paths)))
+        if not items:
+            return []
+        answer = await self._past.purge(PurgeRequest(items=tuple(items), paths=tuple(paths)))
+        return [each["name"] for each in answer["snapshots"]]

@@ -15,6 +15,7 @@ from msgspec.structs import replace
 from cloudverge_client.history.pastfiles import PastFiles, shown
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
 from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Purge, PurgeStep
 from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
@@ -30,13 +31,23 @@ class PurgeSource(Protocol):
     async def purge_step(self, request: Purge) -> PurgeStep: ...
 
 
-async def purge_in_steps(meta: PurgeSource, request: Purge, on_step: Callable[[PurgeStep], None]) -> None:
-    """Purge all that ``request`` names, by repeating it until the metaserver has done the last step."""
-    after: Cursor | None = START
-    while after is not None:
-        step = await meta.purge_step(replace(request, after=after))
-        on_step(step)
-        after = step.last
+class PurgeSteps:
+    """Sends the requests of one purge. ``snapshots``: the named snapshots that have kept some of its files so far."""
+
+    def __init__(self, meta: PurgeSource, on_step: Callable[[PurgeStep], None]) -> None:
+        self._meta, self._on_step = meta, on_step
+        self.snapshots = set[Name]()
+
+    async def send(self, request: Purge) -> None:
+        """Repeat the request until the metaserver has done its last step."""
+        after: Cursor | None = START
+        while after is not None:
+            step = await self._meta.purge_step(
+                replace(request, after=after, keeps_names=bool(self.snapshots))
+            )
+            self.snapshots.update(step.snapshots)
+            self._on_step(step)
+            after = step.last
 
 
 @dataclass(slots=True)
@@ -56,11 +67,12 @@ class PurgePlan:
         """Find all that has had this path. Raises Refused(NOT_FOUND)."""
         now, (versions, moved) = await files.now(path), await files.own_versions(path)
         found = {present(version.inode.ino) for version in versions} | ({now.ino} if now else set())
-        if not found and not moved:
+        items = tuple(await files.items(path))  # a snapshot may have the file only under an earlier name
+        if not found and not moved and not items:
             raise Refused(
                 Code.NOT_FOUND, f"there is no history of {shown(path)}: if it was renamed, try its other name"
             )
-        plan = cls(path, found, tuple(await files.items(path)))
+        plan = cls(path, found, items)
         if moved:
             plan.elsewhere = {
                 ino: period for ino, period in (await files.periods(path)).items() if ino not in found
@@ -88,7 +100,7 @@ class PurgePlan:
         for start in range(0, len(self.items), AT_ONCE):
             await send(replace(form, items=self.items[start : start + AT_ONCE]))
         await _send_all(send, form, list(self.found))
-        if not (count := len(self.found) + len(self.elsewhere) - spared):
+        if not (count := (len(self.found) or len(self.items)) + len(self.elsewhere) - spared):
             why = ", and has versions that never had this path. To remove all," if spared else ":"
             raise Refused(
                 Code.NOT_FOUND,

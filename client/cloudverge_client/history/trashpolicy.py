@@ -8,7 +8,7 @@ from typing import Final, Protocol
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.history.purging import PurgeSource, purge_in_steps
+from cloudverge_client.history.purging import PurgeSource, PurgeSteps
 from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.history.trashpurging import entries_named
 from cloudverge_client.metadata.virtualfolders import FRESH_S
@@ -123,11 +123,11 @@ class TrashPolicy:
         """Purge an entry of the trash, if the user owns the space, and this device has deleted all that is in it."""
         if self._rights.read_only:
             raise Denied(Code.READ_ONLY, "this space is read-only for you")
-        request = entries_named(Purge(self._rights.space, self._rights.session, (), snapshots=False), [entry])
+        request = entries_named(Purge(self._rights.space, self._rights.session, (), full=False), [entry])
         if self._rights.confined or not await self._is_own(request):
             return
         try:
-            await purge_in_steps(self._meta, replace(request, only_own=True), self._count_step)
+            await PurgeSteps(self._meta, self._count_step).send(replace(request, only_own=True))
         except Refused as error:
             if error.code != Code.STALE:  # another device has restored it since the check
                 raise

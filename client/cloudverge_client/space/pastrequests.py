@@ -31,14 +31,14 @@ from contextlib import suppress
 from functools import wraps
 from heapq import nsmallest
 from itertools import chain, islice
-from typing import Final
+from typing import Any, Final
 
 import trio
 from msgspec.structs import asdict, replace
 
 from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
-from cloudverge_client.history.purging import PurgePlan, Send, purge_in_steps
+from cloudverge_client.history.purging import PurgePlan, PurgeSteps, Send
 from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers
@@ -82,6 +82,7 @@ from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_protocol.inodes import Inode, is_partial
+from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import (
     ChangedBy,
     Deleted,
@@ -598,26 +599,38 @@ class PastRequests:
         return asdict(reply)
 
     @_explained
-    async def purge(self, request: PurgeRequest) -> Answer:
-        """Remove earlier states for good."""
+    async def purge(self, request: PurgeRequest) -> dict[str, Any]:
+        """Remove earlier states for good. The answer's ``snapshots`` still have some of them."""
         form, refusal = await self._begin_purge()
+        steps = self._purge_steps()
         try:
-            return await self._purge(request, self._purge_in_steps(), form, refusal)
+            answer = await self._purge(request, steps.send, form, refusal)
         finally:
             await self._vfs.changes.forget_past()
+        return {**answer, "snapshots": await self._described(steps.snapshots)}
 
     @_explained
     async def _empty_trash(self, request: EmptyTrashRequest) -> Answer:
-        await self.empty_trash(request.until)
-        return {"done": True}
+        return {"done": True, "snapshots": await self.empty_trash(request.until)}
 
-    async def empty_trash(self, until: int) -> None:
-        """Purge all entries that were deleted up to this seq; with 0, up to now."""
+    async def empty_trash(self, until: int) -> list[dict[str, str]]:
+        """Purge all entries that were deleted up to this seq; with 0, up to now.
+
+        Returns the named snapshots that still have some of the files.
+        """
         form, _ = await self._begin_purge(until)
+        steps = self._purge_steps()
         try:
-            await empty_trash(self._meta, self._purge_in_steps(), form)
+            await empty_trash(self._meta, steps.send, form)
         finally:
             await self._vfs.changes.forget_past()
+        return await self._described(steps.snapshots)
+
+    async def _described(self, snapshots: Collection[Name]) -> list[dict[str, str]]:
+        """The path and the name of each of these named snapshots."""
+        folders = dict((await self._meta.snapshot(Snapshot(self._space))).folders) if snapshots else {}
+        found = sorted((path_of(folders, folder, b""), os.fsdecode(name)) for folder, name in snapshots)
+        return [{"path": path, "name": name} for path, name in found]
 
     async def _begin_purge(self, until: int = 0) -> tuple[Purge, NoRoom | None]:
         """Commit what fits. Returns the template of the purge's requests, and the refusal of a full disk or quota."""
@@ -634,20 +647,20 @@ class PastRequests:
     async def _present_seq(self) -> int:
         return (await self._vfs.loader.look((ROOT_INODE,), ())).seq
 
-    def _purge_in_steps(self) -> Send:
+    def _purge_steps(self) -> PurgeSteps:
         progress = begin_work("purging")
 
         def count(step: PurgeStep) -> None:
             progress.done, progress.total = progress.done + step.names, progress.total + step.total
 
-        return lambda message: purge_in_steps(self._meta, message, count)
+        return PurgeSteps(self._meta, count)
 
     @_explained
     async def _purge_preview(self, request: PurgeRequest) -> Answer:
         """List the paths that a purge would affect."""
         form, refusal = await self._begin_purge()
         paths, more, progress = set[str](), 0, begin_work("looking for earlier versions")
-        top = shown(_names(request.path)).rstrip("/") + "/"
+        top, snapshots = shown(_names(request.path)).rstrip("/") + "/", set[Name]()
 
         async def look(message: Purge) -> None:
             nonlocal more
@@ -661,11 +674,12 @@ class PastRequests:
                     {path for path in found if path.startswith(top)} if len(paths) > SHOWN_MAX else set()
                 )
                 paths.update(found - left_out)
+                snapshots.update(preview.snapshots)
                 more, after = more + preview.more + len(left_out), preview.last
                 progress.done = len(paths) + more
 
         await self._purge(request, look, form, refusal)
-        return {"paths": sorted(paths), "more": more}
+        return {"paths": sorted(paths), "more": more, "snapshots": await self._described(snapshots)}
 
     async def _purge(self, request: PurgeRequest, send: Send, form: Purge, refusal: NoRoom | None) -> Answer:
         path = _names(request.path)
@@ -686,7 +700,8 @@ class PastRequests:
             await self._vfs.changes.forget_past()
         links = await chosen_items(self._meta, self._files, self._space, chosen) if chosen else unnamed
         check_still_wanted()
-        purged, moved = await plan.run(send, replace(form, snapshots=not request.items, items=links))
+        form = replace(form, full=not request.items, items=links, from_snapshots=request.from_snapshots)
+        purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
 
 

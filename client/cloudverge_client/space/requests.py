@@ -105,11 +105,13 @@ class PurgeRequest(PathRequest, frozen=True):
     """Purges these ``items`` of the trash, or else the whole history of the path.
 
     The hard links of a file have the same number in ``items``, so ``paths`` gives the path of each chosen entry.
-    Without ``paths``, all of a file's hard links that the trash lists are purged.
+    Without ``paths``, all of a file's hard links that the trash lists are purged. Named snapshots change only with
+    ``from_snapshots``.
     """
 
     items: tuple[int, ...] | None = None
     paths: tuple[str, ...] = ()
+    from_snapshots: bool = False
 
 
 class PreviousRequest(PathRequest, frozen=True):

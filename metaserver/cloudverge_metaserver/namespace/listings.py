@@ -48,7 +48,7 @@ _PAGE: Final = f"""
     select {INODE}, {DENTRY} from (
         select * from meta.dentries where space - 0 = $1 and parent + 0 = $2 and dentry > $3 order by dentry limit $4
     ) d
-    cross join lateral (select * from meta.inodes where space = $1 and ino = d.ino offset 0) i
+    left join lateral (select * from meta.inodes where space = $1 and ino = d.ino offset 0) i on true
     order by d.dentry
 """  # noqa: S608
 _LEVEL: Final = f"""
@@ -109,8 +109,8 @@ async def _walk(connection: Connection, message: Tree, budget: int) -> Walk:
         raise Refused(Code.NOT_DIR, "this inode is not a folder")
     walk = Walk(budget)
     walk.inodes[message.ino] = inode_of(root)
-    rows = await connection.fetch(_PAGE, message.space, message.ino, message.cursor, budget + 1)
-    walk.take_page(message.ino, message.cursor, [_entry(row) for row in rows[:budget]], len(rows) > budget)
+    entries = await _next_entries(connection, message, budget + 1)
+    walk.take_page(message.ino, message.cursor, entries[:budget], len(entries) > budget)
     if not message.deep or not walk.folders[0].complete:
         return walk
     more = [InodeId(ino) for ino in dict.fromkeys(message.more) if is_id(ino) and ino != message.ino]
@@ -124,6 +124,22 @@ async def _walk(connection: Connection, message: Tree, budget: int) -> Walk:
         listed = [folder.ino for folder in level]
         await _take_level(connection, message.space, walk, level)
     return walk
+
+
+async def _next_entries(connection: Connection, message: Tree, count: int) -> Entries:
+    """At least ``count`` entries after the cursor, unless the folder ends before.
+
+    In an earlier state, a name can lack its inode, because the file was purged. Such names do not count, or a short
+    page would look like the end of the folder.
+    """
+    entries, cursor = Entries(), message.cursor
+    while len(entries) < count:
+        rows = await connection.fetch(_PAGE, message.space, message.ino, cursor, count)
+        entries += (_entry(row) for row in rows if row[0] is not None)
+        if len(rows) < count:
+            break
+        cursor = Dentry(*rows[-1][_INODE_COLUMNS:]).dentry
+    return entries
 
 
 async def _take_level(connection: Connection, space: SpaceId, walk: Walk, level: list[Inode]) -> None:

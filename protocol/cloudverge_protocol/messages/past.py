@@ -275,7 +275,7 @@ class RetentionReply(Message, frozen=True):
 class Purge(Message, frozen=True):
     """Remove the history of these inodes, which either exist or are in the trash.
 
-    - ``snapshots``: true for a full purge, which also reaches named snapshots; false to delete from the trash.
+    - ``full``: true to remove all earlier states; false to delete from the trash.
     - ``period``: the seqs between which the inodes had the path that the user has named. If the purge would remove
       something that never had that path, it is refused with NOT_EMPTY.
     - ``items``: in a full purge, items whose versions are removed, too (from ``VersionsReply.followed``). Otherwise
@@ -289,39 +289,48 @@ class Purge(Message, frozen=True):
     - ``only_own``: refuse a part with STALE unless ``PurgePreview.is_own`` still holds for it.
     - ``confirmed``: the seq, and the time of the mount's clock in ns, at which the user confirmed. A part is refused
       with STALE if later changes, up to ``until``, have touched its files or may have changed what its path means.
+    - ``from_snapshots``: named snapshots lose the earlier contents of the files, too. Otherwise they do not change.
+    - ``keeps_names``: an earlier answer of this full purge had ``snapshots``. The past names and folders then stay, so
+      that a later purge with ``from_snapshots`` finds the same files.
     """
 
     space: SpaceId
     session: SessionId
     inodes: Annotated[tuple[InodeId, ...], Meta(max_length=PURGED_AT_ONCE)]
-    snapshots: bool = False
+    full: bool = False
     period: Period | None = None
     items: Annotated[tuple[int, ...], Meta(max_length=PURGED_AT_ONCE)] | None = None
     until: int = 0
     after: Cursor = START
     only_own: bool = False
     confirmed: tuple[int, int] | None = None
+    from_snapshots: bool = False
+    keeps_names: bool = False
 
 
 class PurgeStep(Message, frozen=True):
     """The answer when one part of a purge is done.
 
     ``last``: the ``Purge.after`` for the next part; None: the purge is complete. ``names``: how many names this part
-    had. ``total``: in the first answer, how many names all parts have.
+    had. ``total``: in the first answer, how many names all parts have. ``snapshots``: the folders and names of the
+    named snapshots that still have earlier contents of this part's files.
     """
 
     last: Cursor | None
     names: int
     total: int = 0
+    snapshots: tuple[tuple[InodeId, bytes], ...] = ()
 
 
 class PurgePreview(Message, frozen=True):
     """The paths that would lose earlier versions, and how many ``more`` there are. ``last``: as in ``PurgeStep``.
 
     ``is_own``: this part takes from the trash only what the caller's session is known to have deleted.
+    ``snapshots``: the named snapshots that have earlier contents of this part's files, as in ``PurgeStep``.
     """
 
     paths: tuple[bytes, ...]
     more: int = 0
     last: Cursor | None = None
     is_own: bool = False
+    snapshots: tuple[tuple[InodeId, bytes], ...] = ()

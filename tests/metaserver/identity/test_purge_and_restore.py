@@ -25,9 +25,9 @@ pytestmark = pytest.mark.anyio
 SIZES = 10, 20, 30
 FOLDER = 0o40755
 KINDS = {
-    "a desktop's trash": {"snapshots": False, "only_own": True},
-    "the whole trash": {"snapshots": False},
-    "cv purge": {"snapshots": True},
+    "a desktop's trash": {"full": False, "only_own": True},
+    "the whole trash": {"full": False},
+    "cv purge": {"full": True},
 }
 
 

@@ -227,8 +227,9 @@ async def test_only_a_purge_changes_a_snapshot_and_emptying_the_trash_does_not(
     await Snapshots(world.database, POLICY).change(mount.who, Snapshot(1, 1, b"s"))
     before = await in_snapshot(world)
     await commit(mount, Unlink(1, b"a", await save(*later), False, NOW_NS))
+    request = Purge(1, mount.opened.session, (ino,), flag, from_snapshots=flag)
     for _ in range(2):
-        await Purging(world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (ino,), flag))
+        await Purging(world.database, ignore).step(mount.who, request)
     assert await trash(world, mount) == []
     assert (await in_snapshot(world) == before) == (not flag)
     assert await world.value("select sum(past_bytes) from meta.chunks") == (0 if flag else 2)

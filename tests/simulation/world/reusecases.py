@@ -46,7 +46,7 @@ async def _erase(device, path):
     await device.unlink(path)
     await device.sync()
     session = device.space.session
-    await device.space.meta.purge_step(Purge(session.space, session.session, (ino,), snapshots=True))
+    await device.space.meta.purge_step(Purge(session.space, session.session, (ino,), full=True))
 
 
 def _reused(device):

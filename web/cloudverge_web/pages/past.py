@@ -100,14 +100,14 @@ def _number(text: str) -> int:
     return int(text or 0)
 
 
-async def _change(files: Files, form: Form) -> tuple[str, int]:
-    """Returns the note, and the number of items."""
+async def _change(files: Files, form: Form, snapshots: set[str]) -> tuple[str, int]:
+    """Returns the note, and the number of items. ``snapshots`` receives those that still have purged files."""
     do, until = (
         form.text("do"),
         _number(form.text("seq")),
     )  # what was deleted since the page was loaded stays
     if do == "empty":
-        await files.past.empty_trash(until)
+        snapshots.update(await files.past.empty_trash(until))
         return "purged", 1
     if form.text("everything") and not form.has("only"):
         items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(
@@ -123,15 +123,24 @@ async def _change(files: Files, form: Form) -> tuple[str, int]:
         listed = ScratchMap[int, None]()
         listed.update((each["item"], None) for each in await files.past.trash())
         if isinstance(items, list):
-            await files.past.purge([each["item"] for each in items], [each["path"] for each in items])
+            paths = [each["path"] for each in items]
+            snapshots.update(await files.past.purge([each["item"] for each in items], paths))
         else:  # all listed entries, so no path must tell hard links apart
             numbers = (each["item"] for each in items)
             while part := list(islice(numbers, PURGED_AT_ONCE)):
-                await files.past.purge(part)
+                snapshots.update(await files.past.purge(part))
         has_earlier = any(each["item"] not in listed for each in await files.past.trash())
         return "purged-newest" if has_earlier else "purged", len(items)
     await undelete(files, ((each["path"], each["item"]) for each in items))
     return "restored", len(items)
+
+
+def _still_in_snapshots(names: set[str]) -> str:
+    return _(
+        "The files have left the trash, but these named snapshots still have some of them: %(names)s. "
+        "To remove them there, too, delete the snapshots, or run cv purge --from-snapshots PATH in a mount.",
+        names=", ".join(shown(os.fsencode(name)) for name in sorted(names)),
+    )
 
 
 def time_left(left_s: float) -> str:
@@ -187,12 +196,13 @@ def make_trash_routes(pages: Pages) -> APIRouter:
     @router.post("/trash/{place}")
     async def change(request: Request, place: str) -> Response:
         """Bring files and folders back, or delete them for good."""
-        files = await visit_of(request).files(place_of(place))
+        files, snapshots = await visit_of(request).files(place_of(place)), set[str]()
         try:
-            return RedirectResponse(
-                notice_url(f"/trash/{place}", *await _change(files, await form_of(request))), 303
-            )
+            notice = await _change(files, await form_of(request), snapshots)
         except CloudVergeError as error:
             return await page(request, place, error.message, status_for(error))
+        if snapshots:  # the address of a notice cannot carry names
+            return await page(request, place, _still_in_snapshots(snapshots))
+        return RedirectResponse(notice_url(f"/trash/{place}", *notice), 303)
 
     return router

@@ -5,9 +5,9 @@ stored by inode, and inodes do not match what users call a file. Most programs s
 restore: one item has several inodes. Hard links and the backups of editors do the opposite: one inode has had several
 items. Taking too little leaves a secret readable. Taking too much destroys another file's versions.
 
-The request names some inodes, the *roots*. There are two kinds of purge (``Reach.snapshots``):
-- A *full purge* (``cv purge``) removes earlier states from all snapshots, also named ones. Present files stay.
-- *Emptying the trash*, wholly or in part, accepts only deleted roots, and leaves named snapshots as they are.
+The request names some inodes, the *roots*. There are two kinds of purge (``Reach.is_full``):
+- A *full purge* (``cv purge``) removes all earlier states. Present files stay.
+- *Emptying the trash*, wholly or in part, accepts only deleted roots.
 
 ``Reaching.find`` collects the inodes in three stages:
 1. The roots, the folders below them, and the deleted folders from which these were restored.
@@ -188,8 +188,7 @@ _DELETED_FROM: Final = """
 class Reach:
     """What one step of a purge removes. The *purged folders* are the folders in ``whole``."""
 
-    # True for a full purge, which also changes named snapshots. False when the trash is emptied.
-    snapshots: bool
+    is_full: bool  # false when the trash is emptied
     # The requested inodes. If a purged folder was restored from a deleted folder elsewhere, that source is added. The
     # purge writes all of these into the oplog.
     roots: set[InodeId]
@@ -243,10 +242,10 @@ class Reaching:
         which the inodes had the named path, and would remove history from outside it.
         """
         message = self._message
-        roots, snapshots = set(map(present, message.inodes)), message.snapshots
-        if not snapshots:
+        roots = set(map(present, message.inodes))
+        if not message.full:
             roots = await self._numbers(_IN_TRASH, roots)
-        reach = Reach(snapshots, roots)
+        reach = Reach(message.full, roots)
         await self._add_folders(reach)
         items = await self._add_files(reach)
         # The user has named a path that the folder had only for a period. Folders that still exist keep their own rows,
@@ -254,7 +253,7 @@ class Reaching:
         if message.period:
             await self._check_all_had_the_path(message.period, reach.whole)
             reach.staying = await self._numbers(_PRESENT_FOLDERS, reach.whole)
-        elif snapshots:
+        elif message.full:
             await self._add_items(reach, items)
         else:
             # Leave out an inode that was also deleted from a folder outside this purge: the trash has it there, too.
@@ -293,7 +292,7 @@ class Reaching:
             parents = {
                 ino: parent
                 for ino, parent, has_parent in sources
-                if reach.snapshots or parent in reach.whole or not has_parent
+                if reach.is_full or parent in reach.whole or not has_parent
             }
             waiting = (_add_children(reach, children) | parents.keys()) - reach.whole
             _check_count(len(reach.whole), FILES_MAX)
@@ -440,9 +439,9 @@ def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[Inode
             # The subfolder was restored elsewhere. Only this name links the restored folder to its history.
             if has_ended:
                 reach.spared.add(ino)
-        elif reach.snapshots and has_ended:
+        elif reach.is_full and has_ended:
             reach.whole.add(ino)
-        elif reach.snapshots:
+        elif reach.is_full:
             reach.partly[ino] = set()
         else:  # emptying the trash must not take versions from a file that is elsewhere
             reach.spared.add(ino)

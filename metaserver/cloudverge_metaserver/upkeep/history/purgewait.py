@@ -65,7 +65,7 @@ async def check_all_confirmed(connection: Connection, message: Purge, reach: Rea
         if isinstance(op, Rename):
             renamed.update(changed)
     # A full purge finds its files by their path after the wait. After ``mv a old; mv b a``, a/docs is another folder.
-    if reach.snapshots and renamed and await connection.fetch(FOLDERS_AMONG, message.space, renamed):
+    if reach.is_full and renamed and await connection.fetch(FOLDERS_AMONG, message.space, renamed):
         raise _stopped("a folder was moved or renamed in this space")
 
 

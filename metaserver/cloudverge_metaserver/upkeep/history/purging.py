@@ -1,15 +1,16 @@
 """Removes files and folders from the history of a space, at an owner's request. Their present state stays.
 
-A full purge (``cv purge``) also changes named snapshots. Emptying the trash is a purge that leaves named snapshots and
-the other entries of the trash as they are. ``purgereach`` decides which inodes lose what, and explains the terms.
+A full purge (``cv purge``) takes all earlier states. Emptying the trash is a purge that takes only deleted files.
+``purgereach`` decides which inodes lose what, and explains the terms. ``purgesnapshots`` decides what named snapshots
+keep.
 
 A large purge goes in steps, one request each. A step:
 1. finds its ``Reach``, the inodes that lose history, in one database snapshot, and lets ``purgewait`` check them;
 2. writes the requested inodes (the *roots*) into the oplog, for the audit log, if it is the first step;
 3. removes the words of the files' earlier versions from the search index;
 4. deletes the rows of the history, in the order of ``_steps``. Rows that were replaced or deleted after the seq
-   ``Purge.until`` stay. For ``cv purge``, the mount reads that seq after it has sent its own changes. When the trash is
-   emptied, rows that a named snapshot needs only leave the trash;
+   ``Purge.until`` stay. For ``cv purge``, the mount reads that seq after it has sent its own changes. Rows that a named
+   snapshot keeps only leave the trash;
 5. writes PURGED into the oplog, so that mounts and web servers drop what they have cached of the history.
 
 No contents are overwritten. ``deadchunks`` and ``cleaning`` free them later, if no other file or backup needs them.
@@ -27,15 +28,17 @@ extents, so it gets all bytes or is refused.
 from collections.abc import Callable, Iterator, Sequence
 from typing import Final
 
+from msgspec.structs import replace
+
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, fenced
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.filetypes import FOLDER
-from cloudverge_metaserver.database.keptstates import IN_SNAPSHOT
 from cloudverge_metaserver.database.places import last_paths
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
 from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching
+from cloudverge_metaserver.upkeep.history.purgesnapshots import snapshots_with, staying
 from cloudverge_metaserver.upkeep.history.purgewait import check_all_confirmed
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, remove, take_out
 from cloudverge_protocol.errors import Code, Denied, Refused
@@ -52,6 +55,7 @@ SHOWN_MAX: Final = 1_000
 _SESSION: Final = (
     "select exists (select from meta.sessions where session = $1 and space = $2 and user_id = $3)"
 )
+_HAS_SNAPSHOTS: Final = "select exists (select from meta.snapshots where space = $1)"
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[])"
 _NAMES_IN: Final = f"{_NAMES} and parent = any($3::bigint[])"
 _NAMES_IN_PERIOD: Final = f"""{_NAMES} and exists (
@@ -62,14 +66,18 @@ _NAMES_OF_ITEMS: Final = f"""
     {_NAMES} and ((ino, coalesce(item, ino)) in (select * from unnest($3::bigint[], $4::bigint[]))) is true
 """  # noqa: S608  # "is true" makes PostgreSQL hash the pairs, instead of joining them
 _OF: Final = "space = $1 and ino = any($2::bigint[])"
-# The rows of the inodes $2 that were valid only while the inode had names which the history no longer has. The last
+# The rows of the inodes $2 that were valid only while the inode had purged names. These are the names that ended up to
+# the seq $8, and have one of the pairs of inode and item in $4 and $5, or of inode and folder in $6 and $7. The last
 # state of a deleted file stays if the file is in $3 (``Reach.listed``), or has a name in a deleted folder. Restoring
 # that folder needs this state, even if the file itself was deleted later.
 _NAMELESS: Final = f"""{_OF} and not (p.deleted and p.ino = any($3::bigint[])) and not exists (
     select from meta.names_of_inode($1, p.ino) n
-    where n.version < p.until and n.until > p.version or n.deleted and p.deleted and not exists (
+    where (n.version < p.until and n.until > p.version or n.deleted and p.deleted and not exists (
         select from meta.inodes where space = $1 and ino = n.parent and nlink > 0 offset 0
-    ) offset 0
+    )) and not (n.until <= $8 and (
+        (n.ino, n.item) in (select * from unnest($4::bigint[], $5::bigint[]))
+        or (n.ino, n.parent) in (select * from unnest($6::bigint[], $7::bigint[]))
+    )) offset 0
 )"""  # noqa: S608
 # The names, in existing folders, of inodes that neither exist nor have a state in the trash any more. They must leave
 # the trash: if their folder were deleted and restored later, the restore would report them as lost files.
@@ -131,11 +139,14 @@ class Purging:
         _check_owner(identity, message)
         async with self._database.turn_of_past(message.space):
             reach = await self._reach(identity, message)
-            if not message.snapshots and message.items:
+            if not message.full and message.items:
                 await self._check_still_in_trash(message, message.items)
             async with self._database.snapshot() as connection:
                 await check_all_confirmed(connection, message, reach)
-            return await self._erase(message, reach)
+                kept = () if message.from_snapshots else await _snapshots_with(connection, message, reach)
+            keeps_names = message.full and (message.keeps_names or bool(kept))
+            step = await self._erase(replace(message, keeps_names=keeps_names), reach)
+            return replace(step, snapshots=kept)
 
     async def _check_still_in_trash(self, message: Purge, items: Sequence[int]) -> None:
         """Refuse the step if a chosen entry of the trash has been restored since the user saw the list.
@@ -154,12 +165,10 @@ class Purging:
         for part in _parts(reach.whole.union(reach.partly, reach.roots)):
             async with self._database.transaction() as connection:
                 await forget_earlier_facts(connection, space, part)
-        for table, which, *keys in _steps(reach, message):
-            # The "- 0" keeps PostgreSQL from choosing an index on ``until`` for this condition.
-            confirmed = f"{which} and p.until - 0 <= ${len(keys) + 2}"
-            await self._remove(
-                table, confirmed, space, *keys, message.until or ID_MAX, snapshots=reach.snapshots
-            )
+        for table, which, *keys in _confirmed_steps(reach, message):
+            stays = staying(table, message)
+            await take_out(self._database, table, f"{which} and {stays}", space, *keys)
+            await remove(self._database, table, f"{which} and not {stays}", space, *keys)
         for part in _parts(set(reach.partly)):
             await take_out(self._database, "dentries", _STATELESS, space, part)
         # Mounts must drop their cached history. Emptying the trash needs this, too: it changes automatic snapshots.
@@ -180,7 +189,8 @@ class Purging:
         _check_owner(identity, message)
         reach, names = await self._reach(identity, message), set[Name]()
         async with self._database.connection() as connection:
-            is_own = not reach.snapshots and await _is_own(connection, message, reach)
+            is_own = not reach.is_full and await _is_own(connection, message, reach)
+            kept = await _snapshots_with(connection, message, reach)
             for part in _parts(reach.whole.union(reach.partly) - reach.staying):
                 names.update(
                     (parent, name)
@@ -190,7 +200,8 @@ class Purging:
             # Names outside the purged folders come first. They may surprise the user, so the limit must not hide them.
             shown = sorted(names, key=lambda name: (name[0] in reach.whole, name))[:SHOWN_MAX]
             paths = await last_paths(connection, message.space, shown)
-        return PurgePreview(tuple(dict.fromkeys(paths.values())), len(names) - len(shown), reach.last, is_own)
+        more = len(names) - len(shown)
+        return PurgePreview(tuple(dict.fromkeys(paths.values())), more, reach.last, is_own, kept)
 
     async def _reach(self, identity: Identity, message: Purge) -> Reach:
         async with self._database.snapshot() as connection:
@@ -200,12 +211,6 @@ class Purging:
             if message.only_own and not await _is_own(connection, message, reach):
                 raise Refused(Code.STALE, "another device has restored or deleted a part of this item")
         return reach
-
-    async def _remove(self, table: str, which: str, space: SpaceId, *keys: object, snapshots: bool) -> None:
-        if not snapshots:
-            await take_out(self._database, table, f"{which} and {IN_SNAPSHOT}", space, *keys)
-            which = f"{which} and not {IN_SNAPSHOT}"
-        await remove(self._database, table, which, space, *keys)
 
     async def _log(self, space: SpaceId, session: SessionId, done: Sequence[Operation]) -> None:
         operations = [pack_operation(op) for op in done]
@@ -234,6 +239,24 @@ async def _is_own(connection: Connection, message: Purge, reach: Reach) -> bool:
     return True
 
 
+async def _snapshots_with(connection: Connection, message: Purge, reach: Reach) -> tuple[Name, ...]:
+    """The folders and names of the snapshots that have earlier contents of this step's files."""
+    found = set[Name]()
+    if await connection.fetchval(_HAS_SNAPSHOTS, message.space):
+        for table, which, *keys in _confirmed_steps(reach, message):
+            if table == "inodes":
+                rows = await connection.fetch(snapshots_with(which), message.space, *keys)
+                found.update((folder, name) for folder, name in rows)
+    return tuple(sorted(found))
+
+
+def _confirmed_steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:
+    """``_steps``, limited to the rows that ended up to ``Purge.until``."""
+    for table, which, *keys in _steps(reach, message):
+        # The "- 0" keeps PostgreSQL from choosing an index on ``until`` for this condition.
+        yield table, f"{which} and p.until - 0 <= ${len(keys) + 2}", *keys, message.until or ID_MAX
+
+
 def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:
     """Yield the deletions of one step in their order: a table of the history, an SQL condition, and its arguments."""
     contents = [table for table in TABLES if table != "dentries"]
@@ -248,12 +271,20 @@ def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[obje
         yield from ((table, _OF, part) for table in contents)
     for part in _parts(set(reach.partly)):
         pairs = [(ino, item) for ino in part for item in reach.partly[ino]]
-        yield "dentries", _NAMES_OF_ITEMS, part, [ino for ino, _ in pairs], [item for _, item in pairs]
-        yield from ((table, _NAMELESS, part, list(reach.listed.intersection(part))) for table in contents)
+        yield "dentries", _NAMES_OF_ITEMS, part, *_columns(pairs)
+        # A snapshot can keep a purged name, so the query is told the purged names instead of looking for what is left.
+        places = [(ino, each) for ino in set(part) - reach.spared for each in reach.files_inside.get(ino, ())]
+        names = *_columns(pairs), *_columns(places), message.until or ID_MAX - 1
+        listed = list(reach.listed.intersection(part))
+        yield from ((table, _NAMELESS, part, listed, *names) for table in contents)
     for part in _parts((roots | reach.earlier) - reach.staying):
         yield "dentries", _NAMES, part
     if message.period:
         yield "dentries", _NAMES_IN_PERIOD, list(roots & reach.staying), *message.period
+
+
+def _columns(pairs: Sequence[tuple[int, int]]) -> tuple[list[int], list[int]]:
+    return [first for first, _ in pairs], [second for _, second in pairs]
 
 
 def _parts(inos: set[InodeId]) -> Iterator[list[InodeId]]:
