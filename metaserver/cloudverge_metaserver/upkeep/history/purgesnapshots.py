@@ -51,7 +51,7 @@ def staying(table: str, message: Purge) -> str:
     is_folder = _IS_FOLDER[table]
     if message.from_snapshots:
         is_unchanged = _IS_UNCHANGED if table in ("inodes", "dentries") else "false"
-        return f"exists (select from {_NAMED_SEQS} and ({is_folder} or {is_unchanged}))"  # noqa: S608
+        return f"exists (select from {_NAMED_SEQS} and ({is_folder} or {is_unchanged}))"
     if message.keeps_names:
         return "true" if table == "dentries" else f"({is_folder} or {IN_SNAPSHOT})"
     return IN_SNAPSHOT
