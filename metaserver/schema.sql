@@ -8,7 +8,6 @@
 --
 --   present files   spaces, inodes, dentries, extents, xattrs, orphans, attribute_use, oplog
 --   history, trash  moments, snapshots, past_inodes, past_dentries, past_extents, past_xattrs, past_gaps, cluster_trash
---   full disks      early_losses, history_at_risk, room_steps, keep_history
 --   contents        chunks, replicas, digests, differing_copies, partial_chunks, unused_pages
 --   storage         servers, removed_nodes, buckets, objects
 --   mounts          sessions, incarnations, leases, id_ranges, idle_sessions
@@ -185,8 +184,7 @@ create table meta.spaces (
     -- The retention policy of this space; null: that of the cluster applies (database/clusterpolicy.py).
     retention text,
     -- When a restore of files or an undo last read from the history. Thinning waits for some minutes afterwards, so
-    -- that it does not remove the source (database/restoring.py). For a day, the history may also take more of the
-    -- quota (upkeep/history/quotashare.py).
+    -- that it does not remove the source (database/restoring.py).
     copied_back_at timestamptz,
     primary key (space)
 );
@@ -414,17 +412,6 @@ create table meta.servers (
     bucket_trouble text not null default '',
     -- While last_seen is 'infinity', the time of the last heartbeat that was stored. Otherwise null.
     last_stored timestamptz,
-    -- The bytes that the server must free before its own limit (--capacity-bytes) allows a new chunk; 0: none, or
-    -- unknown.
-    over_limit_bytes bigint not null default 0,
-    -- The free space of the file system including the reserve, minus the unused pages that it has kept because it does
-    -- not support holes. So the value can be negative. Null: the server does not report it.
-    available_bytes bigint,
-    -- The total of all bytes that the server has ever freed.
-    freed_bytes bigint not null default 0,
-    -- The bytes that the server has freed since its start, as last reported. freed_bytes grows by the difference
-    -- between two reports.
-    freed_since_start bigint not null default 0,
     unique (uuid),
     primary key (server)
 );
@@ -1212,37 +1199,6 @@ create table meta.audit_folders (
     primary key (space, folder, first_n)
 );
 
--- Sums of the history that was deleted before its retention had ended (database/earlylosses.py). cv status reports a
--- row for some days after deleted_at.
-create table meta.early_losses (
-    -- Null: the row counts backup holds, which belong to no space.
-    space bigint,
-    -- 'disks': the disks were full. 'quota': the history took too much of the space's quota.
-    reason text not null,
-    -- The number of moments that were removed.
-    states bigint not null,
-    -- The number of files and folders that were removed from the trash.
-    trash bigint not null,
-    -- The number of backup holds that were ended.
-    holds bigint not null,
-    -- Everything that was removed had been replaced or deleted before this time.
-    until timestamptz not null,
-    -- The time of the last early deletion.
-    deleted_at timestamptz not null,
-    foreign key (space) references meta.spaces(space) on delete cascade
-);
-create unique index early_losses_by_space on meta.early_losses (coalesce(space, 0::bigint), reason);
-
--- This table has a row while the disks are so full that history will soon be deleted early. cv status then warns.
-create table meta.history_at_risk (
-    one boolean not null default true,
-    -- History would be deleted already, but the last early deletion has freed no disk space, so no further one follows
-    -- (see room_steps).
-    is_stopped boolean not null default false,
-    primary key (one),
-    check (one)
-);
-
 -- The sealed chunks with blocks that no running server has. Their replicas are BAD, and none is removed until the chunk
 -- is whole again. Repair writes these rows from the answers of the servers, so deleting a row loses nothing.
 create table meta.partial_chunks (
@@ -1333,45 +1289,6 @@ create table meta.cluster_indexing (
     -- It begins as true in a new cluster. In a cluster that had spaces before migration 0050, an administrator must
     -- turn it on.
     is_on boolean not null,
-    primary key (one),
-    check (one)
-);
-
--- The last early deletion of history (a step) for each disk. A full disk allows the next step only after it has really
--- gained space. Otherwise a disk that never frees anything, for example because of a btrfs snapshot, would lose all
--- history. upkeep/history/stepcheck.py has the rules.
-create table meta.room_steps (
-    -- The chunkservers on the disk.
-    servers bigint[] not null,
-    -- The row is about one server whose own limit (--capacity-bytes) is tighter than the free space of its disk.
-    is_limited boolean not null,
-    -- The space that the step should free.
-    expected_bytes bigint not null,
-    -- The free space plus stored_bytes before the step. This column and the next three are the baseline with which
-    -- later measurements are compared.
-    usable_bytes bigint not null,
-    -- The sum of servers.freed_bytes before the step.
-    freed_bytes bigint not null,
-    -- The size of the deleted contents that only the holds of daily backups kept before the step.
-    held_bytes bigint not null,
-    -- The sum of servers.stored_bytes before the step.
-    stored_bytes bigint not null,
-    -- 'waiting': the result is not known yet. 'gained': the disk has gained the space. 'failed': it has not.
-    -- 'disturbed': it has not, but the caches of mounts on the same disk may have taken the space. 'allows next': daily
-    -- backups hold the contents, so ending their holds must follow.
-    state text not null,
-    -- The number of retries since the last step that has certainly freed space.
-    retries integer not null,
-    -- The gain came late or was too large, so another program may have caused it. The disk is measured again before the
-    -- next step.
-    is_doubtful boolean not null,
-    primary key (servers),
-    check (state = any (array['waiting'::text, 'gained'::text, 'disturbed'::text, 'failed'::text, 'allows next'::text]))
-);
-
--- This table has a row while the operator has chosen that no history is deleted early because of full disks.
-create table meta.keep_history (
-    one boolean not null default true,
     primary key (one),
     check (one)
 );

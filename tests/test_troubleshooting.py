@@ -49,7 +49,9 @@ FEEDS = {
     "await failover_problem(connection)": "metaserver/database/failovers:failover_problem",
     "await differing_problem(cluster.database)": "metaserver/upkeep/checks/comparing:differing_problem",
     "cluster.disk.refusal('files or accounts').message": "protocol/fulldisk:FULL",
-    "history": "metaserver/database/earlylosses:history_problems,AT_RISK,STOPPED",
+    "await low_disks_problem(cluster.database, cluster.servers, viewer)": (
+        "metaserver/upkeep/history/sizenotices:low_disks_problem"
+    ),
     "await lost_files_problems(cluster.database, paths, claims)": (
         "metaserver/upkeep/repairs/lostfiles:lost_files_problems"
     ),

@@ -22,10 +22,6 @@ class Capacity:
     cap_bytes: int  # 0: the whole file system
     stored_bytes: int = 0
     reserve_bytes: int = -1  # -1: two chunks, or an eighth of a small disk
-    # The bytes freed since the start. ``stored_bytes`` cannot show them, because writes raise it meanwhile.
-    freed_bytes: int = 0
-    # The bytes cleaned since the start that still use disk space, because the file system cannot punch holes.
-    unfreed_bytes: int = 0
 
     def freed(self, size_bytes: int) -> None:
         """Count these bytes as freed.
@@ -34,7 +30,6 @@ class Capacity:
         changes that other tasks make meanwhile.
         """
         self.stored_bytes = max(0, self.stored_bytes - size_bytes)
-        self.freed_bytes += max(0, size_bytes)
 
     def total_bytes(self, room: Room) -> int:
         """The reported size."""
@@ -50,10 +45,6 @@ class Capacity:
         if self.cap_bytes:
             free = min(free, self._below_limit_bytes(room))
         return max(0, free - claimed_bytes)
-
-    def over_limit_bytes(self, room: Room, claimed_bytes: int) -> int:
-        """The bytes to free here before ``cap_bytes`` allows a new chunk, even if the disk has free space."""
-        return max(0, claimed_bytes + CHUNK_BYTES - self._below_limit_bytes(room)) if self.cap_bytes else 0
 
     def check(self, room: Room, claimed_bytes: int, wanted_bytes: int) -> None:
         """Refuse a chunk that could not be stored."""

@@ -48,8 +48,6 @@ class Cleaner:
                 self._store.became_sealed(SealedChunk(table))
             if (freed := await self._workers.run(self._free, chunk, merged, held.length)) is not None:
                 self._store.capacity.freed(freed)
-            else:
-                self._store.capacity.unfreed_bytes += _size(merged) - _size(held.table.unused)
 
     def _table(self, held: SealedChunk, unused: Sequence[Range], merged: Crcs) -> Table:
         before, crcs = held.view(), held.table.crcs[:]
@@ -83,10 +81,6 @@ class Cleaner:
 
 def _pairs(unused: Crcs) -> list[Range]:
     return list(zip(unused[::2], unused[1::2], strict=True))
-
-
-def _size(unused: Crcs) -> int:
-    return sum(end - start for start, end in _pairs(unused))
 
 
 def _blocks_of(ranges: Iterable[Range]) -> list[int]:

@@ -68,9 +68,6 @@ class Report(msgspec.Struct, frozen=True):
     stored_bytes: int = 0
     last_chunk: int = 0  # the highest id here, while nothing else shows which database is ours
     bucket: BucketReport | None = None
-    over_limit_bytes: int = 0
-    freed_bytes: int = 0  # since this process started
-    available_bytes: int | None = None  # on the file system, with the reserve and preallocated space
 
 
 class Address(msgspec.Struct, frozen=True):
@@ -233,7 +230,6 @@ class Registration:
             "http_url": address.http_url,
             "capacity_bytes": report.capacity_bytes,
             "free_bytes": report.free_bytes,
-            "over_limit_bytes": report.over_limit_bytes,
             "receipt_key": base64.b64encode(self._home.receipt_key).decode(),
             "rack": address.rack,
             "csr": self._renewal.request(),

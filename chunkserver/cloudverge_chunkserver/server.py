@@ -241,10 +241,6 @@ class ChunkServer(Member):
             disk_free_bytes=max(0, room.free_bytes - store.capacity.reserved_bytes(room)),
             stored_bytes=store.capacity.stored_bytes,
             last_chunk=0 if self.home.membership and self.home.marks.seen.mark else store.last_loaded,
-            over_limit_bytes=store.capacity.over_limit_bytes(room, claimed),
-            freed_bytes=store.capacity.freed_bytes,
-            # Pages that stay count like those of a snapshot, or other deletions would pass for theirs.
-            available_bytes=room.free_bytes + store.preallocated_bytes() - store.capacity.unfreed_bytes,
         )
 
     def figures(self) -> dict[str, float]:

@@ -242,10 +242,6 @@ class ChunkStore:
         """The bytes by which OPEN chunks may still grow."""
         return sum(chunk.claim_bytes for chunk in self._open.values())
 
-    def preallocated_bytes(self) -> int:
-        """The space behind the ends of OPEN chunks. The disk counts it as used, but sealing gives it back."""
-        return sum(self.disk.preallocated(chunk, Part.DATA) for chunk in list(self._open))
-
     def free_bytes(self) -> int:
         """The free bytes for new chunks."""
         return self.capacity.free_bytes(self.disk.room(), self.claimed_bytes())

@@ -13,7 +13,7 @@ TASKS: Final = {
     "Accounts": "signup login logout whoami passwd 2fa devices profiles admin",
     "Setting up this machine": "up down autostart adopt install-helper upgrade-database",
     "Storage": (
-        "nodes metaservers repairs doctor fsck copies full-disk add-disk bucket add-node join drain remove-node"
+        "nodes metaservers repairs doctor fsck copies add-disk bucket add-node join drain remove-node"
     ),
     "Backups": "offsite backup backups restore-backup export new-history",
 }

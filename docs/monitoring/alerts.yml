@@ -37,26 +37,12 @@ groups:
         annotations:
           summary: "storage server {{ $labels.server }} has only {{ $value | humanizePercentage }} of its space free"
 
-      - alert: HistoryAtRisk
-        expr: cloudverge_history_at_risk > 0
+      - alert: HistoryFillsDisks
+        expr: cloudverge_history_bytes > 100 * 2^20 and cloudverge_disks_low > 0
         for: 1m
         labels: {severity: warn}
         annotations:
-          summary: "the disks are almost full, so the trash and earlier versions will soon be deleted early"
-
-      - alert: HistoryDeletionStopped
-        expr: cloudverge_history_deletion_stopped > 0
-        for: 1m
-        labels: {severity: page}
-        annotations:
-          summary: "the disks are almost full, and deleting history made no room: see cv status on the server"
-
-      - alert: HistoryDeletedEarly
-        expr: cloudverge_history_deleted_early > 0
-        for: 1m
-        labels: {severity: page}
-        annotations:
-          summary: "full disks have ended {{ $value }} {{ $labels.kind }} early: see cv status on the server"
+          summary: "the disks are almost full, and the trash, versions and snapshots hold {{ $value | humanize1024 }}B: free space with cv trash --empty, cv purge or cv up --retention"
 
       - alert: DamagedChunks
         expr: cloudverge_chunkserver_damaged_chunks > 0

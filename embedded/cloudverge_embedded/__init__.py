@@ -12,7 +12,7 @@ Reading order:
 4. ``postgres``, with ``binaries``, ``postgresuser``, ``diskspace``, ``database`` and ``owndatabase``
 5. ``updown`` (``cv up``, ``cv down``), ``launcher``, ``openmounts``, ``ports``, ``certificates``,
    ``browsercertificate``, ``systemd``, ``retentionchange``
-6. Storage nodes: ``addnode``, ``disks``, ``nodes``, ``copies``, ``fulldisk``, ``storagenode``, ``operatorclient``;
+6. Storage nodes: ``addnode``, ``disks``, ``nodes``, ``copies``, ``storagenode``, ``operatorclient``;
    buckets: ``bucketstate``, ``buckets``, ``accesskeys``; ``metaservers``
 7. On a node: ``join`` (``cv join``), ``nodesetup``, ``nodeuser``, ``metaservernode``
 8. ``fsck`` and the package ``backup``

@@ -504,7 +504,7 @@ def _jobs(
 
     deletion = Deletion(database, servers, links, desk, settings.delete_grace_s)
     thinning = Thinning(database, servers, settings.retention)
-    cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s, thinning.holds_up_cleaning)
+    cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
     copies = copycount.CopyCount(database, wake.look_at_all_chunks)
     compare = comparing.Comparing(database, Digests(database, links, desk), wake.copies_changed)
     listing = Inventory(database, links, desk, servers)

@@ -76,18 +76,6 @@ async def test_cleaning_frees_disk_space_and_keeps_all_other_bytes(cluster):
     )
 
 
-async def test_pages_that_a_disk_without_holes_keeps_count_as_not_available(cluster, monkeypatch):
-    await sealed_on(cluster, 1)
-    server = cluster.servers[1]
-    room = server.store.disk.room()
-    monkeypatch.setattr(server.store.disk, "room", lambda: room)
-    monkeypatch.setattr(server.store.disk, "free", lambda *_: False)
-    before = server.report().available_bytes
-    for _ in range(2):
-        await clean(cluster, 1)
-        assert before - server.report().available_bytes == sum(end - start for start, end in UNUSED)
-
-
 async def test_cleaning_a_restored_chunk_keeps_the_files_that_share_a_page_with_unused_bytes(cluster):
     await sealed_on(cluster, 1)
     header, gaps = cluster.servers[1].store.find(5).header, ((100, 5000), (BLOCK_BYTES + 7, BLOCK_BYTES + 9))

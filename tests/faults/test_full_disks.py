@@ -2,7 +2,6 @@
 
 import ctypes
 import errno
-import json
 import mmap
 import os
 import random
@@ -130,24 +129,10 @@ def test_when_all_disks_are_full_the_writer_is_told_and_rm_makes_room(small_disk
     assert (cold / "kept").read_bytes() == PIECE
 
 
-def test_history_gives_way_on_disks_that_lack_the_space_for_one_chunk(small_disks):
-    cluster = small_disks(DISK_BYTES, DISK_BYTES, DISK_BYTES)
-    mount = cluster.mount()
-    assert _fill(mount, 600)[1] == errno.ENOSPC
-    cluster.sql("update meta.spaces set moment_due = meta.now(), revision = revision + 1")
-    for path in mount.path.glob("file-*"):
-        path.unlink()
-    mount.sync(within_s=90)
-    wait_until(lambda: _free_bytes(mount.path) > CHUNK_BYTES, 2 * FREED_WITHIN_S, "df shows free space")
-    again = _fill_at_last(mount, 30)
-    _assert_whole(cluster.remount_cold(mount), again)
-
-
 @pytest.mark.slow
-@pytest.mark.parametrize("way", ["purge", "cv trash", "desktop"])
+@pytest.mark.parametrize("way", ["purge", "cv trash", "retention", "desktop"])
 def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_for_good(small_disks, way):
     cluster = small_disks(DISK_BYTES, DISK_BYTES, DISK_BYTES)
-    assert "keep the trash" in program("cv", "full-disk", "keep-history", "--dir", cluster.home)
     mount = cluster.mount()
     whole, error = _fill(mount, 600)
     assert error == errno.ENOSPC
@@ -168,7 +153,12 @@ def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_fo
         file.flush()
         os.fsync(file.fileno())
     assert {path.name for path in whole} <= {path.name for path in trash.iterdir()}
-    if way == "purge":
+    wait_until(
+        lambda: "cv trash --empty" in str(mount.status().get("problems")), 30, "the status names the way"
+    )
+    if way == "retention":
+        program("cv", "retention", "none", "--yes", "--path", mount.path)
+    elif way == "purge":
         for path in whole:
             program("cv", "purge", "--yes", mount / path.name)
     elif way == "cv trash":
@@ -177,26 +167,6 @@ def test_full_disks_that_keep_their_history_get_room_when_the_user_deletes_it_fo
         subprocess.run(["find", trash, "-mindepth", "1", "-delete"], check=True)
     wait_until(lambda: _free_bytes(mount.path) > CHUNK_BYTES, 2 * FREED_WITHIN_S, "df shows free space")
     _fill_at_last(mount, 30)
-
-
-def test_the_choice_of_the_operator_outlasts_a_restart(make_cluster):
-    cluster = make_cluster()
-    cluster.up()
-
-    def choose(*choice: str) -> dict[str, object]:
-        return json.loads(program("cv", "full-disk", *choice, "--json", "--dir", cluster.home))
-
-    cluster.sql(
-        """insert into meta.room_steps
-            select array[min(server)], false, 1 << 30, 1::bigint << 60, 0, 0, 0, 'failed', 1, false from meta.servers"""
-    )
-    assert choose("keep-history")["keeps_history"]
-    cluster.kill("metaserver-1")
-    cluster.up()
-    assert choose()["keeps_history"]
-    assert len(choose("delete-history")["stopped_servers"]) == 1
-    assert "made no room on storage node" in program("cv", "full-disk", "--dir", cluster.home)
-    assert choose("retry") == {"keeps_history": False, "stopped_servers": []}
 
 
 def test_rm_makes_room_although_each_chunk_still_has_a_file_in_use(small_disks):
@@ -304,20 +274,6 @@ def test_with_a_full_spill_a_document_is_saved_and_rm_makes_room_without_the_ser
     assert sorted(path.name for path in mount.path.iterdir()) == ["document", "other film"]
     assert (mount / "document").read_bytes() == b"new"
     assert (mount / "other film").read_bytes() == PIECE[::-1] + PIECE * (count - 1)
-
-
-def test_the_metaserver_learns_how_much_a_server_must_free_to_get_below_its_own_limit(make_cluster):
-    limit, reserve = 32 << 20, 4 << 20
-    settings = {"CAPACITY_BYTES": limit, "RESERVE_BYTES": reserve}
-    cluster = make_cluster(
-        environment={f"CLOUDVERGE_CHUNKSERVER_{name}": str(value) for name, value in settings.items()}
-    )
-    cluster.up()
-
-    def reported() -> set[int]:
-        return {row[0] for row in cluster.sql("select over_limit_bytes from meta.servers")}
-
-    wait_until(lambda: reported() == {CHUNK_BYTES + reserve - limit}, 30, "each server has reported it")
 
 
 @pytest.fixture

@@ -185,7 +185,7 @@ def test_a_guest_sees_the_missing_files_of_a_deleted_folder_but_none_from_before
     for command in ("mv given/top top", "rm top/1.txt", "mv top given/top", "rm -r given/top"):
         subprocess.run(command.split(), cwd=owner.path, check=True)
         owner.sync()
-    # A full disk takes files out of the trash, and leaves their names.
+    # Earlier releases took files out of the trash on a full disk, and left their names.
     cluster.sql(
         "update meta.past_inodes set deleted = false where space = $1 and ino = any($2)",
         space_of(owner),

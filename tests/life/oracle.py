@@ -47,7 +47,7 @@ class Memory:
         return self._debts
 
     def forgive(self):
-        """History may give way to a quota, and the user may empty the trash."""
+        """The user may purge files, and empty the trash."""
         self._debts = []
 
 

@@ -19,8 +19,7 @@ ATTRIBUTE_BYTES = 60_000
 REFUSED_WITHIN_S = 15
 # Another program takes the disk in these steps. It stops above the reserve of the database.
 OTHERS_LEAVE_BYTES = range(LEFT_FREE_BYTES, 250 * MIB, -30 * MIB)
-WARNING = "will soon be deleted early"
-LOSS = "history was deleted early, because the disks were full"
+WARNING = "the disks are almost full"
 
 
 class StorageSteps:
@@ -60,6 +59,7 @@ class StorageSteps:
         world.pass_time_until(
             lambda: all(map(self._has_sent_all, world.devices)), "deleting lets changes through"
         )
+        desktop.cv("purge", filler, "--yes")
         world.pass_time_until(lambda: self._accepts(filler, 2 * PIECE_BYTES), "deleting has freed the disk")
         filler.unlink()
         with life.changing(desktop):
@@ -72,7 +72,7 @@ class StorageSteps:
         life.check_from_a_new_device()
 
     def share_the_disk(self):
-        """Another program slowly fills the disk. A large history gives way after a warning, and a small one stays."""
+        """Another program slowly fills the disk. The status warns, and all history stays."""
         life, world, desktop = self._life, self._world, self._world.desktop
         life.idle([8 * DAY_S])  # a new history keeps all contents for a week
         if world.bucket:
@@ -90,19 +90,19 @@ class StorageSteps:
             path.unlink()
         desktop.cv("sync", desktop.mountpoint)
         life.idle([3 * DAY_S])
-        life.memory.forgive()
         small = self._history_of(team)
         assert small == (1, [len(b"tuesday"), len(b"monday")]), f"the history before the disk fills: {small}"
-        said = self._let_another_program_write()
-        assert self._history_of(team) == small, "a few bytes of history were deleted, which made no room"
-        assert LOSS in said[-1], f"cv status --check does not say what went: {said[-1]}"
-        assert any(WARNING in each and LOSS not in each for each in said), f"no warning came first: {said}"
+        for size in OTHERS_LEAVE_BYTES:
+            world.cluster.leave_free(size)
+            life.idle([35])
+        world.pass_time_until(lambda: WARNING in self._problems(), "cv status --check warns")
+        assert self._history_of(team) == small, "the full disk has cost history"
+        trash = [row["path"] for row in desktop.cv("trash", desktop.mountpoint, "--json")]
+        assert "/large" in trash, "the full disk has cost an item of the trash"
         world.cluster.free_the_disk()
         if world.bucket:
             world.bucket.limit("none")
         world.pass_time_until(lambda: WARNING not in self._problems(), "the warning ends")
-        life.idle([3 * DAY_S])
-        world.pass_time_until(lambda: LOSS not in self._problems(), "the report ends after three days")
         desktop.cv("space", "delete", team.name, "--yes")
 
     def _new_team(self):
@@ -119,17 +119,6 @@ class StorageSteps:
         desktop = self._world.desktop
         versions = desktop.cv("history", team / "thesis", "--json")
         return len(desktop.cv("trash", team, "--json")), [row["size"] for row in versions]
-
-    def _let_another_program_write(self):
-        """Returns the problems after each step. The last step is the one that has reported a loss, if any has."""
-        said = []
-        for size in OTHERS_LEAVE_BYTES:
-            self._world.cluster.leave_free(size)
-            self._life.idle([35])
-            said.append(self._problems())
-            if LOSS in said[-1]:
-                break
-        return said
 
     def _problems(self):
         done = self._world.desktop.try_cv("status", "--check", self._world.desktop.mountpoint)

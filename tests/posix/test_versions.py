@@ -77,7 +77,7 @@ def test_commands_of_another_version_change_nothing_and_stop_no_cluster(cluster)
     other = as_version(PROTOCOL_VERSION + 1, cluster.new_path("version"))
     for words, refusal in [
         (("down",), "cv down --force"),
-        (("full-disk", "keep-history"), "upgrade CloudVerge"),
+        (("copies",), "upgrade CloudVerge"),
     ]:
         done = try_program("cv", *words, "--dir", cluster.home, enter=other)
         assert done.returncode

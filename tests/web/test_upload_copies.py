@@ -16,7 +16,7 @@ async def read(_):
 
 
 @pytest.mark.trio
-async def test_copies_give_way_before_the_history_does(tmp_path, monkeypatch):
+async def test_copies_give_way_before_the_cluster_lacks_space(tmp_path, monkeypatch):
     disk, copies, begun = SimpleNamespace(free=100 * GIB), UploadCopies(tmp_path), Begun("ann", b"", "", 9)
     monkeypatch.setattr(shutil, "disk_usage", lambda _: disk)
     await copies.extend("old", begun, 1, read)

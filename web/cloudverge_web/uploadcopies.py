@@ -25,7 +25,7 @@ from cloudverge_web import statefile
 
 GIB: Final = 1 << 30
 ALL_BYTES_MAX: Final = 20 * GIB
-# A cluster on the same disk deletes history below about 4 GiB, and refuses contents below about 2 GiB.
+# A cluster on the same disk ends backup holds below about 4 GiB, and refuses contents below about 2 GiB.
 FREE_BYTES_MIN: Final = 6 * GIB
 KEPT_S: Final = 24 * 3600.0
 READ_BYTES: Final = 1024 * 1024

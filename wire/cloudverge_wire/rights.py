@@ -157,7 +157,6 @@ METASERVER: Final = _routes(
         POST /v1/items/restored
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
         GET /v1/servers/metaservers  GET,PUT /v1/servers/copies
-        GET,PUT /v1/servers/full-disk  POST /v1/servers/full-disk/retry
         GET /v1/servers/buckets  GET,PUT /v1/servers/buckets/{name}
         POST /v1/servers/buckets/{name}/drain  POST /v1/servers/buckets/{name}/remove
     """),

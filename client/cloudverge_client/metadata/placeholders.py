@@ -1,4 +1,4 @@
-"""Placeholders for files in a deleted folder that the trash has removed early, to free space (I33). Pure.
+"""Placeholders for files in a deleted folder that an earlier release has removed from the trash. Pure.
 
 A placeholder is listed, but cannot be opened. So a program that copies the folder reports each missing file and fails,
 instead of making an incomplete copy without a word.

@@ -11,7 +11,6 @@ from cloudverge_wire.marks import HISTORIES_MAX, Mark, Seen
 _NO_NUL = r"^[^\x00]*$"  # PostgreSQL cannot store NUL in a text
 Text255 = Annotated[str, pydantic.Field(max_length=255, pattern=_NO_NUL)]
 Bytes64 = Annotated[int, pydantic.Field(ge=0, le=ID_MAX)]
-OverLimit = Annotated[Bytes64, pydantic.Field(description="to free before its own limit allows a chunk")]
 IsKnown = Annotated[bool, pydantic.Field(description="false: copies may be missing that are not counted yet")]
 
 
@@ -57,7 +56,6 @@ class RegisterBody(SeenBody):
     receipt_key: Annotated[str, pydantic.Field(pattern=r"^[A-Za-z0-9+/_-]{43}=?$")]  # 32 bytes in base64
     capacity_bytes: Bytes64
     free_bytes: Bytes64
-    over_limit_bytes: OverLimit = 0
     rack: Text255 = ""
     folder: Text255 = ""
     cluster: str = ""
@@ -77,11 +75,6 @@ class HeartbeatBody(SeenBody):
     disk: Text255 = ""
     disk_free_bytes: Bytes64 = 0
     stored_bytes: Bytes64 = 0
-    over_limit_bytes: OverLimit = 0
-    freed_bytes: Bytes64 = pydantic.Field(default=0, description="by deleting and cleaning, since its start")
-    available_bytes: Annotated[int, pydantic.Field(gt=-(1 << 62), lt=1 << 62)] | None = pydantic.Field(
-        default=None, description="free on its file system, including the reserve"
-    )
     hosts_version: Text255 = ""
     clock_ahead_s: pydantic.FiniteFloat = 0.0
     bucket: GatewayBody | None = None

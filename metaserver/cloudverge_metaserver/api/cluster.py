@@ -19,7 +19,7 @@ from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.earlylosses import Outlook, Reason, outlook, recent_loss
+from cloudverge_metaserver.database.historysize import history_bytes
 from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
@@ -171,33 +171,20 @@ class Cluster:
             stored.labels(str(row.state.server)).set(row.stored_bytes)
             unheard.labels(str(row.state.server)).set(row.unheard_s)
         _measure_buckets(registry, await all_buckets(self.database, self.servers))
-        await _measure_history(registry, self.database)
+        await _measure_history(registry, self.database, self.servers)
         return generate_latest(registry) + self.lease_metrics() + self.meter.text()
 
 
-async def _measure_history(registry: CollectorRegistry, database: Database) -> None:
-    at_risk = Gauge(
-        "cloudverge_history_at_risk", "1 if full disks will soon delete history early", registry=registry
+async def _measure_history(registry: CollectorRegistry, database: Database, servers: Servers) -> None:
+    size = Gauge(
+        "cloudverge_history_bytes", "One copy of the trash, earlier versions and snapshots", registry=registry
     )
-    stopped = Gauge(
-        "cloudverge_history_deletion_stopped",
-        "1 if the disks lack room, and deleting history has made none",
-        registry=registry,
-    )
-    deleted = Gauge(
-        "cloudverge_history_deleted_early",
-        "What full disks have deleted recently",
-        ["kind"],
-        registry=registry,
+    low = Gauge(
+        "cloudverge_disks_low", "1 if too few disks have ample space for new contents", registry=registry
     )
     async with database.connection() as connection:
-        found = await outlook(connection)
-        loss = await recent_loss(connection, Reason.DISKS)
-    at_risk.set(found == Outlook.AT_RISK)
-    stopped.set(found == Outlook.STOPPED)
-    deleted.labels("earlier states").set(loss.states)
-    deleted.labels("items of the trash").set(loss.trash)
-    deleted.labels("holds of backups").set(loss.holds)
+        size.set(await history_bytes(connection))
+    low.set(await servers.shortage() is not None)
 
 
 def _measure_buckets(registry: CollectorRegistry, buckets: list[Bucket]) -> None:

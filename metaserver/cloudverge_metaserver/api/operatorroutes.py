@@ -22,7 +22,6 @@ from cloudverge_metaserver.api.bodies import (
 from cloudverge_metaserver.api.bucketroutes import add_bucket_routes
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.api.copybodies import AllCopiesOut, CopiesBody, SpaceCopiesOut
-from cloudverge_metaserver.api.fulldiskroutes import add_full_disk_routes
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.upkeep.checks.consistency import Progress
 from cloudverge_metaserver.upkeep.repairs.copycount import list_copies, set_copies
@@ -127,7 +126,6 @@ def make_operator_routes(cluster: Cluster) -> APIRouter:
     _add_copies(router, cluster)
     _add_addresses(router, cluster)
     add_bucket_routes(router, cluster)
-    add_full_disk_routes(router, cluster.database)
 
     @router.get(METRICS, response_class=Response, responses={200: text("Prometheus' text format")})
     async def metrics() -> Response:

@@ -16,19 +16,19 @@ from cloudverge_metaserver.audit.recent import RecentOut
 from cloudverge_metaserver.audit.successors import SuccessorsOut
 from cloudverge_metaserver.chunks.buckets import all_buckets
 from cloudverge_metaserver.chunks.servers import ServerRow
-from cloudverge_metaserver.database.earlylosses import history_problems
 from cloudverge_metaserver.database.failovers import failover_problem
 from cloudverge_metaserver.database.witnesses import rollback_problem
 from cloudverge_metaserver.namespace.finding import LISTED_MAX, TIME_MAX_S, Finding, ListedOut, SizesOut
 from cloudverge_metaserver.namespace.paths import FOUND_MAX, PathOut, Paths
 from cloudverge_metaserver.upkeep.backups import complete_backups, is_on_one_disk
 from cloudverge_metaserver.upkeep.checks.comparing import differing_problem
+from cloudverge_metaserver.upkeep.history.sizenotices import low_disks_problem
 from cloudverge_metaserver.upkeep.holdnotices import hold_notices, old_holds
 from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth, HealthOut
 from cloudverge_metaserver.upkeep.repairs.lostfiles import lost_files_problems, partial_chunks_of
 from cloudverge_metaserver.upkeep.repairs.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
-from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId
 from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
@@ -60,10 +60,10 @@ def _add_servers(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
     async def servers(request: Request) -> dict[str, object]:
         rows, claims = await cluster.servers.with_gateways(), request.state.claims
         shown: dict[str, Any] = {"servers": [_shown(row) for row in rows], "is_known": False}
-        space = SpaceId(claims.space) if isinstance(claims, Identity) else None
-        shown |= await _protection(cluster, rows, space)
-        shown["most_copies"] = await cluster.servers.most_copies() if space is None else 0
-        shown["notices"] = hold_notices(await old_holds(cluster.database, None if space is None else claims))
+        viewer = claims if isinstance(claims, Identity) else None
+        shown |= await _protection(cluster, rows, viewer)
+        shown["most_copies"] = await cluster.servers.most_copies() if viewer is None else 0
+        shown["notices"] = hold_notices(await old_holds(cluster.database, viewer))
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)
@@ -112,20 +112,19 @@ def _add_status(router: APIRouter, cluster: Cluster) -> None:
 
 
 async def _protection(
-    cluster: Cluster, rows: list[ServerRow], space: SpaceId | None = None
+    cluster: Cluster, rows: list[ServerRow], viewer: Identity | None = None
 ) -> dict[str, object]:
     """The state of the backups, and the cluster's problems, as the fields of ``ProtectionOut``.
 
-    With ``space``, history that was deleted early is reported only for that space.
+    A ``viewer`` is told only of the history of the own space.
     """
     backup = await complete_backups(cluster.database)
     async with cluster.database.connection() as connection:
         problems = [await rollback_problem(connection), await failover_problem(connection)]
-        history = await history_problems(connection, space)
     problems.append(await differing_problem(cluster.database))
     if not cluster.disk.allows_growth():
         problems.append(cluster.disk.refusal("files or accounts").message)
-    problems.extend(history)
+    problems.append(await low_disks_problem(cluster.database, cluster.servers, viewer))
     return {
         "backup": asdict(backup),
         "problems": [problem for problem in problems if problem],

@@ -58,7 +58,6 @@ def make_server_routes(cluster: Cluster) -> APIRouter:
                 body.folder if not node and body.folder.startswith(("chunkserver-", "gateway-")) else "",
                 body.bucket.name if body.bucket else None,
                 body.bucket.proof if body.bucket else "",
-                body.over_limit_bytes,
             )
         )
         cluster.servers.admit(server)
@@ -102,11 +101,8 @@ async def _take_heartbeat(cluster: Cluster, server: ServerId, body: HeartbeatBod
         body.disk,
         body.disk_free_bytes,
         body.stored_bytes,
-        body.over_limit_bytes,
         body.bucket.owner if body.bucket else "",
         body.bucket.trouble if body.bucket else "",
-        body.freed_bytes,
-        body.available_bytes,
     )
     await cluster.servers.beat(server, said)
     cluster.servers.admit(server, body.clock_ahead_s)

@@ -105,9 +105,6 @@ _FREEABLE: Final = f"""
             and state in ({ReplicaState.UNTOLD}, {ReplicaState.BAD}, {ReplicaState.STALE}, {ReplicaState.DOOMED}))
         or exists (select from meta.chunks where state = {ChunkState.SEALED} and pinned_by is null and live_bytes > 0
             and (coalesce(kept_bytes, sealed_length) - live_bytes + past_bytes) * 8 > sealed_length)
-        or (select coalesce(sum(past_bytes), 0) from meta.chunks where past_bytes > 0) >= {CHUNK_AT_LEAST_BYTES}
-            and not exists (select from meta.buckets) and not exists (select from meta.keep_history)
-            and not exists (select from meta.history_at_risk where is_stopped)
         or exists (select from meta.chunks
             where space = $1 and pinned_by is not null and session = $2 and state = {ChunkState.SEALED}
             and (sealed_length - live_bytes) * 8 > sealed_length)

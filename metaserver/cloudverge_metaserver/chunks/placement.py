@@ -35,8 +35,6 @@ class ServerState:
     disk: str = ""  # the same for servers that share a file system, and so its free space; "": unknown
     is_disk_stale: bool = False  # ``disk`` may be outdated, because a reboot changes the names of disks.
     is_at_limit: bool = False  # it has reached its configured size limit, although its disk has free space
-    # The bytes to free on this server before its own limit allows a chunk.
-    over_limit_bytes: int = 0
 
     @property
     def drive(self) -> str:

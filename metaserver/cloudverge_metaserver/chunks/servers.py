@@ -52,11 +52,6 @@ HEARTBEAT_S: Final = 3.0
 MISSED: Final = 3
 HEARD_AFTER_S: Final = 2 * HEARTBEAT_S  # Within this time, every running server has sent a heartbeat.
 SILENT_AFTER_S: Final = MISSED * HEARTBEAT_S + 1.0
-# Servers report freed space late, so history and backup holds are not deleted early while space is being freed. But a
-# user who deletes and writes all the time must not keep the servers full that way. So while the servers are full, two
-# phases alternate: for 60 s, early deletions wait whenever space is being freed, and for 15 s they do not.
-WAIT_WHILE_FREEING_S: Final = 60.0
-GIVE_WAY_ANYWAY_S: Final = 15.0
 LOST_AFTER_S: Final = 300.0  # a server that was restarted or updated comes back sooner
 # How long ``recent`` may use the last reading of all servers. Background jobs renew it sooner, unless the cluster is
 # quiet.
@@ -68,13 +63,13 @@ _log = structlog.get_logger("cloudverge.metaserver")
 _NOT_REGISTERED: Final = "this chunkserver is not registered: register it first"
 _REGISTER: Final = """
     insert into meta.servers as s (uuid, host, frame_port, http_url, rack, receipt_key, capacity_bytes, free_bytes,
-        node, folder, bucket, over_limit_bytes)
-    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11, $12)
+        node, folder, bucket)
+    values ($1, $2, $3, $4, $5, $6, $7, $8, $9, $10, $11)
     on conflict (uuid) do update set host = excluded.host, frame_port = excluded.frame_port,
         http_url = excluded.http_url, rack = excluded.rack, capacity_bytes = excluded.capacity_bytes,
         free_bytes = excluded.free_bytes, last_seen = clock_timestamp(), node = excluded.node,
         draining = s.draining and s.removed_at is null, removed_at = null, folder = excluded.folder,
-        bucket_owner = '', bucket_trouble = '', last_stored = null, over_limit_bytes = excluded.over_limit_bytes
+        bucket_owner = '', bucket_trouble = '', last_stored = null
     where s.receipt_key = excluded.receipt_key and s.bucket is not distinct from excluded.bucket
     returning server
 """
@@ -105,21 +100,18 @@ _OWN_GATEWAY: Final = """
 _HAS_KEY: Final = "select exists (select from meta.buckets where bucket = $1 and proof = $2)"
 _MAY_LEAVE: Final = f"select exists (select from meta.buckets b where {BUCKET_HAS_ROOM})"  # noqa: S608
 # A heartbeat need not survive a crash of PostgreSQL, because the next one follows in seconds. So it waits for no disk.
-# If a server has restarted, only the fall of ``stored_bytes`` shows what it has freed.
 _BEAT: Final = """
     update meta.servers set free_bytes = $2, capacity_bytes = $3, open_bytes = $4, chunks = $5, "full" = $6,
-        disk = $7, disk_free_bytes = $8, stored_bytes = $9, over_limit_bytes = $10,
-        bucket_owner = $11, bucket_trouble = $12, freed_since_start = $13, available_bytes = $14,
-        freed_bytes = freed_bytes + greatest(0, $13 - freed_since_start, stored_bytes - $9),
-        last_seen = case when $15 then 'infinity' else clock_timestamp() end,
-        last_stored = case when $15 then clock_timestamp() end
+        disk = $7, disk_free_bytes = $8, stored_bytes = $9, bucket_owner = $10, bucket_trouble = $11,
+        last_seen = case when $12 then 'infinity' else clock_timestamp() end,
+        last_stored = case when $12 then clock_timestamp() end
     where server = $1 and removed_at is null and set_config('synchronous_commit', 'off', true) = 'off'
     returning server
 """
 _SNAPSHOT: Final = f"""
     select s.server, s.uuid, s.host, s.frame_port, s.http_url, s.rack, s.free_bytes, s.capacity_bytes, s.chunks,
         s."full", s.draining, s.open_bytes, s.disk, s.disk_free_bytes, s.stored_bytes, s.folder,
-        s.over_limit_bytes, s.bucket, s.bucket_owner, s.bucket_trouble,
+        s.bucket, s.bucket_owner, s.bucket_trouble,
         s.bucket is not null and s.bucket_owner = (select history from public.cluster)
             and not {HAS_WITNESS} as owns_bucket,
         extract(epoch from clock_timestamp() - nullif(s.last_seen, 'infinity'))::float8 as unheard_s,
@@ -166,7 +158,6 @@ class Registration:
     folder: str = ""
     bucket: str | None = None  # of a gateway
     bucket_proof: str = ""
-    over_limit_bytes: int = 0
 
 
 @dataclass(frozen=True, slots=True)
@@ -181,19 +172,14 @@ class Heartbeat:
     disk: str = ""
     disk_free_bytes: int = 0
     stored_bytes: int = 0
-    over_limit_bytes: int = 0
     bucket_owner: str = ""
     bucket_trouble: str = ""
-    freed_bytes: int = 0
-    available_bytes: int | None = None
 
     def is_like(self, other: Heartbeat) -> bool:
         """Whether two heartbeats are equal, except for a small change of the free space."""
-        free = ("free_bytes", "disk_free_bytes", "available_bytes")
+        free = ("free_bytes", "disk_free_bytes")
         theirs = {name: getattr(other, name) for name in free}
-        is_near = all(
-            math.isclose(getattr(self, name) or 0, theirs[name] or 0, rel_tol=FREE_NOISE) for name in free
-        )
+        is_near = all(math.isclose(getattr(self, name), theirs[name], rel_tol=FREE_NOISE) for name in free)
         return is_near and other == replace(self, **theirs)
 
 
@@ -241,7 +227,6 @@ class Servers:
         self._noted: dict[ServerId, Heartbeat] = {}
         self._database, self._lost_after_s, self.copies = database, lost_after_s, copies
         self._freed_at_s = -HEARD_AFTER_S
-        self._full_since_s: float | None = None
         self._receipt_keys: dict[ServerId, bytes] = {}  # they never change
         # The admitted servers, each with how far its clock is ahead of ours.
         self._clocks: dict[ServerId, float] = {}
@@ -294,7 +279,6 @@ class Servers:
                 said.node,
                 said.folder,
                 said.bucket,
-                said.over_limit_bytes,
             )
         if server is None:
             _log.warning("a server claims another's place", uuid=said.uuid, host=said.host)
@@ -375,8 +359,7 @@ class Servers:
     async def shortage(self) -> Shortage | None:
         """Describe the lack of free space for new contents; None if there is enough.
 
-        A shortage leads to early deletions of history. Deleted history is gone for good, whereas writers can wait. So
-        one full server among many, which may belong to somebody else, causes no shortage. Servers that are away do not
+        One full server among many, which may belong to somebody else, causes no shortage. Servers that are away do not
         count as full. And there is no shortage while a bucket has free space, even if that bucket is away.
         """
         disks = _disks(rows := await self.all())
@@ -403,17 +386,6 @@ class Servers:
         async with self._database.connection() as connection:
             rows = await connection.fetch("select distinct replicas from meta.spaces")
         return [self.copies, *(row["replicas"] for row in rows)]
-
-    async def must_give_way(self) -> bool:
-        """Whether history may be deleted early now, and backup holds be ended, provided that this frees space."""
-        if not await self.is_full():
-            self._full_since_s = None
-            return False
-        now_s = time.monotonic()
-        if self._full_since_s is None:
-            self._full_since_s = now_s
-        in_cycle_s = (now_s - self._full_since_s) % (WAIT_WHILE_FREEING_S + GIVE_WAY_ANYWAY_S)
-        return not self.will_report_more() or in_cycle_s > WAIT_WHILE_FREEING_S
 
     def space_was_freed(self) -> None:
         """Note that a server has freed space that its heartbeats have not reported yet."""
@@ -471,7 +443,6 @@ class Servers:
             record["disk"],
             bool(record["disk"]) and (silent or record["server"] not in self._beating),
             record["full"] and record["disk_free_bytes"] - record["open_bytes"] >= CHUNK_BYTES,
-            record["over_limit_bytes"],
         )
         lost = is_lost(unheard_s, steady_s, self._lost_after_s)
         if silent:

@@ -2,23 +2,22 @@
 
 As a disk fills, it passes these limits:
 - *tight*, below a quarter of its size: ``cleaning`` frees small amounts, too;
-- *low*, below 10 GiB: users are warned that history is at risk;
-- *lacking*, below 2 GiB: history is deleted early, and backup holds end;
+- *low*, below 10 GiB: users are told how much their history holds;
+- *lacking*, below 2 GiB: the backup holds of daily backups end;
 - *refusing*, below the size of a chunk: it takes no new chunks.
 
 There is a ``Shortage`` only if too few servers are left for the copies of a new chunk. With two copies and three
 servers on separate disks, one full disk is no shortage, but two are.
 
-The limits for history are numbers of free bytes, so a large disk that other programs keep at 90 % has enough space.
+*Low* and *lacking* are numbers of free bytes, so a large disk that other programs keep at 90 % has enough space.
 On a small disk, the limits are shares of its size, where that is less: 25 % for *low*, and 15 % for *lacking*.
 """
 
-import math
-from collections.abc import Mapping, Sequence
-from dataclasses import dataclass, field, replace
+from collections.abc import Sequence
+from dataclasses import dataclass
 from typing import Final
 
-from cloudverge_metaserver.chunks.placement import ServerState
+from cloudverge_metaserver.chunks.placement import CHUNK_AT_LEAST_BYTES, ServerState
 from cloudverge_protocol.ids import CHUNK_BYTES, ServerId
 
 NEEDED_BYTES: Final = 2 << 30  # writers can go on with this much while space is being freed
@@ -26,10 +25,7 @@ NEEDED_SHARE: Final = 0.15
 NEEDED_BYTES_MIN: Final = CHUNK_BYTES + (1 << 20)  # a chunkserver without space for a chunk refuses writes
 WARNING_BYTES: Final = 10 << 30
 WARNING_SHARE: Final = 0.25
-# A server can have a size limit of its own. No history is deleted for a server that exceeds it by more than this. That
-# happens only if the operator has lowered the limit, perhaps by mistake. What a large deletion frees is known only
-# roughly, so all history could go without bringing the server below its limit.
-OVER_LIMIT_BYTES_MAX: Final = 2 * CHUNK_BYTES
+NOTICEABLE_SHARE: Final = 0.05
 TIGHT_SHARE: Final = 0.25  # a disk is tight if less than this share of it is free
 
 
@@ -42,7 +38,6 @@ class Disk:
 
     servers: tuple[ServerState, ...]
     size_bytes: int
-    over_limit: frozenset[ServerId] = frozenset()  # no history is deleted to bring these below their limits
 
     @property
     def ids(self) -> tuple[ServerId, ...]:
@@ -51,7 +46,7 @@ class Disk:
     @property
     def copies(self) -> int:
         """How many copies of a new chunk its servers would take, if they had free space."""
-        return sum(not each.draining and each.server not in self.over_limit for each in self.servers)
+        return sum(not each.draining for each in self.servers)
 
     @property
     def free_bytes(self) -> int:
@@ -59,7 +54,7 @@ class Disk:
 
     @property
     def needed_bytes(self) -> int:
-        """The free space below which history is deleted early."""
+        """The free space below which backup holds end."""
         return max(NEEDED_BYTES_MIN, min(NEEDED_BYTES, int(NEEDED_SHARE * self.size_bytes)))
 
     @property
@@ -71,7 +66,7 @@ class Disk:
     def is_tight(self) -> bool:
         """Whether cleaning frees small amounts, too.
 
-        A low disk always counts as tight. Otherwise history that is deleted early might free nothing there (I33).
+        A low disk always counts as tight. Otherwise a user who follows the warning might free nothing there.
         """
         return self.is_low or self.free_bytes < TIGHT_SHARE * self.size_bytes
 
@@ -96,14 +91,12 @@ class Shortage:
     """Too few disks have enough free space for the copies of new contents.
 
     ``free_bytes`` and ``needed_bytes`` are those of the fullest disk that a new chunk would have to use. ``servers``:
-    all servers on disks that are low. ``disks`` and ``copy_counts`` are the arguments of ``shortage_of``.
+    all servers on disks that are low.
     """
 
     free_bytes: int
     needed_bytes: int
     servers: tuple[ServerId, ...] = ()
-    disks: Sequence[Disk] = field(default=(), compare=False)
-    copy_counts: Sequence[int] = field(default=(), compare=False)
 
     @property
     def lacking_bytes(self) -> int:
@@ -111,69 +104,15 @@ class Shortage:
         return max(0, self.needed_bytes - self.free_bytes)
 
     @property
-    def refusing(self) -> list[Disk]:
-        """The disks that have no space for a chunk; none while ``lacking_bytes`` is 0.
-
-        Open chunks count with their maximum size.
-        """
-        return [disk for disk in self.disks if self.lacking_bytes and disk.free_bytes < CHUNK_BYTES]
-
-    @property
-    def for_a_chunk_bytes(self) -> int:
-        """The most that a server of ``refusing`` must gain, before it takes a chunk again."""
-        return max(
-            (
-                max(NEEDED_BYTES_MIN - disk.free_bytes, each.over_limit_bytes)
-                for disk in self.refusing
-                for each in disk.servers
-                if each.server not in disk.over_limit
-            ),
-            default=0,
-        )
-
-    @property
-    def to_measure(self) -> set[tuple[ServerId, ...]]:
-        """The groups of servers for which to measure whether deleting history would let them take a chunk.
-
-        These are the servers of each disk in ``refusing``, and singly those of them that exceed their own limit.
-        """
-        alone = {(each.server,) for disk in self.refusing for each in disk.servers if each.over_limit_bytes}
-        return alone | {disk.ids for disk in self.refusing}
-
-    def where_freeing_helps(self, freeable: Mapping[tuple[ServerId, ...], int]) -> Shortage | None:
-        """The shortage without the disks and servers that would take no chunk even after all their history is gone.
-
-        Spaces that need more servers than are left do not count, because no deletion lets them write.
-        ``freeable``: the bytes that could be freed on each of ``to_measure``.
-        """
-        usable = self._usable(freeable)
-        most = sum(disk.copies for disk in usable)
-        return shortage_of(usable, *(copies for copies in self.copy_counts if copies <= most))
-
-    def with_room_after(self, freeable: Mapping[tuple[ServerId, ...], int]) -> set[ServerId]:
-        """The servers that have space for a chunk once ``freeable`` is freed."""
-        return {each for disk in self._usable(freeable) for each in disk.ids if each not in disk.over_limit}
-
-    def _usable(self, freeable: Mapping[tuple[ServerId, ...], int]) -> list[Disk]:
-        return [
-            replace(disk, over_limit=_staying_over_limit(disk, freeable))
-            for disk in self.disks
-            if disk.free_bytes + freeable.get(disk.ids, CHUNK_BYTES) >= CHUNK_BYTES
-        ]
-
-
-def _staying_over_limit(disk: Disk, freeable: Mapping[tuple[ServerId, ...], int]) -> frozenset[ServerId]:
-    return frozenset(
-        each.server
-        for each in disk.servers
-        if each.over_limit_bytes > min(OVER_LIMIT_BYTES_MAX, freeable.get((each.server,), math.inf))
-    )
+    def noticeable_bytes(self) -> int:
+        """Freeing less than this is worth neither a warning nor the end of a backup hold."""
+        return max(CHUNK_AT_LEAST_BYTES, int(NOTICEABLE_SHARE * self.free_bytes))
 
 
 def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
     """The shortage on these disks for spaces that keep ``copy_counts`` copies; None if enough servers have space.
 
-    A draining server with free space counts, because cancelling its drain lets writers go on without losing history.
+    A draining server with free space counts, because cancelling its drain lets writers go on.
     """
     ranked = sorted(
         (
@@ -186,4 +125,4 @@ def shortage_of(disks: Sequence[Disk], *copy_counts: int) -> Shortage | None:
     if not ranked or not (limiting := ranked[-1]).is_low:
         return None
     low = tuple(server for disk in disks if disk.is_low and disk.copies for server in disk.ids)
-    return Shortage(limiting.free_bytes, limiting.needed_bytes, low, disks, copy_counts)
+    return Shortage(limiting.free_bytes, limiting.needed_bytes, low)

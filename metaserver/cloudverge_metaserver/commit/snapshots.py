@@ -30,7 +30,7 @@ _SNAPSHOTS_TOO_LARGE: Final = (
     "snapshots take more than half of the quota: delete some snapshots before you make a new one"
 )
 _TOO_LARGE: Final = (
-    "earlier states take more than half of the quota, so the oldest ones may be deleted early: "
+    "earlier states take more than half of the quota: "
     "remove large files from them with cv purge, or ask for a larger quota"
 )
 

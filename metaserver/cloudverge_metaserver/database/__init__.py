@@ -6,7 +6,7 @@ Reading order:
   requests).
 - Files: ``places`` (paths), ``departures`` (stored items), ``authors`` (devices and their labels).
 - History: ``past`` (reads earlier states), ``keptstates`` (what a retention policy keeps), ``clusterpolicy`` (the
-  default policy), ``restoring`` (thinning waits for restores), ``earlylosses`` (history that was deleted early).
+  default policy), ``restoring`` (thinning waits for restores), ``historysize`` (its disk space).
 - Lost changes: ``continuity`` (notices an older database), ``failovers`` (warns after a failover), ``witnesses`` and
   ``devicemarks`` (notice a rollback of the whole cluster), ``randomids`` (keeps ids from repeating), ``restored``
   (prepares a restored database).

@@ -9,7 +9,6 @@ import time
 from collections.abc import Callable
 from typing import Final
 
-from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.ids import SpaceId
 
@@ -46,13 +45,6 @@ class RunningRestores:
                 return True
         self.stop_waiting(space)
         return False
-
-    async def notice_end(self, database: Database, space: SpaceId) -> None:
-        """Forget the wait if the restore has ended, even if thinning has nothing to do in the space any more."""
-        if space in self._since_s:
-            async with database.connection() as connection:
-                if not await connection.fetchval(_IS_RUNNING, space, HOLD_S):
-                    self.stop_waiting(space)
 
     def stop_waiting(self, space: SpaceId) -> None:
         """Forget since when thinning has waited, so that it waits the full time for the next restore."""

@@ -1,6 +1,6 @@
-"""The files of a deleted folder that were removed from the trash early, to free space (I33).
+"""The files of a deleted folder that an earlier release has removed from the trash, to free space.
 
-``thinning`` leaves their names, so that a restore of the folder can say which files are missing.
+Their names have stayed, so that a restore of the folder can say which files are missing.
 """
 
 from collections.abc import Iterable

@@ -3,7 +3,7 @@
 Reading order:
 
 - ``jobs`` runs all jobs, and seals abandoned chunks;
-- unused contents: ``allextents``, ``backups``, ``deadchunks``, ``lostchunks``, ``cleaning``;
+- unused contents: ``allextents``, ``backups``, ``backupholds``, ``deadchunks``, ``lostchunks``, ``cleaning``;
 - what sessions, spaces and rights leave behind: ``orphans``, ``holdnotices``, ``deletedspaces``, ``oplogpruning``,
   ``revokedtickets``;
 - the packages ``repairs``, ``history``, ``buckets`` and ``checks``.

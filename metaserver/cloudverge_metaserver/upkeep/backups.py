@@ -3,7 +3,7 @@
 A metadata backup has the names of files and the places of their contents, but not the contents. ``cv backup`` notes it
 in ``meta.backups`` before it reads the database, so everything that was in use then is kept from the start.
 
-If the disks lack free space, daily backups can lose their holds (see ``makingroom``). They can still be restored, but
+If the disks lack free space, daily backups can lose their holds (see ``backupholds``). They can still be restored, but
 without the contents of files that were deleted since. A restore of the database adds a backup hold for a week, so that
 it can be repeated (``database.restored``). That hold can end early, too.
 

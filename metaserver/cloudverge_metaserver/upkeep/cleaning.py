@@ -26,7 +26,7 @@ A server that is away frees the pages after its return. The pages of a chunk in 
 import asyncio
 import time
 import zlib
-from collections.abc import Callable, Iterable, Mapping
+from collections.abc import Iterable, Mapping
 from itertools import chain
 from typing import Final, NamedTuple
 
@@ -127,8 +127,7 @@ class Worth(NamedTuple):
 
 NORMAL: Final = Worth(64 * 1024 * 1024, 0.25, 0.33)
 TIGHT: Final = Worth(8 * 1024 * 1024, 0.0125, 0.125)  # if a server is getting full
-# On full disks, history is deleted early until space is free. So its bytes must be freed however few they are, or more
-# history would be deleted.
+# On full disks, writers wait for the space of what users have deleted. So it is freed however little it is.
 FULL: Final = TIGHT._replace(unused_bytes=0, share_of_space=0.0)
 
 
@@ -173,8 +172,7 @@ class Pages:
 class Cleaning:
     """Cleans the space with the most unused bytes in each pass.
 
-    ``grace_s``: how long unused pages stay, for reads that are under way. While ``must_wait`` is true, no search for
-    unused pages begins.
+    ``grace_s``: how long unused pages stay, for reads that are under way.
     """
 
     def __init__(
@@ -184,10 +182,9 @@ class Cleaning:
         links: Links,
         desk: TicketDesk,
         grace_s: float,
-        must_wait: Callable[[], bool] = lambda: False,
     ) -> None:
         self._database, self._servers, self._links, self._desk = database, servers, links, desk
-        self._grace_s, self._must_wait = grace_s, must_wait
+        self._grace_s = grace_s
         self._answering = set[ServerId]()  # the servers that answer in this pass
 
     async def run(self) -> bool:
@@ -199,7 +196,7 @@ class Cleaning:
         async with self._database.connection() as connection:
             space = await connection.fetchval(_SPACES, *worth)
         grace_s = min(self._grace_s, TIGHT_GRACE_S) if is_tight else self._grace_s
-        if space is not None and not self._must_wait():
+        if space is not None:
             await self._find(SpaceId(space), worth.share_of_chunk, 0 if is_tight else PAUSE_FACTOR)
             await asyncio.sleep(grace_s)
         return await self._free(grace_s, is_tight) > 0

@@ -9,10 +9,8 @@ from hypothesis import HealthCheck, given, settings
 from hypothesis import strategies as st
 
 from cloudverge_metaserver.commit.snapshots import Snapshots
-from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.upkeep.checks.consistency import Consistency, Progress
-from cloudverge_metaserver.upkeep.history.exclusive import Selection
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_protocol import rules
 from cloudverge_protocol.errors import Refused
@@ -95,13 +93,11 @@ async def test_thinning_writes_nothing_while_nothing_has_expired(world):
 
 
 async def trim(world, space: int, *, is_interrupted: bool) -> None:
-    """Remove all history except snapshots, as if there were no room. If interrupted, the rows go later."""
+    """Remove all history except snapshots. If interrupted, the rows go later."""
     thinning = Thinning(world.database, world.servers, "none")
     if is_interrupted:
         thinning._close = lambda *_: asyncio.sleep(0)
-    moments = {row[0] for row in await world.sql("select number from meta.moments where space = $1", space)}
-    files = {row[0] for row in await world.sql("select ino from meta.past_extents where deleted")}
-    await thinning.delete_early(Reason.QUOTA, space, Selection(moments, files))
+    await thinning.forget(space, retention_of("none"), time.time() + 60)
 
 
 async def thin(world, space: int, ages: list[int]) -> None:

@@ -9,13 +9,12 @@ import pytest
 from msgspec.structs import replace
 
 from cloudverge_metaserver.commit.recentrows import KeptSpaces
-from cloudverge_metaserver.database.earlylosses import Reason
+from cloudverge_metaserver.database.keptstates import moments_of
 from cloudverge_metaserver.namespace.itemholders import ItemHolders, SharedFile
 from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.history import purgereach
-from cloudverge_metaserver.upkeep.history.exclusive import Selection
 from cloudverge_metaserver.upkeep.history.purging import Purging
-from cloudverge_metaserver.upkeep.history.thinning import Thinning
+from cloudverge_metaserver.upkeep.history.thinning import Thinning, _forget_moments
 from cloudverge_protocol.messages import Purge, Trash, Versions, past
 from cloudverge_protocol.moments import moment_of, present
 from cloudverge_protocol.operations import preserved_by
@@ -222,9 +221,10 @@ class Run:
         rows = await self.world.sql(
             "select number from meta.moments where space = $1 order by seq", self.space
         )
-        chosen = Selection(moments={row[0] for row in rows[:-1] if self.chance.random() < 0.5}, files=set())
-        thinning = Thinning(self.world.database, self.world.servers, POLICY)
-        await thinning.delete_early(Reason.QUOTA, self.space, chosen)
+        gone = {row[0] for row in rows[:-1] if self.chance.random() < 0.5}
+        async with self.world.database.on_space(self.space) as connection:
+            await _forget_moments(connection, self.space, await moments_of(connection, self.space), gone)
+        await Thinning(self.world.database, self.world.servers, POLICY)._close_gaps(self.space)
 
     async def do_purge(self, path):
         await self.check_history()

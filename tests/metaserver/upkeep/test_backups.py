@@ -110,22 +110,6 @@ async def test_daily_backups_give_way_when_the_chunkservers_get_full_but_manual_
         assert [await is_deleted(world, chunk) for chunk in chunks] == deleted
 
 
-async def test_they_also_give_way_if_space_is_freed_all_the_time_and_the_servers_stay_full(
-    world, monkeypatch
-):
-    now_s = 1000.0
-    monkeypatch.setattr("cloudverge_metaserver.chunks.servers.time.monotonic", lambda: now_s)
-    await world.sql("update meta.servers set free_bytes = 0 returning 1")
-    gave_way = []
-    for _ in range(80):
-        world.servers.space_was_freed()
-        gave_way.append(await world.servers.must_give_way())
-        now_s += 1
-    assert not any(gave_way[:60])
-    assert any(gave_way)
-    assert not gave_way[-1]
-
-
 async def test_servers_that_are_away_are_not_full(world):
     world.servers.copies = 2
     await world.sql("update meta.servers set last_seen = now() - interval '1 h' returning 1")

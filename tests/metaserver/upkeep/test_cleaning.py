@@ -8,13 +8,11 @@ from cloudverge_metaserver.access.tickets import TicketDesk
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.upkeep import allextents, cleaning
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
-from cloudverge_metaserver.upkeep.history.exclusive import find_exclusive
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Empty
-from cloudverge_protocol.operations import ChunkDone, CloneRange, Truncate, Unlink, Write
-from tests.metaserver.conftest import NOW_NS, keep_history
+from cloudverge_protocol.operations import ChunkDone, CloneRange, Unlink, Write
 
 pytestmark = pytest.mark.anyio
 
@@ -105,7 +103,6 @@ async def test_a_cleaned_chunk_is_cleaned_again_when_more_is_unused(mount, clean
 
 
 async def test_a_full_disk_gets_the_room_of_deleted_files_also_in_a_large_space(world, mount, clean):
-    """Otherwise more and more history would be deleted early, and free nothing."""
     _, files = await filled(mount, [10 << 20] * 4)
     await mount.do(*(Unlink(1, b"%d" % n, files[n].ino, False, 1) for n in range(3)))
     await world.sql("update meta.spaces set used_bytes = $1", 1 << 40)
@@ -180,17 +177,3 @@ def test_the_pages_of_a_full_chunk_are_one_range_or_none():
     assert pages.unused() == ((0, CHUNK_BYTES),)
     pages.use(0, CHUNK_BYTES)
     assert pages.unused() == ()
-
-
-@pytest.mark.parametrize("copies", [0, 3])
-async def test_history_is_exclusive_only_if_cleaning_would_choose_its_chunk(world, mount, copies):
-    await keep_history(world)
-    size = 50 * PAGE_BYTES
-    _, (old, kept) = await filled(mount, [size, size])
-    for number in range(copies):
-        copy = mount.create(1, b"copy %d" % number)
-        await mount.do(copy, CloneRange(kept.ino, 0, size, copy.ino, 0, NOW_NS))
-    await mount.do(Truncate(old.ino, 0, NOW_NS))
-    async with world.database.snapshot() as connection:
-        found = await find_exclusive(connection, list(world.keys), 1)
-    assert found.size_bytes == (0 if copies else 2 * size)

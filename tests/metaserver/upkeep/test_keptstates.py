@@ -7,12 +7,10 @@ import time
 import pytest
 
 from cloudverge_metaserver.commit.snapshots import Snapshots
-from cloudverge_metaserver.database.earlylosses import Reason
 from cloudverge_metaserver.database.keptstates import cluster_losses
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.restoring import URGENT_WAIT_MAX_S, WAIT_MAX_S, RunningRestores
 from cloudverge_metaserver.namespace.versions import PastFiles
-from cloudverge_metaserver.upkeep.history.exclusive import Selection
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_metaserver.upkeep.orphans import Reaper
@@ -21,7 +19,7 @@ from cloudverge_protocol.ids import PAGE_BYTES
 from cloudverge_protocol.messages import Purge, Retention, Snapshot, Trash, Versions
 from cloudverge_protocol.moments import MOMENT_MAX
 from cloudverge_protocol.operations import CloneRange, Rename, Rmdir, Truncate, Unlink
-from cloudverge_protocol.retention import POLICY
+from cloudverge_protocol.retention import POLICY, retention_of
 from tests.fixtures.wiring import ignore
 from tests.metaserver.commit.test_equivalence import stored
 from tests.metaserver.commit.test_preserving import commit, sizes
@@ -91,25 +89,6 @@ async def test_no_state_is_left_out_when_the_numbers_begin_again(world, save):
     assert await world.value("select moment_number from meta.spaces") == 5
 
 
-async def test_a_replaced_file_of_almost_the_whole_quota_stays_for_a_day(world, save):
-    await world.sql("update meta.spaces set quota_bytes = 1000")
-    await save(900, 901)
-    await thin(world, "all=1y")
-    assert await sizes(world, b"a") == [901, 900, 0]
-    await let_pass(world, "25 hours")
-    await thin(world, "all=1y")
-    assert await sizes(world, b"a") == [901, 0], "the empty version takes no room"
-
-
-async def test_the_states_of_one_day_have_a_limit_too(world, save):
-    await world.sql("update meta.spaces set quota_bytes = 1000")
-    for size in range(900, 905):
-        await save(size)
-        await let_pass(world, "1 hour")
-    await thin(world)
-    assert await sizes(world, b"a") == [904, 903, 0]
-
-
 async def test_a_restore_near_the_quota_keeps_its_source_and_what_it_replaced(world, mount, save):
     await world.sql("update meta.spaces set quota_bytes = 1000")
     ino = await save(400, 990)
@@ -161,20 +140,6 @@ async def test_endless_restores_and_a_wrong_date_do_not_stop_thinning(world, mou
     assert [await is_held(), await is_held()] == [False, True]
     await let_pass(world, "-1 year")
     assert not await is_held()
-
-
-async def test_a_wait_for_room_that_became_needless_does_not_shorten_the_wait_for_a_later_restore(
-    world, mount
-):
-    now_s = 0.0
-    restores = RunningRestores(lambda: now_s)
-    for _ in range(2):
-        await PastFiles(world.database, POLICY).versions(mount.who, Versions(1, 1, b"", restoring=True))
-        async with world.database.on_space(1) as connection:
-            assert await restores.hold(connection, 1, is_urgent=True)
-        await let_pass(world, "1 day")
-        await restores.notice_end(world.database, 1)
-        now_s += WAIT_MAX_S
 
 
 async def test_large_snapshots_push_no_other_state_out(world, mount, save):
@@ -257,13 +222,10 @@ async def test_uploaded_bytes_wait_a_year_for_a_device_that_is_away(world, mount
     assert await world.value("select pinned_by is not null from meta.chunks") == is_kept
 
 
-async def test_after_full_disks_have_taken_the_last_state_the_next_change_records_one_at_once(
-    world, mount, save
-):
+async def test_after_the_last_state_was_removed_the_next_change_records_one_at_once(world, mount, save):
     ino = await save(900, 901)
     await world.sql("update meta.spaces set moment_due = now() + interval '1 hour'")
     thinning = Thinning(world.database, world.servers, POLICY)
-    moments = {row[0] for row in await world.sql("select number from meta.moments")}
-    await thinning.delete_early(Reason.DISKS, 1, Selection(moments, set()))
+    await thinning.forget(1, retention_of("none"), time.time())
     await mount.do(Truncate(ino, 5, NOW_NS))
     assert 901 in await sizes(world, b"a")

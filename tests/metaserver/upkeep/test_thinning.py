@@ -1,16 +1,15 @@
-"""The history of a space has a bound: a share of the quota, and the room that the chunkservers have left."""
+"""History stays until its retention ends, or its owner removes it."""
 
 import pytest
 
-from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
-from cloudverge_protocol.ids import CHUNK_BYTES, ServerId
+from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_protocol.messages import Purge, Retention, Snapshot
 from cloudverge_protocol.operations import Unlink
 from tests.fixtures.wiring import ignore
-from tests.metaserver.conftest import GIB, NOW_NS, keep_history
+from tests.metaserver.conftest import NOW_NS, keep_history
 
 pytestmark = pytest.mark.anyio
 
@@ -38,30 +37,9 @@ async def full(world, mount):
     return mount
 
 
-async def test_without_a_quota_all_of_it_stays(world, full):
+async def test_within_its_retention_all_of_it_stays(world, full):
     await Thinning(world.database, world.servers, "all=1y,trash=1y").run()
     assert await world.value(PAST_BYTES) == 8 * FILE_BYTES
-
-
-async def test_the_oldest_part_goes_when_history_takes_half_of_the_quota(world, full):
-    await world.sql("update meta.spaces set quota_bytes = $1 returning 1", 8 * FILE_BYTES)
-    thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
-    left = []
-    for _ in range(12):
-        await thinning.run()
-        left.append(await world.value(PAST_BYTES))
-    assert 0 < left[-1] <= 4 * FILE_BYTES
-    assert left == sorted(left, reverse=True)
-    assert await world.value("select max(version) from meta.past_dentries") >= 14, "the youngest stay"
-
-
-async def test_history_gives_way_when_the_disks_are_full(world, full):
-    await world.sql("update meta.chunks set pinned_by = null")
-    for server in world.keys:
-        await world.servers.beat(ServerId(server), Heartbeat(GIB // 4, 100 * GIB, 0, 0, False))
-    thinning = Thinning(world.database, world.servers, "all=1y,trash=1y")
-    assert await thinning.run()
-    assert await world.value(PAST_BYTES) < 8 * FILE_BYTES
 
 
 async def test_a_space_whose_owner_wants_no_history_has_none(world, make_identity, full):

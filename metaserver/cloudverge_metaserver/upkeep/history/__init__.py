@@ -1,10 +1,8 @@
-"""Removes earlier states of files: when they are old, when an owner purges them, and when a disk or a quota is full.
+"""Removes earlier states of files: when they are old, and when an owner purges them. Nothing else does (I33).
 
 Reading order:
 
 - by age: ``thinning``;
 - at an owner's request: ``purgereach`` (finds what goes), ``purgewait`` (checks it), ``purging`` (removes it);
-- for a full disk: ``roomplan`` and ``stepcheck`` (decide, pure), ``exclusive``, ``freeable``, ``roomsteps``,
-  ``makingroom``;
-- for a full quota: ``quotashare``.
+- when space is short: ``sizenotices`` (asks people to choose).
 """

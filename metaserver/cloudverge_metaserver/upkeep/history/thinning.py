@@ -9,22 +9,17 @@ from seq 15 to 25 is deleted. The version from seq 25 to 35 stays, because the m
 
 The last rows of deleted files are the trash. They stay until the retention of the trash has ended, even in a gap.
 
-``quotashare`` selects what goes early when history takes too much of a quota, and ``makingroom`` when the disks lack
-free space. All that is removed early is recorded (``database.earlylosses``).
+Nothing goes before its time, however full the disks or a quota are (I33).
 """
 
 import asyncio
-from functools import partial
-from itertools import batched
-from typing import Final
+from typing import Final, NamedTuple
 
 import asyncpg
-import structlog
 
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.earlylosses import Loss, Reason, record_loss
 from cloudverge_metaserver.database.keptstates import (
     by_chunk,
     cluster_time_s,
@@ -34,13 +29,9 @@ from cloudverge_metaserver.database.keptstates import (
 from cloudverge_metaserver.database.past import SUCCESSOR
 from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_metaserver.database.rows import Connection
-from cloudverge_metaserver.upkeep.history.exclusive import Selection
-from cloudverge_metaserver.upkeep.history.makingroom import MakingRoom
-from cloudverge_metaserver.upkeep.history.quotashare import QuotaShare
-from cloudverge_protocol.ids import InodeId, SpaceId
+from cloudverge_metaserver.upkeep.backupholds import BackupHolds
+from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import Moment, Retention, expired, gaps, retention_of
-
-_log = structlog.get_logger("cloudverge.metaserver")
 
 EVERY_S: Final = 600.0  # between two thinnings of one space
 AT_ONCE: Final = 2_000  # rows in one transaction
@@ -48,7 +39,8 @@ PIECES_AT_ONCE: Final = 100_000  # extents in one transaction
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
 _SPACES: Final = """
-    select space, retention, extract(epoch from changed_at)::float8 as changed_s from meta.spaces s
+    select space, retention, (select count(*) from meta.snapshots where space = s.space) as snapshots
+    from meta.spaces s
     where space > $1 and (exists (select from meta.moments where space = s.space)
         or exists (select from meta.past_gaps where space = s.space)
         or exists (select from meta.past_dentries where space = s.space)
@@ -120,7 +112,6 @@ _SUPERSEDED: Final = f"""
 """  # noqa: S608
 _HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS}) or exists ({_SUPERSEDED})"
 _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
-_NAMES_OF_FILES: Final = f"select count(*) from meta.past_dentries where {_NAMES}"  # noqa: S608
 # The rows of the files $2 in the trash. Their names in deleted folders stay, so that a restore of such a folder can
 # report which files are missing.
 _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
@@ -130,18 +121,21 @@ _OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[])
 }
 
 
+class _Pass(NamedTuple):
+    """When a space was thinned, on the cluster clock, with its retention and its number of named snapshots then."""
+
+    at_s: float
+    kept: Retention
+    snapshots: int
+
+
 class Thinning:
     """The job that thins the history of all spaces. ``policy``: the retention of spaces that have none of their own."""
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
         self._database, self._policy = database, policy
-        self._room = MakingRoom(database, servers, partial(self.delete_early, Reason.DISKS))
-        self._quota = QuotaShare(database)
-        # The deletion of expired history and early deletions both wait, for a limited time, while a user restores
-        # files. Each has its own timer: a pass in which nothing has expired resets ``_expiry_waits``, and that must not
-        # prolong the wait of a full disk.
-        self._expiry_waits, self._room_waits = RunningRestores(), RunningRestores()
-        self._done_at_s: dict[SpaceId, float] = {}  # on the cluster clock, like all times here
+        self._holds, self._restores = BackupHolds(database, servers), RunningRestores()
+        self._done: dict[SpaceId, _Pass] = {}
 
     async def run(self) -> bool:
         """Remove what is due; returns whether there may be more soon."""
@@ -154,30 +148,17 @@ class Thinning:
         last = 0
         while rows := await self._spaces(last):
             for row in rows:
-                await self._thin(row["space"], retention_of(row["retention"] or policy), row["changed_s"])
+                await self._thin(row["space"], retention_of(row["retention"] or policy), row["snapshots"])
             last = rows[-1]["space"]
-        return await self._room.run()
+        return await self._holds.run()
 
-    def holds_up_cleaning(self) -> bool:
-        """Whether ``cleaning`` must wait, because ``makingroom`` is in the middle of a large deletion. Cleaning halfway
-        through could leave too few unused pages in a chunk to clean it again.
-        """
-        return self._room.is_deleting_at_once
-
-    async def _thin(self, space: SpaceId, kept: Retention, changed_s: float) -> None:
-        now_s, done_s = await self._now_s(), self._done_at_s.get(space, 0.0)
-        await self._room_waits.notice_end(self._database, space)
-        is_turn = now_s >= done_s + EVERY_S
-        if is_turn:
-            self._quota.forget_snapshots(space)
-        is_large = (is_turn or changed_s >= done_s) and await self._quota.may_be_exceeded(space)
-        # Expired history goes first, because that may bring the space back within its quota.
-        if not (is_turn or is_large) or not await self.forget(space, kept, now_s, is_urgent=is_large):
+    async def _thin(self, space: SpaceId, kept: Retention, snapshots: int) -> None:
+        now_s, last = await self._now_s(), self._done.get(space)
+        # A user who shortens the retention or deletes a snapshot may be waiting for the space, so that counts at once.
+        if last and now_s < last.at_s + EVERY_S and kept == last.kept and snapshots == last.snapshots:
             return
-        excess = await self._quota.excess(space) if is_large else None
-        if excess is not None:
-            await self.delete_early(Reason.QUOTA, space, excess)
-        self._done_at_s[space] = now_s if excess is None else 0.0  # the history may still be too large
+        if await self.forget(space, kept, now_s):
+            self._done[space] = _Pass(now_s, kept, snapshots)
 
     async def _now_s(self) -> float:
         async with self._database.connection() as connection:
@@ -187,33 +168,13 @@ class Thinning:
         async with self._database.connection() as connection:
             return await connection.fetch(_SPACES, last)
 
-    async def delete_early(self, reason: Reason, space: SpaceId, chosen: Selection) -> bool:
-        """Remove these moments and trash entries, and nothing else. Returns False if that must wait for a restore."""
-        files = sorted(chosen.files)
-        async with self._database.on_space(space) as connection:
-            if await self._room_waits.hold(connection, space, is_urgent=True):
-                return False
-            moments = await moments_of(connection, space)
-            gone = {each.number for each in moments if each.number in chosen.moments and not each.is_named}
-            trash = await connection.fetchval(_NAMES_OF_FILES, space, files)
-            await _report(connection, space, reason, Loss(len(gone), trash, until_s=chosen.until_s))
-            await _forget_moments(connection, space, moments, gone)
-        await self._end_files(space, files)
-        await self._close_gaps(space)
-        return True
-
-    async def _end_files(self, space: SpaceId, files: list[InodeId]) -> None:
-        for part in batched(files, AT_ONCE):
-            for table in TABLES:
-                await self._end_trash(table, _OF_FILES[table], space, part)
-
-    async def forget(self, space: SpaceId, kept: Retention, now_s: float, *, is_urgent: bool = False) -> bool:
+    async def forget(self, space: SpaceId, kept: Retention, now_s: float) -> bool:
         """Remove what has expired under the retention ``kept``. Returns False if the work must wait for a restore."""
         if not await self._is_due(space, kept, now_s):
-            self._expiry_waits.stop_waiting(space)
+            self._restores.stop_waiting(space)
             return True
         async with self._database.on_space(space) as connection:
-            if await self._expiry_waits.hold(connection, space, is_urgent=is_urgent):
+            if await self._restores.hold(connection, space, is_urgent=False):
                 return False
             moments = await moments_of(connection, space)
             await _forget_moments(connection, space, moments, expired(moments, now_s, kept))
@@ -268,11 +229,6 @@ class Thinning:
     async def _end_trash(self, table: str, which: str, space: SpaceId, argument: object) -> None:
         await take_out(self._database, table, f"{which} and {_NEEDED}", space, argument)
         await remove(self._database, table, f"{which} and not {_NEEDED}", space, argument)
-
-
-async def _report(connection: Connection, space: SpaceId, reason: Reason, loss: Loss) -> None:
-    await record_loss(connection, space, reason, loss)
-    _log.warning("history is deleted early", space=space, reason=reason, states=loss.states, trash=loss.trash)
 
 
 async def _forget_moments(
