@@ -22,6 +22,7 @@ class ProblemKind(StrEnum):
     NOT_SENT = "not-sent"  # changes are in the recovery folder
     UNREADABLE = "unreadable"
     SHARE_ENDED = "share-ended"  # a shared item is back from the trash, but its share is not
+    LEFT_IN_TRASH = "left-in-trash"  # a folder is back from the trash, but not all that was deleted in it
     OTHER = "other"
 
 

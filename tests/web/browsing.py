@@ -113,10 +113,10 @@ class Visitor(httpx.Client):
     def trash(self) -> dict[str, str]:
         """The keys of the deleted items, by their paths."""
         page = self.get(f"/trash/{self.space}").text
-        return {
-            path: key
-            for key, path in re.findall(r'name="item" value="([^"]*)" aria-label="Select ([^"]*)"', page)
-        }
+        found = {}
+        for key, path in re.findall(r'name="item" value="([^"]*)" aria-label="Select ([^"]*)"', page):
+            found.setdefault(path, key)  # of several with one path, the newest
+        return found
 
     def versions(self, path: str) -> list[str]:
         """The numbers of the earlier versions of a file, the newest first."""

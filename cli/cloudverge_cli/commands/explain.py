@@ -8,6 +8,7 @@ import typer
 from msgspec.structs import replace
 
 from cloudverge_cli.commands.flags import AsJson, Cluster, Server, User, wish_of
+from cloudverge_cli.commands.grantedpaths import placed
 from cloudverge_cli.commands.knownusers import complete_user
 from cloudverge_cli.commands.paths import Found, find, locate_here, refuse_in_grant, wish_for
 from cloudverge_cli.commands.sharing import PathText
@@ -54,6 +55,7 @@ def who(
     async def ask(people: People) -> None:
         found = await find(people, located)
         members, grants, complete = await _rules(people, found)
+        grants = await placed(people, [each for each in grants if each.root in found.chain])
         columns = {
             "WHO": lambda each: each.who,
             "MAY": _may,
@@ -86,7 +88,7 @@ def why(
     async def ask(people: People) -> None:
         found = await find(people, located)
         members, grants, complete = await _rules(people, found)
-        own = {each.id for each in await people.spaces()}
+        grants, own = await placed(people, grants), {each.id for each in await people.spaces()}
         teams = {
             team: whom in [each.user for each in await people.members(team) if not each.deleted]
             for team in own & {each.team for each in grants}

@@ -150,15 +150,29 @@ def restore(
         ),
     ] = "",
     to: Target = None,
+    since: Annotated[
+        str,
+        typer.Option(
+            metavar="WHEN",
+            help="For a folder: bring back all that was deleted in it since this time, such as 2h (ago).",
+            show_default=False,
+        ),
+    ] = "",
 ) -> None:
     """Bring back a deleted file or folder, or an earlier version.
 
-    Without --at, this is the last state of a deleted PATH, or the version before the current one. If PATH is a folder,
-    files that were deleted from it come back. What was created since stays, unless --at needs its name. What a
-    restore replaces stays in the history. If it replaces a file with another one that had its name, the shares and
-    links of the replaced file end.
+    Without --at, this is the last state of a deleted PATH, or the version before the current one. A folder gets back
+    what one command or request has deleted: the one that deleted the folder, or else the last one in it. What other
+    deletions have removed stays in the trash, and is named. What was created since stays, unless --at needs its name.
+    What a restore replaces stays in the history. If it replaces a file with another one that had its name, the shares
+    and links of the replaced file end.
     """
+    if at and since:
+        raise Refused(
+            Code.INVALID, "--at returns to one state, and --since takes deletions back: use only one"
+        )
     arguments = state_arguments(at, "at") if at else {}
+    since_s = parse_past(since, time.time(), SKEW_S) if since else None
     if to is not None:
         record = located(path)[0]
         if not resolve(to).is_relative_to(record.mountpoint) or located(to)[0] != record:
@@ -168,7 +182,7 @@ def restore(
         arguments["to"] = located(to)[1]
     # Without --at and --to, a restore replaces a file only with a version of its own.
     with telling_ended_rights(located(path)[0]) if arguments else contextlib.nullcontext():
-        answer = _ask_to_change(path, "restore", **arguments)
+        answer = _ask_to_change(path, "restore", since=since_s, **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{answer['path_count']} files and folders"
     stayed, version = answer["stayed"], _version(path, answer, at)
@@ -180,6 +194,7 @@ def restore(
         say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
     if answer["outdated_log_count"] > SHOWN:
         say(f"and {answer['outdated_log_count'] - SHOWN} more logs")
+    _name_spared(answer["spared"], answer["spared_count"])
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:
@@ -187,6 +202,17 @@ def restore(
         typer.echo(f"{what}: {answer['restored']} restored{version}{where}")
     else:
         typer.echo(clean(f"nothing to restore: {path} is as it was then{version}"))
+
+
+def _name_spared(spared: list[dict[str, Any]], count: int) -> None:
+    for each in spared[:SHOWN]:
+        say(f"{each['path']} was deleted separately at {_deletion(each['at'])}, and stays in the trash")
+    if count > SHOWN:
+        say(f"and {count - SHOWN} more")
+    if count:
+        say(
+            "to bring back all that was deleted since a time, run this again with --since WHEN, such as --since 1h"
+        )
 
 
 def _version(path: Path, answer: dict[str, Any], asked: str) -> str:
@@ -258,7 +284,7 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         count, until = _show_trash(place, most=SHOWN)
         if not count:
             return
-        say("their versions go, too, and so do older deleted files of the same names")
+        say("their versions go, too")
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
         )

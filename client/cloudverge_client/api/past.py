@@ -7,7 +7,7 @@ from msgspec.structs import replace
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchList
 from cloudverge_client.space.openspace import OpenSpace
-from cloudverge_client.space.pastrequests import PastRequests
+from cloudverge_client.space.pastrequests import PastRequests, TakenOut
 from cloudverge_client.space.requests import (
     HistoryRequest,
     PurgeRequest,
@@ -18,7 +18,7 @@ from cloudverge_client.space.requests import (
     VersionItem,
 )
 
-__all__ = ["Deletion", "Past", "TrashItem", "VersionItem"]
+__all__ = ["Deletion", "Past", "TakenOut", "TrashItem", "VersionItem"]
 
 
 class Past:
@@ -36,7 +36,7 @@ class Past:
         return await self._past.trash(TrashRequest(before=before, count=count))
 
     async def trash(self, path: str = "", until: int = 0) -> ScratchList[TrashItem]:
-        """All entries of the trash at or below a path: the newest deleted item of each name.
+        """All entries of the trash at or below a path.
 
         ``until`` is the ``seq`` of an earlier listing of the trash, and leaves out what was deleted after it.
         """
@@ -58,6 +58,13 @@ class Past:
         With 0, restore what this path has lost last, such as the file that was deleted there.
         """
         await self._past.restore(RestoreRequest(path, item=item))
+
+    async def take_out(self, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+        """Bring entries of the trash back to their paths, or beside them if these are in use.
+
+        A folder comes back with what was deleted together with it; with ``whole``, with all that was deleted in it.
+        """
+        return await self._past.take_out(items, whole=whole)
 
     async def undelete(
         self,

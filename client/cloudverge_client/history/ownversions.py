@@ -39,15 +39,17 @@ class OwnVersions:
             _state(each.inode) == _state(state) and not is_other_file(each, versions) for each in versions
         )
 
-    async def has_other_item(self, state: Inode) -> bool:
+    async def has_other_item(self, state: Inode, parent: int = ROOT_INODE, name: bytes = b"") -> bool:
         """Whether the inode of this earlier state now has a name with an item that it did not have in that state.
 
         For example, after ``mv draft.odt report.odt`` has replaced a file, the draft's inode has the item of
         report.odt. Writing the draft's old contents into that inode would show them to the guests of report.odt.
         For a guest, the answer is also True if the inode has a name outside the grant.
+
+        With the ``name`` that is being restored, it is also True if another hard link has been renamed since.
         """
         return (
-            await self._meta.versions(Versions(self._space, ROOT_INODE, b"", state=state.ino))
+            await self._meta.versions(Versions(self._space, InodeId(parent), name, state=state.ino))
         ).has_other_item
 
 

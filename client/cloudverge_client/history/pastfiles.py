@@ -1,5 +1,6 @@
 """Finds files and folders of the past by their path. The code calls an automatic or named snapshot a *moment*."""
 
+import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
@@ -8,10 +9,12 @@ from typing import NamedTuple, Protocol
 import trio
 from msgspec.structs import replace
 
+from cloudverge_client.history.lastdeletion import is_same_deletion, names_below
 from cloudverge_client.history.ownversions import is_other_file
+from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import database_of
+from cloudverge_client.journal.merging.programfiles import LOGS, database_of
 from cloudverge_client.metadata.momentnames import (
     distinct,
     is_listed,
@@ -26,7 +29,7 @@ from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.names import Names
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import paced
-from cloudverge_client.scratch import ScratchList
+from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_client.waiting import Rounds
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -45,7 +48,6 @@ from cloudverge_protocol.messages import (
 from cloudverge_protocol.messages.past import Period
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
-TOGETHER_S = 3600.0  # what was deleted from a folder within this time is brought back together
 SAVING_S = 60
 RENEW_HOLD_S = 60.0  # the servers pause thinning for five minutes after each request of ``holding``
 
@@ -182,13 +184,20 @@ class PastFiles:
 
         Folders may have been moved since the snapshot. So each present folder on the path is looked up in the snapshot
         by its inode, and the rest of the path is resolved from there. The snapshot's own folder is tried first, then
-        the root, and then the others.
+        the root, and then the others. If nothing had the path then, the result is the file under its earlier name.
         """
         own, number = present(moment.inode.ino), moment_of(moment.inode.ino)
         for depth, folder in sorted(enumerate(await self._way(path)), key=lambda each: each[1] != own):
             root = at_moment(folder, number)
             if await self._exists(root) and (inode := await self.now(path[depth:], root)) is not None:
                 return Source(tuple(path), inode, moment.at_s)
+        versions = await self._versions_or_none(path, follows=True)
+        then = _version_at([each for each in versions if each.item == versions[0].item], moment.at_s)
+        if then is not None and then.earlier_path and not then.inode.is_dir:
+            with suppress(Refused):  # the file was deleted at that time
+                inode = await self.listed(at_moment(present(then.inode.ino), number))
+                if inode.nlink:
+                    return Source(tuple(path), inode, moment.at_s, then.name)
         raise Refused(Code.NOT_FOUND, f"{shown(path)} did not exist at that time: see cv history")
 
     async def recorded(self, current: Source) -> Source:
@@ -399,21 +408,31 @@ class PastFiles:
                 return version.inode
         return None
 
+    async def is_folder(self, ino: int) -> bool:
+        """Whether this inode is kept, and is a folder."""
+        try:
+            return (await self._runner.retry(self._view.row, ino)).is_dir
+        except Refused:
+            return False
+
     async def _exists(self, ino: InodeId) -> bool:
         try:
             return (await self._runner.retry(self._view.row, ino)).nlink > 0
         except Refused:
             return False
 
-    async def lost(self, path: Sequence[bytes]) -> ScratchList[Source]:
+    async def lost(
+        self, path: Sequence[bytes], spared: ScratchList[Spared], since_s: float = math.inf
+    ) -> ScratchList[Source]:
         """What ``cv restore`` brings back without a time.
 
         A deleted file or folder; the version before the current one; or what was deleted last from a folder that still
-        exists. Raises Refused(NOT_FOUND).
+        exists, or since ``since_s``. ``spared`` receives the other entries of the trash below such a folder. Raises
+        Refused(NOT_FOUND).
         """
         now = await self.now(path)
         if now is not None and now.is_dir:
-            return await self._deleted_from(path, now.ino)
+            return await self._deleted_from(path, now.ino, spared, since_s)
         if now is None and (listed := await self.in_trash(path)) is not None:
             times = (each.at_s for each in await self._versions_or_none(path) if each.inode.ino == listed.ino)
             return ScratchList([Source(tuple(path), listed, next(times, 0.0))])
@@ -437,55 +456,73 @@ class PastFiles:
             del found[0]
         return Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)
 
-    async def _deleted_from(self, path: Sequence[bytes], folder: InodeId) -> ScratchList[Source]:
-        deleted = ScratchList[Deleted]()
-        async for page in TrashPages(self._meta, Trash(self._space, folder)):
-            deleted.extend(each.deleted for each in page)
-        if not deleted:
-            earlier = await self.last(path)  # the folder was deleted, and made again
-            if earlier is None:
-                raise Refused(
-                    Code.NOT_FOUND, f"nothing that was deleted from {shown(path)} is kept: see cv trash"
-                )
-            if not (deleted := await self._older_trash(path, folder, earlier)):
-                return ScratchList([Source(tuple(path), earlier)])
-        last_s, together = await self._last_deletion(folder, deleted), ScratchList[Source]()
-        async for each in paced(deleted):
-            if abs(each.at_s - last_s) < TOGETHER_S:
-                together.append(Source((*path, each.name), each.inode))
-        return together
-
-    async def _older_trash(
-        self, path: Sequence[bytes], folder: InodeId, earlier: Inode
-    ) -> ScratchList[Deleted]:
-        """The entries of the trash in ``folder``, which has replaced the deleted folder ``earlier`` at this path.
-
-        Empty if the trash still lists a part of ``earlier``, because that part is restored first.
-        """
-        listed = ScratchList[Deleted]()
+    async def _deleted_from(
+        self, path: Sequence[bytes], folder: InodeId, spared: ScratchList[Spared], since_s: float
+    ) -> ScratchList[Source]:
+        below = ScratchList[tuple[tuple[bytes, ...], Deleted]]()
         async for page in TrashPages(self._meta, Trash(self._space)):
-            for place, each in page:
-                names = tuple(os.fsencode(place).split(b"/")[1:])
-                if names[: len(path)] == tuple(path) and await self.now(names[len(path) :], earlier.ino):
-                    return ScratchList()
-                if each.parent == folder:
-                    listed.append(each)
-        return listed
+            below.extend((names, each) for place, each in page if (names := names_below(path, place)))
+        last = await self._last_deletion(path, folder, below) if since_s == math.inf else None
+        if isinstance(last, Inode):
+            return ScratchList([Source(tuple(path), last)])
+        sources, taken = ScratchList[Source](), ScratchMap[bytes, None]()
+        async for names, each in paced(below):
+            is_wanted = is_same_deletion(each, last) if last else each.at_s >= since_s
+            if is_wanted and (key := b"/".join(names)) not in taken:  # of two files with one name, the newer
+                taken[key] = None
+                sources.append(Source((*path, *names), each.inode))
+            elif not each.name.endswith(LOGS):
+                spared.append(Spared(shown((*path, *names)), each.at_s))
+        if not sources:
+            when = "" if since_s == math.inf else " since then"
+            raise Refused(
+                Code.NOT_FOUND, f"nothing that was deleted from {shown(path)}{when} is kept: see cv trash"
+            )
+        return sources
 
-    async def _last_deletion(self, folder: InodeId, deleted: Iterable[Deleted]) -> float:
-        """The time of the last deletion in a folder.
+    async def _last_deletion(
+        self, path: Sequence[bytes], folder: InodeId, below: ScratchList[tuple[tuple[bytes, ...], Deleted]]
+    ) -> Deleted | Inode | None:
+        """An entry of the deletion to take back in a folder, or the deleted folder that this one has replaced.
+
+        ``below`` has the entries below the folder. What was deleted from the folder itself comes first. Next is the
+        replaced folder, while the trash lists a part of it, and then what was deleted from subfolders.
+        """
+        own = ScratchList[Deleted]()
+        async for page in TrashPages(self._meta, Trash(self._space, folder)):
+            own.extend(each.deleted for each in page)
+        if last := await self._newest(own):
+            return last
+        if earlier := await self.last(path):
+            async for names, each in paced(below):
+                if not each.is_name_used and await self.now(names, earlier.ino):
+                    return earlier
+        return (
+            await self._newest(each for _, each in below if each.parent == folder)
+            or await self._newest(each for _, each in below)
+            or earlier
+            or next((each for _, each in below), None)
+        )
+
+    async def _newest(self, entries: Iterable[Deleted]) -> Deleted | None:
+        """The first of these entries whose name is free.
 
         The logs (``-wal``, ``-journal``) of existing sqlite databases count only if nothing else was deleted. Programs
         delete these logs all the time, which must not hide what the user has deleted.
         """
-        by_user = by_anyone = 0.0
-        async for each in paced(deleted):
-            by_anyone, (_, database) = max(by_anyone, each.at_s), database_of((folder, each.name))
-            if each.at_s > by_user and (
-                database == each.name or not each.inode.is_file or await self.now((database,), folder) is None
+        log = None
+        async for each in paced(entries):
+            if each.is_name_used:
+                continue
+            _, database = database_of((each.parent, each.name))
+            if (
+                database == each.name
+                or not each.inode.is_file
+                or await self.now((database,), each.parent) is None
             ):
-                by_user = each.at_s
-        return by_user or by_anyone
+                return each
+            log = log or each
+        return log
 
 
 def _version_at(versions: Sequence[Version], at_s: float) -> Version | None:

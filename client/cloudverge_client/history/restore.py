@@ -32,6 +32,7 @@ The kernel does not see these changes, so ``notices`` tells it. All that grows w
 """
 
 import itertools
+import math
 import os
 import stat
 from collections import Counter
@@ -47,7 +48,7 @@ from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
 from cloudverge_client.history.ownversions import OwnVersions
 from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, logs_last, may_be_database
-from cloudverge_client.history.restorejob import Job, Leftovers
+from cloudverge_client.history.restorejob import Job, Leftovers, Spared
 from cloudverge_client.history.restorenotices import Notices
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of, logs_of
@@ -108,6 +109,8 @@ class Manner(NamedTuple):
     # Set when the user takes back the deletion of a folder. Only the names that this deletion removed are restored;
     # files that were deleted from the folder before stay in the trash.
     only: Deletion | None = None
+    # A deleted folder comes back with what was deleted together with it, and with all that was deleted since this time.
+    since_s: float = math.inf
 
 
 PLAIN: Final = Manner()
@@ -116,6 +119,7 @@ PLAIN: Final = Manner()
 class Restoring:
     """One restore. ``count`` is the number of restored files and folders, and ``stayed`` has the paths not replaced.
 
+    ``spared`` has what other deletions have removed from the restored folders, and what therefore stays in the trash.
     ``on_begin`` is called just before the first change, and can prevent it by raising an error.
     """
 
@@ -152,6 +156,7 @@ class Restoring:
         self._deletion = new_deletion()  # for all that this restore removes
         self.count = 0
         self.stayed = ScratchList[str]()
+        self.spared = ScratchList[Spared]()
         self.made = ScratchMap[int, Inode]()  # the source of each new inode
         in_call = not manner.is_announced
         self.databases = OpenDatabases(
@@ -165,6 +170,8 @@ class Restoring:
         self._reused = ScratchMap[int, None]()  # the values of ``_copies`` that existed before the restore
         # By deleted folder: its names that were hard links of files which still exist elsewhere.
         self._links = ScratchMap[int, dict[bytes, InodeId]]()
+        # By deleted folder: the inode and the time of each name that was deleted apart from the folder.
+        self._apart = ScratchMap[int, dict[bytes, tuple[InodeId, float]]]()
         # The sources of the databases that needed no change, but whose logs are still to be restored.
         self._unchanged: dict[Place, Inode] = {}
         # The databases for which the upload of the file itself, or of a log, never ended.
@@ -272,6 +279,9 @@ class Restoring:
                 found = {name: ino for _, name, ino in links}
                 self._links[parent] = self._links.get(parent, {}) | found
                 self._copies.update((ino, ino) for ino in found.values())
+            for parent, names in itertools.groupby(reply.apart, lambda each: at_moment(each[0], DELETED)):
+                apart = {name: (ino, at_s) for _, name, ino, at_s in names}
+                self._apart[parent] = self._apart.get(parent, {}) | apart
             missing, after = missing + reply.missing, reply.last
             self._total += reply.names if self._total else 0
         return LacksFiles(missing) if missing else None
@@ -387,6 +397,10 @@ class Restoring:
                 cut.add(each)
             await pace.give_way()
         below.extend(link for link in links.items() if self._is_wanted(source, *link))
+        async for each, inode in paced(await self._wanted_apart(job)):
+            below.append((each, inode.ino))
+            if inode.upload:
+                cut.add(each)
         if there is None or not there.is_dir:
             if there is not None:
                 await self.remove(parent, name, there)
@@ -402,10 +416,41 @@ class Restoring:
         jobs = ScratchList[Job]()
         async for each, ino in paced(below):
             jobs.append(Job(ino, folder, each, job.path_below(each)))
+        jobs.extend(await self._logs_apart(source, jobs))
         logs = await self.logs.fitting_among(jobs)
         restored = (each for each in cut if not each.endswith(LOGS) or (folder, each) in self.logs.places)
         self._cut.update(database_of((folder, each)) for each in restored)
         return logs_last(jobs, logs)
+
+    async def _wanted_apart(self, job: Job) -> ScratchList[tuple[bytes, Inode]]:
+        """The names that other deletions have removed from a folder, as far as they come back. Notes the others."""
+        wanted, found = dict[bytes, InodeId](), ScratchList[tuple[bytes, Inode]]()
+        async for name, (ino, at_s) in paced(self._apart.get(job.source, {}).items()):
+            if self._is_wanted(job.source, name, ino) if self._manner.only else at_s >= self._manner.since_s:
+                wanted[name] = ino
+            elif moment_of(ino) and not name.endswith(LOGS):
+                self.spared.append(Spared(job.path_below(name), at_s))
+        for part in itertools.batched(wanted.items(), LOADED_AT_ONCE, strict=False):
+            await self._loader.ahead_of_copying([ino for _, ino in part])
+            async for name, ino in paced(part):
+                row = await self._runner.retry(self._view.row, ino)
+                if row.is_dir:
+                    await self._load_links(ino)
+                elif not moment_of(ino):
+                    self._copies[ino] = ino  # it was a hard link of a file that exists
+                found.append((name, row))
+        return found
+
+    async def _logs_apart(self, folder: int, jobs: ScratchList[Job]) -> list[Job]:
+        """The jobs for logs that were deleted apart from their databases, which may be damaged without them."""
+        logs = (
+            () if self._manner.only else (name for name in self._apart.get(folder, {}) if name.endswith(LOGS))
+        )
+        databases, found = {database_of((folder, name))[1] for name in logs}, list[Job]()
+        async for job in paced(jobs if databases else ()):
+            if job.name in databases:
+                found += await self.logs.jobs_for(job, job.name)
+        return found
 
     def _is_wanted(self, folder: int, name: bytes, ino: int) -> bool:
         only = self._manner.only
@@ -476,7 +521,7 @@ class Restoring:
         there = await self._runner.retry(self._there, job.parent, job.name)
         if there is None or there.ino != ino or (is_tight and self._ledger.holding.before(job.parent)):
             raise Refused(Code.BUSY, f"the folder of the database {os.fsdecode(job.name)} is being changed")
-        is_freed = there.nlink == 1 or await self._is_rewritten_with_links(row, there)
+        is_freed = there.nlink == 1 or await self._is_rewritten_with_links(row, job.parent, job.name, there)
         growth = _stored(row) - (_stored(there) if is_freed else 0)
         logs = await self.databases.present_logs(job.parent, job.name)
         in_logs = sum(_stored(log) for log in logs.values() if log.nlink == 1)
@@ -560,7 +605,7 @@ class Restoring:
         ):
             return True
         if there.nlink > 1:
-            is_better = await self._is_rewritten_with_links(row, there)
+            is_better = await self._is_rewritten_with_links(row, parent, name, there)
         elif await self._runner.retry(same_contents, self._ledger, self._content, row, there):
             is_better = True
         else:
@@ -575,11 +620,11 @@ class Restoring:
             await self.rewrite(row.ino, there.ino)
         return is_better
 
-    async def _is_rewritten_with_links(self, row: Inode, there: Inode) -> bool:
-        # A rewrite changes the file under all its names. That is wrong if it has gained hard links since, or if it has
-        # become another item.
+    async def _is_rewritten_with_links(self, row: Inode, parent: int, name: bytes, there: Inode) -> bool:
+        # A rewrite changes the file under all its names. That is wrong if it has gained hard links since, if one of
+        # them has been renamed, or if it has become another item.
         is_wanted = present(row.ino) == there.ino and there.nlink <= row.nlink and self._manner.relinks
-        return is_wanted and not await self._own_versions.has_other_item(row)
+        return is_wanted and not await self._own_versions.has_other_item(row, parent, name)
 
     async def has_other_item(self, state: Inode, folder: int) -> bool:
         """Commit the changes in ``folder``, and then ask the metaserver with ``OwnVersions.has_other_item``."""

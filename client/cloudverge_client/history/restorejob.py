@@ -30,6 +30,13 @@ class Job(NamedTuple):
         return path if len(path) <= PATH_MAX else f"{path[:half]}…{path[-half:]}"
 
 
+class Spared(NamedTuple):
+    """A file or folder that a restore leaves in the trash, because another deletion removed it at the time ``at_s``."""
+
+    path: str
+    at_s: float
+
+
 class Leftovers:
     """The jobs that have failed, with the error of the first and of the last one."""
 

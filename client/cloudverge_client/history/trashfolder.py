@@ -159,6 +159,6 @@ class TrashFolder(Layer):
                 trio.lowlevel.spawn_system_task(self._forget, ((FILES, name), (parent, new_name)))
                 raise
             finally:
-                self._returns.returned(Return(restoring.made, undone if is_whole else None))
+                self._returns.returned(Return(restoring.made, undone if is_whole else None, restoring.spared))
         self._view.drop_in_kernel([], logs_of((parent, new_name)) if restoring.count > 1 else [])
         self._folders.unlisted.add(item)

@@ -17,7 +17,7 @@ from cloudverge_protocol.moments import present
 async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
     """Purge each entry that was deleted up to the seq ``form.until``. ``form`` is a template without inodes."""
     before = None
-    # Repeat, because the trash lists only the last deletion of each name, and a purge can uncover an earlier one.
+    # Repeat, because the trash lists only the last backup or log of each name, and a purge can uncover an earlier one.
     while True:
         listed, refusal = (0, 0), None
         async for page in TrashPages(meta, Trash(form.space, until=form.until)):

@@ -5,12 +5,13 @@ through the mount that moved it to the trash, within ``UNDO_S``. It covers only 
 was deleted in a folder shortly before stays in the trash.
 """
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
 import trio
 
+from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchMap
 from cloudverge_client.servers.lease import boottime
@@ -23,11 +24,12 @@ class Return(NamedTuple):
     """One restore.
 
     ``made`` maps each new inode to the deleted one that it copies. For an undo, ``undone`` has the names that the move
-    to the trash had deleted.
+    to the trash had deleted. ``spared`` has what other deletions had removed from a restored folder.
     """
 
     made: ScratchMap[int, Inode]
     undone: Deletion | None
+    spared: Collection[Spared] = ()
 
 
 class TrashReturns:

@@ -26,7 +26,7 @@ class Deletion:
 
     ``ino in deletion`` is true if a name of that inode was removed.
 
-    A folder in the trash also has what was deleted in it during the hour before. If ``team/salary`` was deleted, and
+    If ``team/salary`` was deleted, and
     ``team`` was shared and then deleted, undoing the deletion of ``team`` must not show ``salary`` to the users of that
     share. Inode numbers are not enough to tell, because ``salary`` may be a hard link of another file in ``team``.
     """

@@ -13,7 +13,7 @@ A restore runs in these steps:
 
 1. ``_holding`` waits for an earlier restore or undo, pauses the servers' thinning, and drops the cached past.
 2. ``_keep_present`` records the present in a snapshot, so that the restore can be undone (I11).
-3. ``_sources`` finds what the user means: a listed item, a named snapshot, a time, or else what was lost last.
+3. ``_source`` finds what the user means: a listed item, a named snapshot, a time, or else what was lost last.
 4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of sqlite
    databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
@@ -21,17 +21,18 @@ A restore runs in these steps:
 6. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
 
 Example: Ann has deleted /docs/report.odt, and runs ``cv restore docs``. She names no time, so the sources are the files
-that were last deleted from /docs. report.odt comes back, and the other files stay as they are. With ``--at`` and a time
+of the last deletion in /docs. report.odt comes back, and the other files stay as they are. With ``--at`` and a time
 of yesterday, each file that /docs had then would get that version back.
 """
 
+import math
 import os
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import wraps
-from heapq import nsmallest
+from heapq import nlargest, nsmallest
 from itertools import chain, islice
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 import trio
 from msgspec.structs import asdict, replace
@@ -41,7 +42,7 @@ from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.purging import PurgePlan, PurgeSteps, Send
 from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
-from cloudverge_client.history.restorejob import Job, Leftovers
+from cloudverge_client.history.restorejob import Job, Leftovers, Spared
 from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.history.trashpurging import chosen_items, empty_trash
 from cloudverge_client.history.undo import Undo
@@ -59,6 +60,7 @@ from cloudverge_client.progress import begin_work
 from cloudverge_client.scratch import ScratchList
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.abandonment import check_still_wanted
+from cloudverge_client.space.freenames import FreeNames
 from cloudverge_client.space.requests import (
     Answer,
     EmptyTrashRequest,
@@ -104,6 +106,16 @@ LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 # The requests that a guest with the right to write may use.
 FOR_GUESTS: Final = ("history", "restore", "trash")
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
+
+
+class TakenOut(NamedTuple):
+    """The result of ``PastRequests.take_out``. The lists have only their first ``SHOWN_MAX`` elements."""
+
+    stayed: list[str]  # paths inside merged folders that newer files have taken
+    numbered: int  # how many entries have got a name like "report (2).txt", because theirs was in use
+    folders: list[tuple[str, int]]  # the path and the item of each entry that was a folder
+    spared: list[Spared]  # what other deletions had removed from these folders, the newest first
+    spared_count: int
 
 
 def _explained[R: PathRequest, T](
@@ -236,7 +248,7 @@ class PastRequests:
                     "size": version.inode.size,
                     "user": version.user,
                     "device": version.device,
-                    "deleted_at": version.ended_s or None,
+                    "deleted_at": None if version.is_replaced else version.ended_s or None,
                     "is_current": not moment_of(version.inode.ino),
                     "is_incomplete": is_partial(version.inode.upload),
                     "earlier_path": os.fsdecode(version.earlier_path),
@@ -301,13 +313,16 @@ class PastRequests:
         await self._keep_present(ROOT_INODE, but)
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
-        sources = await self._sources(request, path, moment)
+        since_s, spared = math.inf if request.since is None else request.since, ScratchList[Spared]()
+        sources = await self._source(request, path, moment) or await self._files.lost(path, spared, since_s)
         is_timed = moment is not None or request.at is not None
         first = next(iter(sources))
         is_version = first.path == path and not first.inode.is_dir
-        restoring = self._restoring(Manner(is_timed or is_version, to is None, bool(request.item)))
+        restoring = self._restoring(
+            Manner(is_timed or is_version, to is None, bool(request.item), since_s=since_s)
+        )
         try:
-            left = await restoring.run(await self._jobs(restoring, sources, to, not path))
+            left = await restoring.run(await self._jobs(restoring, sources, path, to))
         finally:
             restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
@@ -321,6 +336,8 @@ class PastRequests:
             "name": request.name if moment else "",
             "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
             "stayed_count": len(restoring.stayed),
+            "spared": [{"path": each.path, "at": each.at_s} for each in _newest(spared, restoring.spared)],
+            "spared_count": len(spared) + len(restoring.spared),
             "outdated_log_count": len(restoring.logs.outdated),
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
@@ -333,17 +350,25 @@ class PastRequests:
     ) -> list[str]:
         """Bring items of the trash back, and replace nothing. See ``Past.undelete``."""
         manner = Manner(replaces=False, relinks=True, only=only)
-        return await self._holding(self._undelete, items, manner, copies or {})
+        return (await self._holding(self._undelete, items, manner, copies or {}, None)).stayed
+
+    async def take_out(self, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+        """Like ``undelete``, but an entry whose name is in use gets a number. See ``Past.take_out``."""
+        manner = Manner(replaces=False, relinks=True, since_s=0.0 if whole else math.inf)
+        return await self._holding(self._undelete, items, manner, {}, FreeNames(self._vfs))
 
     async def _undelete(
-        self, items: Iterable[tuple[str, int]], manner: Manner, copies: dict[int, int]
-    ) -> list[str]:
-        restoring, jobs = self._restoring(manner), ScratchList[Job]()
+        self, items: Iterable[tuple[str, int]], manner: Manner, copies: dict[int, int], free: FreeNames | None
+    ) -> TakenOut:
+        restoring, jobs, folders = self._restoring(manner), ScratchList[Job](), list[tuple[str, int]]()
         try:
             async for path, item in paced(items):
                 if names := _names(path):
                     job = Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names))
+                    job = await free.placed(job) if free else job
                     jobs.extend([job, *await restoring.logs.jobs_for(job, names[-1])])
+                    if len(folders) < SHOWN_MAX and await self._files.is_folder(item):
+                        folders.append((job.path, item))
             left = await restoring.run(jobs)
         finally:
             restoring.notices.finish()
@@ -351,7 +376,8 @@ class PastRequests:
                 if present(source.ino) in copies:
                     copies[present(source.ino)] = ino
         await self._commit(restoring, "restore", left if left.jobs else restoring.logs.refused(jobs))
-        return list(islice(restoring.stayed, SHOWN_MAX))
+        stayed, spared = list(islice(restoring.stayed, SHOWN_MAX)), restoring.spared
+        return TakenOut(stayed, free.numbered if free else 0, folders, _newest(spared), len(spared))
 
     async def _called(self, request: StateRequest, time_s: float | None) -> Moment | None:
         name = request.name
@@ -364,9 +390,10 @@ class PastRequests:
             )
         return moment
 
-    async def _sources(
+    async def _source(
         self, request: RestoreRequest, path: tuple[bytes, ...], moment: Moment | None
-    ) -> ScratchList[Source]:
+    ) -> ScratchList[Source] | None:
+        """The source that the request names, or None if it names none."""
         if item := request.item:  # an inode that ``trash`` or ``history`` has listed
             source = Source(path, await self._files.listed(item))
             if may_be_database(source.inode):
@@ -376,22 +403,31 @@ class PastRequests:
         elif request.at is not None:
             source = await self._files.at(path, request.at)
         else:
-            return await self._files.lost(path)
+            return None
         return ScratchList([source if moment_of(source.inode.ino) else await self._files.recorded(source)])
 
     async def _jobs(
-        self, restoring: Restoring, sources: ScratchList[Source], to: tuple[bytes, ...] | None, is_root: bool
+        self,
+        restoring: Restoring,
+        sources: ScratchList[Source],
+        path: tuple[bytes, ...],
+        to: tuple[bytes, ...] | None,
     ) -> ScratchList[Job]:
         first, jobs = next(iter(sources)), ScratchList[Job]()
         is_whole = not first.path
-        is_needed = not is_whole and (len(sources) > 1 or is_root)
+        is_needed = not is_whole and (len(sources) > 1 or not path)
         is_folder = to is not None and await self._is_folder(restoring, to, is_needed)
         if is_whole and is_folder:
             sources = ScratchList[Source]()
             async for name, inode in self._vfs.listing.children(first.inode.ino):
                 sources.append(Source((name,), inode))
         async for source in paced(sources):
-            place = source.path if to is None else (*to, source.path[-1]) if is_folder else to
+            place = source.path if to is None else to
+            if is_folder:  # what was deleted from subfolders goes to subfolders
+                *between, name = source.path[len(path) :] or source.path[-1:]
+                for each in between:
+                    await self._is_folder(restoring, place := (*place, each), is_needed=True)
+                place = (*place, name)
             moment = moment_of(source.inode.ino) if to is None else 0
             folder = await self._folder(restoring, place[:-1], moment)
             job = Job(source.inode.ino, folder, place[-1] if place else b"", shown(place))
@@ -717,6 +753,10 @@ def _trash_item(path: str, deleted: Deleted) -> TrashItem:
         "user": deleted.user,
         "device": deleted.device,
     }
+
+
+def _newest(*lists: ScratchList[Spared]) -> list[Spared]:
+    return nlargest(SHOWN_MAX, chain(*lists), key=lambda each: each.at_s)
 
 
 def _failures(*lists: ScratchList[str]) -> dict[str, object]:

@@ -71,12 +71,14 @@ class RestoreRequest(StateRequest, frozen=True):
     """Asks for a restore of the path, or for a copy at ``to``.
 
     The source is the version ``item``, else the snapshot ``name`` if it exists, else the time ``at``. If none is given,
-    it is what was last deleted or replaced at the path.
+    it is what was last deleted or replaced at the path. With ``since``, a folder gets back all that was deleted in it
+    since that time.
     """
 
     item: int | None = None
     at: float | None = None
     to: str | None = None
+    since: float | None = None
 
 
 class UndoRequest(StateRequest, frozen=True):

@@ -43,6 +43,7 @@ from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.moments import present
+from cloudverge_protocol.numberednames import unnumbered
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
     RESTORE_NAME,
@@ -239,10 +240,12 @@ class Items:
     def _restored(self, op: Create) -> int | None:
         """The item that rule 2 gives back to a copy of a past file.
 
-        None means a new item: the copy is not at the item's last place, or the item has a name already.
+        None means a new item: the copy is not at the item's last place, or the item has a name already. A name like
+        "report (2).txt" counts as that place, because a file returns so if another one has taken its name.
         """
         known = self.restorable or Restorable()
-        number = known.sources.get((present(op.like), known.folders.get(op.parent, op.parent), op.name))
+        source = present(op.like), known.folders.get(op.parent, op.parent)
+        number = known.sources.get((*source, op.name)) or known.sources.get((*source, unnumbered(op.name)))
         if number is None or number in known.named:
             return None
         known.folders[op.ino] = number
@@ -256,9 +259,7 @@ class Items:
                 return None
             self.names[last.to] = Item(-seq, seq, backup.born_ns)
             self.backups.add(last.to)
-            # Record the backup's name as vacated. Otherwise its new item could make the name look as if it had been
-            # free when the user listed the trash. Emptying the trash could then delete an older file of that name,
-            # which that list did not show because the name was in use (``namespace/trashentries``).
+            # By this record, the trash knows a backup, and lists only the last one (``namespace/trashentries``).
             self.vacated_by_others.setdefault(seq, []).append(last.to)
         return last.item
 

@@ -59,7 +59,7 @@ async def load_restorable(
     folders = {
         row[0]: row[1] for row in await connection.fetch(_FOLDERS, space, list({op.parent for op in copies}))
     }
-    heirs = await _made_anew(connection, space, rows, folders)
+    heirs = await _made_anew(connection, space, rows, folders, copies)
     return Restorable(
         {(row["ino"], heirs.get(row["parent"], row["folder"]), row["name"]): row["item"] for row in rows},
         folders,
@@ -83,7 +83,11 @@ async def load_states(
 
 
 async def _made_anew(
-    connection: Connection, space: SpaceId, sources: Sequence[asyncpg.Record], folders: Mapping[InodeId, int]
+    connection: Connection,
+    space: SpaceId,
+    sources: Sequence[asyncpg.Record],
+    folders: Mapping[InodeId, int],
+    copies: Sequence[Create],
 ) -> dict[InodeId, int]:
     """For each deleted parent folder of these sources, the item of the folder in ``folders`` that has its path now.
 
@@ -98,6 +102,9 @@ async def _made_anew(
     others = {row["parent"] for row in sources if row["folder"] not in known and not row["is_now"]}
     if not others:
         return {}
-    paths = await last_folder_paths(connection, space, others | folders.keys())
-    present_at = {paths[ino]: item for ino, item in folders.items() if ino in paths}
+    # A folder that this batch restores has no path in the database yet, so its source stands for it.
+    coming = {present(op.like) for op in copies if op.ino in folders}
+    items = {row["ino"]: row["item"] for row in sources if row["ino"] in coming} | dict(folders)
+    paths = await last_folder_paths(connection, space, others | items.keys())
+    present_at = {paths[ino]: item for ino, item in items.items() if ino in paths}
     return {ino: present_at[paths[ino]] for ino in others if paths.get(ino) in present_at}

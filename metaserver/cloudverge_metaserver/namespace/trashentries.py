@@ -1,38 +1,38 @@
 """Chooses what the trash lists (its *entries*), for all lists and for ``cv restore PATH`` (I12).
 
-A name can have been deleted many times, and not each deletion was that of a file: a save by rename deletes an inode,
-too, and its item lives on. So the entry of a name is its newest deleted item that is *gone* (has no later inode), and
-only while the name is free. Example: ``scan.pdf`` is deleted; a second ``scan.pdf`` is saved twice, and renamed to
-``invoice.pdf``. The entry of ``scan.pdf`` is the first file. ``_ENTRIES`` is the only place with this rule.
+Not each deleted name was the deletion of a file: a save by rename deletes an inode, too, and its item lives on. So an
+entry is a deleted item that is *gone* (has no later inode), whether or not another file has its name. Example:
+``scan.pdf`` is deleted; a second ``scan.pdf`` is saved twice. The one entry is the first file.
+
+Programs delete their backups, locks and logs at each save or session. Of these *by-products*, only the newest of a name
+is an entry. ``_ENTRIES`` is the only place with these rules.
 
 The trash lists the names in folders that exist. A deleted folder is one entry, so a list reads none of the names in it.
-But when a folder has come back, or a new one has its path, the deleted files that the present folder lacks are listed
+But when a folder has come back, or a new one has its path, the files that were deleted in it and are gone are listed
 there. The deleted folder is then a *source* of the present one.
 
-Pages go back in time. Names are ordered by the seq of their last deletion, and a page ends at such a seq.
+Pages go back in time. Entries are ordered by the seq of their deletion, and a page ends at such a seq.
 
 *Empty the trash* asks for the entries of an earlier seq, ``until``, at which the user saw the list. The caller purges
-what it gets, so it must get nothing that the user has not seen. The history lacks names that lasted for less than a
-minute, so it cannot give that list exactly. But a deleted name can only join the list when something leaves that name,
-when its item ends, or when its file loses the last hard link. An entry with such an event after ``until`` is left out.
-There is one exception: a purge after ``until`` can make an earlier state of the purged item the entry, and that state
-is then deleted, too.
+what it gets, so it must get nothing that the user has not seen. So an entry is left out if its item has ended, or its
+file has lost the last hard link, after ``until``. The exception are earlier by-products, which a purge uncovers.
 """
 
+import stat
 from collections.abc import Collection, Iterator, Sequence
 from typing import Final, NamedTuple
 
 import asyncpg
 
 from cloudverge_host.caps import cap
-from cloudverge_metaserver.database.departures import departures_in, vacated_key
+from cloudverge_metaserver.database.departures import departures_in
 from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import INODE, Connection
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
-EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names read for one page; most may be in use again
+EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names read for one page; most may be saves
 NOW: Final = ID_MAX - 1  # later than each change; present names end at ID_MAX
 
 # SQL that tells who made the change with a seq
@@ -87,67 +87,77 @@ _SOURCES: Final = f"""
         ) more
     ) select distinct folder, earlier from pairs
 """  # noqa: S608
-# The names that were last deleted before the seq $5: in the folders $2, and in the folders $3 with their sources $4.
+# The names that were deleted before the seq $4 in the folders $3, each of which is the folder in $2 or its source.
 _CANDIDATES: Final = f"""
-    select d.until as seq, k.folder, d.name, array[k.folder]::text as parents from unnest($2::bigint[]) k(folder)
+    select d.until as seq, k.folder, k.parent, d.name from unnest($2::bigint[], $3::bigint[]) k(folder, parent)
     cross join lateral (
-        select until, name {_DELETED_NAMES} and parent * 1 = k.folder and until * 1 < $5
-        order by until * 1 desc fetch first ($6::bigint) rows with ties
-    ) d
-    union all
-    select max(d.until), k.folder, d.name, array_agg(distinct k.parent)::text
-    from unnest($3::bigint[], $4::bigint[]) k(folder, parent)
-    cross join lateral (select until, name {_DELETED_NAMES} and parent * 1 = k.parent and until * 1 <= $7 offset 0) d
-    group by k.folder, d.name having max(d.until) < $5
-    order by seq desc fetch first ($6::bigint) rows with ties
+        select until, name {_DELETED_NAMES} and parent * 1 = k.parent and until * 1 < $4
+        order by until * 1 desc fetch first ($5::bigint) rows with ties
+    ) d order by seq desc fetch first ($5::bigint) rows with ties
 """  # noqa: S608
-# The entries as they were at the seq $6: a file that has got the name since then does not hide an entry. A short-lived
-# file may have had the name at that seq, and have left no row in the history, only a departure in the oplog. If that is
-# possible, the name counts as in use. The "case" skips the slower test for names that are in use. A file does not hide
-# a deleted folder of the same name.
+_CALLED: Final = """
+    select d.until as seq, $2::bigint as folder, k.parent, d.name from unnest($3::bigint[]) k(parent)
+    cross join lateral (
+        select until, name from meta.past_dentries where space = $1 and parent = k.parent and name = $4 and deleted
+        offset 0
+    ) d
+"""
+# The backups, swap files and locks of editors, and the logs of databases.
+_BY_PRODUCT_NAMES: Final = r"(~|-wal|-journal|-shm|\.wal)$|^(\.~lock\.|~\$|\.#|#.*#$|\..*\.sw[a-p]$)"
+# Whether the deleted name ``d`` is a by-product. A backup with any name is known by the oplog (``commit/items``).
+_IS_BY_PRODUCT: Final = f"""d.kind <> {FOLDER} and (
+    encode(d.name, 'escape') ~ '{_BY_PRODUCT_NAMES}'
+    or coalesce(d.item, 0) < 0 and exists (
+        select from meta.oplog
+        where space = $1 and seq = -d.item and int8send(d.parent) || d.name = any(vacated_by_others) offset 0
+    )
+)"""
+# Whether ``d`` was deleted before there were items. It cannot be told from a save, so it counts as a by-product, and
+# only while its name is free.
+_MAY_BE_SAVE: Final = f"d.kind <> {FOLDER} and d.generation <= 0 and d.deletion is null"
+# The entries among the candidates, as they were at the seq $6. ``used.kind`` is the type of the file that had the name
+# then. A deleted folder is no entry if a folder has its name, because it is a source of that folder.
 _ENTRIES: Final = f"""
-    select {INODE}, k.seq, k.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
+    select {INODE}, d.until as seq, d.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
+        coalesce(d.deletion, 0) as deletion, d.is_name_used,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
         extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
-        d.until, who.user_name, who.device_name
+        who.user_name, who.device_name
     from (
-        select * from unnest($2::bigint[], $3::bigint[], $4::bytea[], $5::text[]) k(seq, folder, name, parents)
-        where not exists (
-            select from meta.past_dentries
-            where space = $1 and parent = k.folder and name = k.name and until > k.seq and until <= $6 and deleted
-            offset 0
-        ) and not exists (
-            select from meta.oplog o
-            where $6 < {NOW} and o.space + 0 = $1 and vacated = int8send(k.folder) || k.name and o.seq > $6
-            and not exists (
-                select from meta.past_dentries
-                where space = $1 and parent = k.folder and name = k.name and until = o.seq offset 0
-            ) offset 0
-        ) offset 0
-    ) k cross join lateral (
-        select * from (
-            select n.* from unnest(k.parents::bigint[]) s(parent) cross join lateral (
-                select * from meta.past_dentries
-                where space = $1 and parent = s.parent and name = k.name and until <= $6 and deleted offset 0
-            ) n order by n.until desc offset 0
-        ) d where case when exists (
-            select from meta.names n
+        select d.*, k.folder, used.kind is not null as is_name_used
+        from unnest($2::bigint[], $3::bigint[], $4::bigint[], $5::bytea[]) k(seq, folder, parent, name)
+        cross join lateral (
+            select * from meta.past_dentries
+            where space = $1 and parent = k.parent and name = k.name and until = k.seq offset 0
+        ) d left join lateral (
+            select n.kind from meta.names n
             where n.space = $1 and n.parent = k.folder and n.name = k.name and n.until > $6
                 and least(n.generation, n.version) <= $6
-                and (n.kind = {FOLDER} or d.kind <> {FOLDER})
-            offset 0
-        ) then false else {_IS_GONE} end limit 1
+            limit 1
+        ) used on true
+        where case
+            when d.kind = {FOLDER} and used.kind = {FOLDER} or not ({_IS_GONE}) then false
+            when {_MAY_BE_SAVE} and used.kind is not null then false
+            when {_MAY_BE_SAVE} or {_IS_BY_PRODUCT} then not exists (
+                select from unnest(array[k.folder, k.parent]) s(parent) cross join lateral (
+                    select from meta.past_dentries
+                    where space = $1 and parent = s.parent and name = k.name and until > k.seq and until <= $6
+                        and deleted
+                    limit 1
+                ) later offset 0
+            )
+            else true
+        end offset 0
     ) d
     cross join lateral (select * from meta.inodes_deleted where space = $1 and ino = d.ino offset 0) i
     {WHO.format("d.until")}
     where $6 = {NOW} or exists (
         select from meta.past_inodes where space = $1 and ino = d.ino and until <= $6 and deleted offset 0
     )
-    order by k.seq desc
+    order by d.until desc
 """  # noqa: S608
 _DEPARTED_SINCE: Final = """
-    select seq, departure, vacated_by_others from meta.oplog
-    where space = $1 and seq > $2 and (departure is not null or vacated_by_others is not null) order by seq limit $3
+    select seq, departure from meta.oplog where space = $1 and seq > $2 and departure is not null order by seq limit $3
 """
 _IS_FOLDER: Final = f"select {_EXISTS.format('$2')}"
 
@@ -177,11 +187,10 @@ async def trash_page(
         folders = {folder} if await connection.fetchval(_IS_FOLDER, space, folder) else set()
     else:
         folders = {row[0] for row in await connection.fetch(_FOLDERS, space, until)}
-    merged = {present for present, _ in pairs}
-    pairs += ((present, present) for present in merged)
-    where = list(folders - merged), [present for present, _ in pairs], [source for _, source in pairs]
+    pairs += ((each, each) for each in folders.union(present for present, _ in pairs))
+    where = [present for present, _ in pairs], [source for _, source in pairs]
     rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
-    candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, until)
+    candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX)
     is_last = len(candidates) < EXAMINED_MAX
     for part in _parts(candidates, TRASH_MAX):
         rows += await _entries_among(connection, space, part, until)
@@ -197,25 +206,27 @@ async def _entries_among(
     rows = await connection.fetch(_ENTRIES, space, *map(list, zip(*candidates, strict=True)), until)
     if until == NOW or not rows:
         return rows
-    names, items = {vacated_key(row["folder"], row["name"]) for row in rows}, {row["item"] for row in rows}
-    after = until
+    items, after = {row["item"] for row in rows}, until
     while events := await connection.fetch(_DEPARTED_SINCE, space, after, EXAMINED_MAX):
-        names.difference_update(key for each in events for key in each["vacated_by_others"] or ())
-        departures = departures_in(each["departure"] for each in events if each["departure"])
+        departures = departures_in(each["departure"] for each in events)
         items.difference_update(each.item.number for each in departures if each.to is None)
         after = events[-1]["seq"]
-    return [row for row in rows if row["item"] in items and vacated_key(row["folder"], row["name"]) in names]
+    return [row for row in rows if row["item"] in items]
 
 
 async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:
-    """The entry for this name in the trash of the whole space, if any, as a page."""
+    """The newest entry with this name in the trash of the whole space, if any, as a page.
+
+    While a file has the name, only a deleted folder counts.
+    """
     if not await connection.fetchval(_IS_FOLDER, space, folder):
         return Page([], 0)
     sources = [
         source for present, source in await connection.fetch(_SOURCES, space, NOW) if present == folder
     ]
-    parents = "{" + ",".join(map(str, (folder, *sources))) + "}"
-    return Page(await connection.fetch(_ENTRIES, space, [ID_MAX], [folder], [name], [parents], NOW), 0)
+    candidates = await connection.fetch(_CALLED, space, folder, [folder, *sources], name)
+    rows = await _entries_among(connection, space, candidates, NOW) if candidates else []
+    return Page([row for row in rows if not row["is_name_used"] or stat.S_ISDIR(row["mode"])][:1], 0)
 
 
 async def listed_among(connection: Connection, space: SpaceId, items: Collection[int]) -> set[int]:

@@ -47,7 +47,7 @@ from cloudverge_metaserver.database.rows import (
     Connection,
     unpack_operation,
 )
-from cloudverge_metaserver.namespace.deletedtrees import links_below
+from cloudverge_metaserver.namespace.deletedtrees import LINKS_MAX, links_below
 from cloudverge_metaserver.namespace.listings import seq_of
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_metaserver.namespace.trashentries import HAS_SUCCESSOR, WHO, entry_called, trash_page
@@ -92,7 +92,11 @@ _VERSIONS: Final = f"""
         ) found window inode as (partition by ino)
     ), rows as (
         select distinct on (i.version, i.ino) i.*, n.parent as folder, n.name, n.item, n.is_here, n.named_since,
-            n.named_until, i.deleted and n.kind <> {FOLDER} and {HAS_SUCCESSOR.format("n")} as is_restored
+            n.named_until, i.deleted and n.kind <> {FOLDER} and {HAS_SUCCESSOR.format("n")} as is_restored,
+            i.deleted and n.kind <> {FOLDER} and exists (
+                select from meta.names_of_item($1, n.item) later
+                where later.generation = n.generation and later.ino <> n.ino and later.until > n.until offset 0
+            ) as is_replaced
         from names n cross join lateral (
             select {KEPT_COLUMNS}, {ID_MAX}::bigint as until, false as deleted, null::timestamptz as ended_at
             from meta.inodes where space = $1 and ino = n.ino and n.is_now
@@ -102,7 +106,7 @@ _VERSIONS: Final = f"""
         ) i where i.version < $5 or i.version = $5 and i.ino > $6
         order by i.version desc, i.ino, n.is_here desc limit $7
     )
-    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.named_since, i.named_until, i.is_restored,
+    select {INODE}, i.until = {ID_MAX} as is_now, i.deleted, i.named_since, i.named_until, i.is_restored, i.is_replaced,
         i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
         i.is_here or i.name = $3 and meta.item_of($1, i.folder) = meta.item_of($1, $2) as has_the_path,
         i.ino in (select ino from sources) as is_source,
@@ -134,6 +138,15 @@ _HAS_OTHER_ITEM: Final = """
         select item from meta.names_of_inode($1, $2) where is_now
         except
         select n.item from meta.names_of_inode($1, $2) n, meta.moments m
+        where m.space = $1 and m.number = $3 and n.version <= m.seq and m.seq < n.until
+    )
+"""
+# Whether the inode $2 now has a name, other than $5 in the folder $4, that it did not have in the moment $3.
+_HAS_OTHER_NAME: Final = """
+    select exists (
+        select parent, name from meta.names_of_inode($1, $2) where is_now and (parent, name) <> ($4::bigint, $5::bytea)
+        except
+        select n.parent, n.name from meta.names_of_inode($1, $2) n, meta.moments m
         where m.space = $1 and m.number = $3 and n.version <= m.seq and m.seq < n.until
     )
 """
@@ -177,6 +190,9 @@ class PastFiles:
         async with self._database.snapshot() as connection:
             if await connection.fetchval(_HAS_OTHER_ITEM, *asked):
                 return True
+            place = Scope(identity.root).inward(message.parent), message.name
+            if message.name and await connection.fetchval(_HAS_OTHER_NAME, *asked, *place):
+                return True
             return identity.is_confined and not await is_only_inside(connection, identity, message.state)
 
     async def trash(self, identity: Identity, message: Trash) -> TrashReply:
@@ -212,8 +228,10 @@ class PastFiles:
                 if identity.is_confined
                 else authors.label(row["user_name"] or "", row["device_name"] or ""),
                 row["item"],
+                row["deletion"],
+                row["is_name_used"],
             )
-            for row in sorted(page.rows, key=lambda row: -row["until"])
+            for row in page.rows
         )
         shown = folders.keys() & {row["folder"] for row in page.rows}
         places = tuple((scope.outward(ino), b"/".join(folders[ino])) for ino in sorted(shown))
@@ -238,21 +256,29 @@ def _fitting(rows: list[asyncpg.Record], folders: dict[InodeId, list[bytes]]) ->
 
 
 async def _links_below(connection: Connection, identity: Identity, message: Trash) -> TrashReply:
-    """The hard links below a deleted folder, and the number of its files that have left the trash early.
+    """The names below a deleted folder that its listings lack.
 
-    A guest gets only the number, because the linked files may lie outside the grant.
+    A guest gets no hard links, because the linked files may lie outside the grant.
     """
     folder = present(message.folder)
     if not identity.is_confined:
         return await links_below(connection, message.space, folder, message.after)
     if not await deleted_inside(connection, identity, [folder]):
         return TrashReply()
-    missing = 0
-    last: Cursor | None = START
-    while last is not None:  # read all pages here, because a cursor would tell the guest a name
+    # Read all pages here, because their cursors could tell the guest a name from before the grant.
+    missing, apart = 0, list[tuple[InodeId, bytes, InodeId, float]]()
+    last: Cursor | None = message.after
+    while last is not None:
         reply = await links_below(connection, message.space, folder, last)
         missing, last = missing + reply.missing, reply.last
-    return TrashReply(missing=missing)
+        if len(apart) < LINKS_MAX:
+            seen = await deleted_inside(connection, identity, (ino for _, _, ino, _ in reply.apart))
+            apart += (each for each in reply.apart if (present(each[2]), each[0]) in seen)
+    return TrashReply(
+        missing=missing if message.after == START else 0,
+        apart=tuple(apart[:LINKS_MAX]),
+        last=apart[LINKS_MAX - 1][:2] if len(apart) >= LINKS_MAX else None,
+    )
 
 
 async def _page_of_versions(
@@ -387,4 +413,5 @@ def _version(rows: list[asyncpg.Record], authors: Authors, paths: dict[Name, byt
         newest["item"],
         newest["name"] if newest["is_followed"] else b"",
         paths.get((oldest["folder"], oldest["name"]), b""),
+        newest["is_replaced"],
     )

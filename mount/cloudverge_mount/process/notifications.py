@@ -56,6 +56,10 @@ def _key(kind: str, text: str) -> str:
     return f"{kind}-{hashlib.sha256(text.encode(errors='backslashreplace')).hexdigest()[:16]}"
 
 
+def _of_kind(status: MountStatus, wanted: ProblemKind) -> dict[str, str]:
+    return {_key(kind, text): text for kind, text in problems_in(status) if kind == wanted}
+
+
 def _conflicts(status: MountStatus) -> dict[str, str]:
     found, counts = {}, Counter[str]()
     for text in status["conflicts"]:
@@ -99,12 +103,10 @@ class Teller:
         self._failing_since: float | None = None
 
     def look(self, status: MountStatus, now: float) -> list[Notice]:
-        """At most one notice about stops, one about conflicts, and one about shares."""
+        """At most one notice about stops, one about conflicts, one about shares, and one about the trash."""
         stops, conflicts = _stops(status), _conflicts(status)
-        shares = {
-            _key(kind, text): text for kind, text in problems_in(status) if kind == ProblemKind.SHARE_ENDED
-        }
-        self._forget_ended({*stops, *conflicts, *shares}, now, is_away=status["is_away"])
+        shares, left = _of_kind(status, ProblemKind.SHARE_ENDED), _of_kind(status, ProblemKind.LEFT_IN_TRASH)
+        self._forget_ended({*stops, *conflicts, *shares, *left}, now, is_away=status["is_away"])
         if UPLOAD not in stops:
             self._failing_since = None
         elif self._failing_since is None:
@@ -123,6 +125,9 @@ class Teller:
         if new := {key: text for key, text in shares.items() if key not in self.told}:
             body = _body(status, [*new.values()], "cv status tells more.")
             notices.append(Notice("Restored files are no longer shared", body, frozenset(new)))
+        if new := {key: text for key, text in left.items() if key not in self.told}:
+            body = _body(status, [*new.values()], "Restore them from the trash if you need them.")
+            notices.append(Notice("Some files have stayed in the trash", body, frozenset(new)))
         return notices
 
     def _forget_ended(self, current: set[str], now: float, *, is_away: bool) -> None:

@@ -6,6 +6,7 @@ selection file by file, and one list of grants then serves many files.
 
 from collections.abc import Callable, Sequence
 from contextlib import AbstractAsyncContextManager
+from itertools import islice
 from typing import Final, NamedTuple
 
 import structlog
@@ -25,6 +26,7 @@ lazy from cloudverge_client.space.openspace import OpenSpace
 TOLD_S: Final = 3600.0  # for so long, cv status names a right that has ended
 TOLD_MAX: Final = 100
 GIVE_UP_S: Final = 3600.0  # without an answer; the waiting restores would otherwise pile up
+NAMED_MAX: Final = 3  # files that have stayed in the trash
 MORE, UNCHECKED, PARTIAL = -1, -2, -3  # keys of notices that are about no single grant
 RETRIES: Final = RetryPolicy(1.0, 60.0)
 
@@ -50,8 +52,11 @@ class ReturnedShares:
     def problems(self) -> list[Problem]:
         """For the status."""
         ended = [text for key, text in self._ended.items() if key != PARTIAL]
-        others = self._trouble, self._ended.get(PARTIAL, "")
-        return problems(ProblemKind.SHARE_ENDED, *ended) + problems(ProblemKind.OTHER, *others)
+        return [
+            *problems(ProblemKind.SHARE_ENDED, *ended),
+            *problems(ProblemKind.LEFT_IN_TRASH, self._ended.get(PARTIAL, "")),
+            *problems(ProblemKind.OTHER, self._trouble),
+        ]
 
     async def run(self) -> None:
         """Until cancelled."""
@@ -76,6 +81,14 @@ class ReturnedShares:
                     self._give_up(returns)
                     failures = 0
 
+    def _tell_spared(self, restores: Sequence[Return]) -> None:
+        """Name what has stayed in the trash. An undo is silent about that, unless it may lack some of its own names."""
+        told = [each for each in restores if not each.undone or each.undone.may_lack_names]
+        count = sum(len(each.spared) for each in told)
+        if count or any(each.undone and each.undone.has_spared for each in told):
+            paths = (spared.path for each in told for spared in each.spared)
+            self._ended[PARTIAL] = _partial(list(islice(paths, NAMED_MAX)), count)
+
     def _give_up(self, returns: TrashReturns) -> None:
         returns.waiting.clear()
         self._heirs, self._trouble = {}, ""
@@ -83,8 +96,7 @@ class ReturnedShares:
 
     async def _settle(self, people: People, returns: TrashReturns) -> None:
         restores, rights = list(returns.waiting), self._space.vfs.ledger.rights
-        if any(each.undone and each.undone.may_lack_names and each.undone.has_spared for each in restores):
-            self._ended[PARTIAL] = _partial()
+        self._tell_spared(restores)
         grants = [
             each
             for each in await people.grants(exact=True)
@@ -160,8 +172,13 @@ def _ended(grant: Grant, path: str, user: str) -> str:
     return f"{path} is back from the trash, but {what} has ended: {advice}"
 
 
-def _partial() -> str:
-    return "a folder is back from the trash, but some of its files have stayed there: see cv trash"
+def _partial(paths: list[str], count: int) -> str:
+    more = f" and {count - len(paths)} more" if count > len(paths) else ""
+    named = f" ({', '.join(paths)}{more})" if paths else ""
+    return (
+        f"a folder is back from the trash, but some of its files have stayed there, because they were deleted "
+        f"separately{named}: see cv trash"
+    )
 
 
 def _more() -> str:

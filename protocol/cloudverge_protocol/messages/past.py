@@ -56,7 +56,8 @@ class Versions(Message, frozen=True):
     - ``restoring``: the caller is restoring, so thinning leaves the space alone for the next minutes.
     - ``follows``: also list the versions that the files with this name had under earlier names.
     - ``before``: the ``next`` of the previous page.
-    - ``state``: the number of an inode in a moment. If it is set, the reply has only ``has_other_item``.
+    - ``state``: the number of an inode in a moment. If it is set, the reply has only ``has_other_item``. If
+      ``name`` is given, too, each further name that the inode has got since that moment counts as another item.
     """
 
     space: SpaceId
@@ -81,6 +82,7 @@ class Version(Message, frozen=True):
     - ``unlinked_ns``: when it was deleted on the device, which may have sent the ``Unlink`` much later; 0: not known.
     - ``period``: for a folder that has moved to another path, the seqs between which it last had the requested name.
     - ``is_restored``: it is a deleted file whose item has a newer inode.
+    - ``is_replaced``: that newer inode has taken its place in a save or a restore, so no user has deleted the file.
     - ``item``: the item to which this version belongs.
     - ``name``: for an item that was followed (``Versions.follows``), its name at the time of this version.
     - ``earlier_path``: the path under which it was saved, if that is not the requested one. Guests get only the name.
@@ -99,6 +101,7 @@ class Version(Message, frozen=True):
     item: int = 0
     name: bytes = b""
     earlier_path: bytes = b""
+    is_replaced: bool = False
 
 
 class VersionsReply(Message, frozen=True):
@@ -122,11 +125,10 @@ class Trash(Message, frozen=True):
 
     - ``folder``: list only what was directly in this folder; 0: in any folder.
     - ``links``: list no entries, and answer with ``TrashReply.links`` for the deleted folder ``folder``.
-    - ``name``: return only the entry for this name in ``folder``, the same one that a list of the whole trash has.
+    - ``name``: return only the newest entry that can come back under this name in ``folder``.
     - ``before``: list only what was deleted before this seq, which is the ``next`` of the previous page; 0: no limit.
     - ``after``: for ``links``, the ``last`` of the previous page, or ``START`` for the first one.
-    - ``until``: list the entries that the trash had at this seq and still has, even if a newer file has their name by
-      now; 0: list the present entries.
+    - ``until``: list the entries that the trash had at this seq and still has; 0: list the present entries.
     """
 
     space: SpaceId
@@ -139,7 +141,10 @@ class Trash(Message, frozen=True):
 
 
 class Deleted(Message, frozen=True):
-    """A file or folder in the trash: its last name, who deleted it, until when it stays, and its item."""
+    """A file or folder in the trash: its last name, who deleted it, until when it stays, and its item.
+
+    ``deletion`` is as in ``Unlink``, or negative for a rename. ``is_name_used``: another file has the name now.
+    """
 
     parent: InodeId
     name: bytes
@@ -149,6 +154,8 @@ class Deleted(Message, frozen=True):
     user: str
     device: str
     item: int
+    deletion: int = 0
+    is_name_used: bool = False
 
 
 class TrashReply(Message, frozen=True):
@@ -164,6 +171,9 @@ class TrashReply(Message, frozen=True):
     - ``links``: the hard links at any depth in that folder whose files still exist under other names. Each is a parent,
       a name and an inode, with inode numbers of the present. A TREE request for the deleted folder does not list them.
     - ``missing``: how many files of that folder were deleted early from the trash.
+    - ``apart``: the names at any depth in that folder that other deletions have removed, and that a TREE request does
+      not list either. Each has its parent, its name, its inode and the time of its deletion. The inode is one of the
+      trash, or of the present for a hard link of a file that exists.
     - ``names``: how many names this page has examined to find ``links`` and ``missing``.
     - ``last``: the ``after`` for the next page of links; None: there is none.
     """
@@ -176,6 +186,7 @@ class TrashReply(Message, frozen=True):
     seq: int = 0
     last: Cursor | None = None
     names: int = 0
+    apart: tuple[tuple[InodeId, bytes, InodeId, float], ...] = ()
 
 
 class ChangedBy(Message, frozen=True):

@@ -59,8 +59,8 @@ class Checks:
         trash = self.trash(computer)
         self._present()
         self._other_lists_of_the_trash(computer, saves_of(trash))
-        for path, row in trash.items():
-            self._restore_from_the_trash(computer, path, row)
+        for row in computer.whole_trash():
+            self._restore_from_the_trash(computer, row["path"], row, is_newest=row == trash[row["path"]])
         for path in PATHS:
             self._restore_the_versions(computer, path)
         for link in self._model.links:
@@ -93,11 +93,12 @@ class Checks:
             )
         wait_for_the_trash_folder(computer)
 
-    def _restore_from_the_trash(self, computer, path, row):
-        for options in [("--at", row["version"])] + [()] * (path not in self._model.present):
+    def _restore_from_the_trash(self, computer, path, row, *, is_newest):
+        for options in [("--at", row["version"])] + [()] * (is_newest and path not in self._model.present):
             copy = self._copy(computer, path, *options)
             if row["kind"] == "folder":
-                self._model.check_deleted_folder(path, saves_in(copy, path))
+                if is_newest:
+                    self._model.check_deleted_folder(path, saves_in(copy, path))
             else:
                 got, listed = save_in(copy.read_bytes()), row["size"]
                 assert got == listed, f"cv trash lists {listed}, but cv restore {path} {options} gives {got}"

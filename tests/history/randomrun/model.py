@@ -170,8 +170,7 @@ class Model:
             self._erase(entries[0])
 
     def emptied(self):
-        """The trash does not list a file whose name is in use, so that one may stay."""
-        erased = [e for e in self._trash if e.is_certain and e.path not in self.present]
+        erased = [entry for entry in self._trash if entry.is_certain]
         self._lose_certainty(entry.file for entry in self._trash)
         for folder in {entry.path.rpartition("/")[0] for entry in self._trash} - {"", *self.folders}:
             self.purged_folder(folder)
@@ -205,7 +204,7 @@ class Model:
         for entry in self._trash:
             folder = entry.path.rpartition("/")[0]
             shown = folder if folder and folder not in self.folders else entry.path
-            if entry.is_certain and entry.path not in self.present:
+            if entry.is_certain:
                 assert shown in listed, f"the trash lacks {entry.path} with the save {entry.save}"
 
     def check_deleted_folder(self, folder, found):
@@ -259,7 +258,7 @@ class Model:
         return [file for file in self._files if save in file.saves]
 
     def _candidates(self, path):
-        """The entries of which the trash may list one. It lists only the newest one that it has of each path."""
+        """The entries of which one is the newest that the trash lists for this path."""
         entries = [entry for entry in reversed(self._trash) if entry.path == path]
         certain = next((at for at, entry in enumerate(entries) if entry.is_certain), len(entries))
         return entries[: certain + 1]

@@ -61,7 +61,11 @@ class Computer(Device):
         return [line.split("  ")[0] for line in self.quickly("history", self / path).splitlines()[1:]]
 
     def trash(self):
-        return {row["path"]: row for row in self.quickly("trash", self.mountpoint, "--json")}
+        """The newest entry of each path."""
+        return {row["path"]: row for row in reversed(self.whole_trash())}
+
+    def whole_trash(self):
+        return self.quickly("trash", self.mountpoint, "--json")
 
     def listed_trash(self):
         """The part of the trash that ``.Trash-UID`` must show."""
@@ -75,11 +79,18 @@ class Computer(Device):
         return {path: row for path, row in trash.items() if (path, row["item"]) not in self.unlisted}
 
     def trash_folder(self):
-        """What a file manager finds in ``.Trash-UID`` for each deleted path."""
-        return {
-            "/" + unquote(re.search("Path=(.*)", info.read_text())[1]): self._trash / "files" / info.stem
-            for info in (self._trash / "info").iterdir()
+        """What a file manager finds in ``.Trash-UID`` for the newest entry of each path."""
+        newest = self.trash()
+        older = {
+            (row["path"], row["item"])
+            for row in self.whole_trash()
+            if row["item"] != newest.get(row["path"], row)["item"]
         }
+        found = (
+            ("/" + unquote(re.search("Path=(.*)", info.read_text())[1]), self._trash / "files" / info.stem)
+            for info in (self._trash / "info").iterdir()
+        )
+        return {path: place for path, place in found if (path, place.lstat().st_ino) not in older}
 
     def write(self, path, data):
         with (self / path).open("wb") as file:
@@ -187,7 +198,7 @@ class App:
     def trash(self):
         return {
             "/" + each.findtext(".//{*}trashbin-original-location"): each.findtext("{*}href")
-            for each in self._list(f"{self.TRASH}/trash")[1:]
+            for each in self._list(f"{self.TRASH}/trash")[:0:-1]
         }
 
     def undelete(self, path):

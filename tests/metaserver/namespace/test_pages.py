@@ -81,7 +81,7 @@ async def test_no_page_ends_between_two_names_that_one_rename_has_ended(past, mo
     first, a, b, last = await make(mount, 1, b"first", b"a", b"b", b"last")
     symlink = mount.create(1, b"a", stat.S_IFLNK | 0o777, target=b"x")
     await commit(mount, unlink(first), unlink(a), symlink, rename(mount, symlink, b"b", b.ino), unlink(last))
-    assert names(await whole_trash(past, mount)) == [b"last", b"a", b"first"]
+    assert names(await whole_trash(past, mount)) == [b"last", b"b", b"a", b"first"]
 
 
 async def test_the_entry_of_a_name_is_the_one_that_the_list_has(past, mount):
@@ -180,31 +180,32 @@ async def listed_at(past, mount, until):
 
 @pytest.mark.parametrize("mode", [FOLDER, SYMLINK, 0o100644], ids=["folder", "symlink", "file"])
 @pytest.mark.parametrize("way", ["renamed", "removed", "replaced"])
-async def test_emptying_leaves_a_file_that_a_young_name_hid_from_the_list(world, past, mount, mode, way):
-    files = await make(mount, 1, b"hidden", b"shown")
+async def test_emptying_takes_a_listed_file_whose_name_a_young_one_has_had(world, past, mount, mode, way):
+    files = await make(mount, 1, b"reused", b"shown")
     await commit(mount, *map(unlink, files))
-    young = await make_young(world, mount, 1, b"hidden", mode)
+    young = await make_young(world, mount, 1, b"reused", mode)
     seen = await past.trash(mount.who, Trash(1))
     if way == "renamed":
         await commit(mount, rename(mount, young, b"other"))
     elif way == "removed":
-        await commit(mount, (Rmdir if mode == FOLDER else Unlink)(1, b"hidden", young.ino, False, NOW_NS))
+        await commit(mount, (Rmdir if mode == FOLDER else Unlink)(1, b"reused", young.ino, False, NOW_NS))
     else:
         newer = await make_young(world, mount, 1, b"newer", mode)
-        await commit(mount, rename(mount, newer, b"hidden", young.ino))
-    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]
+        await commit(mount, rename(mount, newer, b"reused", young.ino))
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown", b"reused"]
 
 
 @pytest.mark.parametrize("is_made_anew", [False, True])
 async def test_emptying_takes_the_listed_files_of_a_folder_that_was_deleted_since(past, mount, is_made_anew):
     (folder,) = await make(mount, 1, b"d", mode=FOLDER)
-    await commit(mount, *map(unlink, await make(mount, folder.ino, b"hidden", b"shown")))
-    (newer,) = await make(mount, folder.ino, b"hidden")
+    await commit(mount, *map(unlink, await make(mount, folder.ino, b"reused", b"shown")))
+    (newer,) = await make(mount, folder.ino, b"reused")
     seen = await past.trash(mount.who, Trash(1))
     await commit(mount, unlink(newer), Rmdir(1, b"d", folder.ino, False, NOW_NS))
     if is_made_anew:
         await make(mount, 1, b"d", mode=FOLDER)
-    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted)
+    assert b"shown" in names(seen.deleted)
 
 
 async def test_the_trash_has_the_whole_path_of_a_very_deep_file(past, mount):
@@ -218,7 +219,7 @@ async def test_the_trash_has_the_whole_path_of_a_very_deep_file(past, mount):
     )
 
 
-async def test_emptying_leaves_a_file_that_the_backup_of_a_young_save_hid(world, past, mount):
+async def test_emptying_takes_a_listed_file_whose_name_the_backup_of_a_young_save_has_had(world, past, mount):
     await commit(mount, *map(unlink, await make(mount, 1, b"f~", b"shown")))
     await world.sql("update meta.spaces set moment_every_s = 60 returning 1")  # else no file is young
     first = await make_young(world, mount, 1, b"f", 0o100644)
@@ -226,4 +227,4 @@ async def test_emptying_leaves_a_file_that_the_backup_of_a_young_save_hid(world,
     seen = await past.trash(mount.who, Trash(1))
     await commit(mount, second := replace(mount.create(1, b"f"), now_ns=first.now_ns))
     await commit(mount, replace(rename(mount, second, b"f~", first.ino), now_ns=first.now_ns))
-    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown"]
+    assert await listed_at(past, mount, seen.seq) == names(seen.deleted) == [b"shown", b"f~"]

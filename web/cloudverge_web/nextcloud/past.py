@@ -22,7 +22,7 @@ from cloudverge_protocol.moments import DELETED, moment_of
 from cloudverge_web.dav.tree import Tree
 from cloudverge_web.download import Download
 from cloudverge_web.nextcloud.multistatus import FOLDER, multistatus
-from cloudverge_web.pages.past import item_in, item_key
+from cloudverge_web.pages.past import item_in, item_key, take_out
 from cloudverge_web.visits import visit_of
 from cloudverge_web.wholefolders import holding
 from cloudverge_wire.mediatypes import type_of
@@ -72,7 +72,8 @@ def _add_trash(router: APIRouter) -> None:
         if request.method == "PROPFIND":
             return await _listed_item(request, files, found)
         if request.method == "MOVE":
-            await files.past.restore(**found)
+            # The apps cannot show what stays in the trash, but their next listing has it.
+            await take_out(files, [(found["path"], found["item"])])
             return Response(status_code=201)
         await files.past.purge([found["item"]], [found["path"]])
         return Response(status_code=204)

@@ -11,7 +11,7 @@ from fastapi import APIRouter, Request
 from starlette.responses import RedirectResponse, Response
 
 from cloudverge_client.api.files import Files, Path, text_of
-from cloudverge_client.api.past import Deletion, TrashItem
+from cloudverge_client.api.past import Deletion, TakenOut, TrashItem
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused
 from cloudverge_protocol.ids import ID_MAX
@@ -29,6 +29,7 @@ from cloudverge_web.visits import visit_of
 LISTED_MAX: Final = 500
 SKIPPED_MAX: Final = 20_000  # more than the links of the page ever skip
 NAMED_MAX: Final = 5
+SPARED_MAX: Final = 20  # names of what a restore has left in the trash
 
 
 def item_key(deleted: Mapping[str, Any]) -> str:
@@ -84,7 +85,18 @@ async def undelete(
     copies: dict[int, int] | None = None,
 ) -> None:
     """Bring items of the trash back. If newer files have some of their names, raises Refused after the others."""
-    if stayed := await files.past.undelete(items, only, copies):
+    _refuse_stayed(await files.past.undelete(items, only, copies))
+
+
+async def take_out(files: Files, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+    """Like ``undelete``, but an item whose name is in use gets a number. See ``Past.take_out``."""
+    taken = await files.past.take_out(items, whole=whole)
+    _refuse_stayed(taken.stayed)
+    return taken
+
+
+def _refuse_stayed(stayed: list[str]) -> None:
+    if stayed:
         names = ", ".join(stayed[:NAMED_MAX]) + " and more" * (len(stayed) > NAMED_MAX)
         raise Refused(
             Code.EXISTS,
@@ -100,39 +112,52 @@ def _number(text: str) -> int:
     return int(text or 0)
 
 
-async def _change(files: Files, form: Form, snapshots: set[str]) -> tuple[str, int]:
-    """Returns the note, and the number of items. ``snapshots`` receives those that still have purged files."""
-    do, until = (
-        form.text("do"),
-        _number(form.text("seq")),
-    )  # what was deleted since the page was loaded stays
-    if do == "empty":
-        snapshots.update(await files.past.empty_trash(until))
-        return "purged", 1
+async def _chosen(files: Files, form: Form, until: int = 0) -> ScratchList[TrashItem] | list[dict[str, Any]]:
+    """The items that a form names. ``until`` limits "the whole trash" to what was deleted up to this seq."""
     if form.text("everything") and not form.has("only"):
-        items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(
-            until=until if do == "purge" else 0
-        )
+        items: ScratchList[TrashItem] | list[dict[str, Any]] = await files.past.trash(until=until)
     else:
         items = [item_in(key) for key in form.texts("only") or form.texts("item")]
     if not items:
         raise Refused(Code.INVALID, "select files or folders first")
     if any(moment_of(each["item"]) != DELETED for each in items):
         raise Refused(Code.NOT_FOUND, "this file is not in the trash")
-    if do == "purge":
-        listed = ScratchMap[int, None]()
-        listed.update((each["item"], None) for each in await files.past.trash())
-        if isinstance(items, list):
-            paths = [each["path"] for each in items]
-            snapshots.update(await files.past.purge([each["item"] for each in items], paths))
-        else:  # all listed entries, so no path must tell hard links apart
-            numbers = (each["item"] for each in items)
-            while part := list(islice(numbers, PURGED_AT_ONCE)):
-                snapshots.update(await files.past.purge(part))
-        has_earlier = any(each["item"] not in listed for each in await files.past.trash())
-        return "purged-newest" if has_earlier else "purged", len(items)
-    await undelete(files, ((each["path"], each["item"]) for each in items))
-    return "restored", len(items)
+    return items
+
+
+async def _purge(files: Files, form: Form, snapshots: set[str]) -> tuple[str, int]:
+    """Returns the note, and the number of items. ``snapshots`` receives those that still have purged files."""
+    until = _number(form.text("seq"))  # what was deleted since the page was loaded stays
+    if form.text("do") == "empty":
+        snapshots.update(await files.past.empty_trash(until))
+        return "purged", 1
+    items, listed = await _chosen(files, form, until), ScratchMap[int, None]()
+    listed.update((each["item"], None) for each in await files.past.trash())
+    if isinstance(items, list):
+        paths = [each["path"] for each in items]
+        snapshots.update(await files.past.purge([each["item"] for each in items], paths))
+    else:  # all listed entries, so no path must tell hard links apart
+        numbers = (each["item"] for each in items)
+        while part := list(islice(numbers, PURGED_AT_ONCE)):
+            snapshots.update(await files.past.purge(part))
+    has_earlier = any(each["item"] not in listed for each in await files.past.trash())
+    return "purged-newest" if has_earlier else "purged", len(items)
+
+
+async def _restore(files: Files, form: Form) -> tuple[TakenOut, int]:
+    """Returns the result, and the number of items."""
+    items, whole = await _chosen(files, form), form.text("do") == "restore-whole"
+    return await take_out(files, ((each["path"], each["item"]) for each in items), whole=whole), len(items)
+
+
+def _spared(taken: TakenOut) -> dict[str, Any]:
+    """What a restore has left in the trash, and the keys of the folders with which a second one brings it back."""
+    named = taken.spared[:SPARED_MAX]
+    return {
+        "named": [{"path": shown(os.fsencode(each.path)), "time": time_of(each.at_s)} for each in named],
+        "more": taken.spared_count - len(named),
+        "folders": [item_key({"path": path, "item": item}) for path, item in taken.folders[:LISTED_MAX]],
+    }
 
 
 def _still_in_snapshots(names: set[str]) -> str:
@@ -168,7 +193,9 @@ def make_trash_routes(pages: Pages) -> APIRouter:
     """The trash of a space, or of a shared folder."""
     router = APIRouter()
 
-    async def page(request: Request, place: str, message: str = "", status: int = 200) -> Response:
+    async def page(
+        request: Request, place: str, message: str = "", status: int = 200, taken: TakenOut | None = None
+    ) -> Response:
         visit, here = visit_of(request), place_of(place)
         before, skip = (_number(request.query_params.get(key, "")) for key in ("before", "skip"))
         found = await (await visit.files(here)).past.trash_page(
@@ -185,8 +212,16 @@ def make_trash_routes(pages: Pages) -> APIRouter:
             visit, "trash.html", status, place=here, section="trash", message=message, **notice_in(request),
             name=await visit.name_of(here), rows=[_row(each) for each in deleted[skip:end]], until=found["seq"],
             count=len(deleted) if found["is_complete"] and not before else 0, older=older, is_first=not before,
-            may_purge=role == "owner", is_cut=not (found["is_complete"] or older),
+            may_purge=role == "owner", is_cut=not (found["is_complete"] or older), taken=taken and _spared(taken),
         )  # fmt: skip
+
+    async def restore(request: Request, place: str, files: Files, form: Form) -> Response:
+        taken, count = await _restore(files, form)
+        if taken.spared:  # the address of a notice cannot carry names
+            return await page(request, place, taken=taken)
+        return RedirectResponse(
+            notice_url(f"/trash/{place}", "restored", count, numbered=taken.numbered), 303
+        )
 
     @router.get("/trash/{place}")
     async def trash(request: Request, place: str) -> Response:
@@ -198,7 +233,10 @@ def make_trash_routes(pages: Pages) -> APIRouter:
         """Bring files and folders back, or delete them for good."""
         files, snapshots = await visit_of(request).files(place_of(place)), set[str]()
         try:
-            notice = await _change(files, await form_of(request), snapshots)
+            form = await form_of(request)
+            if form.text("do") not in ("empty", "purge"):
+                return await restore(request, place, files, form)
+            notice = await _purge(files, form, snapshots)
         except CloudVergeError as error:
             return await page(request, place, error.message, status_for(error))
         if snapshots:  # the address of a notice cannot carry names

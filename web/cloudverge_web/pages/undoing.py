@@ -1,7 +1,7 @@
 """Undoes a deletion exactly, which the trash alone cannot do.
 
-A folder in the trash also has what was deleted in it during the hour before. And restored files have new inode
-numbers, which their shares and links do not know. So the page notes the shares, and the names that it deletes.
+Restored files have new inode numbers, which their shares and links do not know. And another request may have deleted
+the rest of a folder. So the page notes the shares, and the names that it deletes.
 """
 
 from contextlib import suppress
