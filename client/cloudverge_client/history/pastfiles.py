@@ -4,6 +4,7 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Iterable, Sequence
 from contextlib import suppress
+from itertools import chain
 from typing import NamedTuple, Protocol
 
 import trio
@@ -384,16 +385,17 @@ class PastFiles:
             )
         return found, items
 
-    async def in_trash(self, path: Sequence[bytes]) -> Inode | None:
+    async def in_trash(self, path: Sequence[bytes], *, short_lived: bool = False) -> Inode | None:
         """The deleted file or folder with this path: an entry of the trash, or something inside a deleted folder.
 
-        None if the path is an existing folder. If several entries have the name, the metaserver chooses one.
+        None if the path is an existing folder. If several entries have the name, the metaserver chooses one. With
+        ``short_lived``, that can be a file which the lists of the trash hide.
         """
         way = await self._way(path)
         if len(way) > len(path):
             return None
         name, *below = path[len(way) - 1 :]
-        reply = await self._meta.trash(Trash(self._space, way[-1], name=name))
+        reply = await self._meta.trash(Trash(self._space, way[-1], name=name, short_lived=short_lived))
         entry = reply.deleted[0].inode if reply.deleted else None
         found = await self.now(below, entry.ino) if entry is not None and below else entry
         return None if found is None or is_placeholder(found) else found
@@ -433,7 +435,7 @@ class PastFiles:
         now = await self.now(path)
         if now is not None and now.is_dir:
             return await self._deleted_from(path, now.ino, spared, since_s)
-        if now is None and (listed := await self.in_trash(path)) is not None:
+        if now is None and (listed := await self.in_trash(path, short_lived=True)) is not None:
             times = (each.at_s for each in await self._versions_or_none(path) if each.inode.ino == listed.ino)
             return ScratchList([Source(tuple(path), listed, next(times, 0.0))])
         return ScratchList([await self._last_version(path, now)])
@@ -460,18 +462,23 @@ class PastFiles:
         self, path: Sequence[bytes], folder: InodeId, spared: ScratchList[Spared], since_s: float
     ) -> ScratchList[Source]:
         below = ScratchList[tuple[tuple[bytes, ...], Deleted]]()
-        async for page in TrashPages(self._meta, Trash(self._space)):
-            below.extend((names, each) for place, each in page if (names := names_below(path, place)))
+        hidden = ScratchList[tuple[tuple[bytes, ...], Deleted]]()
+        async for page in TrashPages(self._meta, Trash(self._space, short_lived=since_s == math.inf)):
+            for place, each in page:
+                if names := names_below(path, place):
+                    (hidden if each.is_short_lived else below).append((names, each))
         last = await self._last_deletion(path, folder, below) if since_s == math.inf else None
+        # Programs delete temporary files all the time, so these choose the deletion only if nothing else does.
+        last = last or await self._newest(each for _, each in hidden if each.parent == folder)
         if isinstance(last, Inode):
             return ScratchList([Source(tuple(path), last)])
         sources, taken = ScratchList[Source](), ScratchMap[bytes, None]()
-        async for names, each in paced(below):
+        async for names, each in paced(chain(below, hidden if last else ())):
             is_wanted = is_same_deletion(each, last) if last else each.at_s >= since_s
             if is_wanted and (key := b"/".join(names)) not in taken:  # of two files with one name, the newer
                 taken[key] = None
                 sources.append(Source((*path, *names), each.inode))
-            elif not each.name.endswith(LOGS):
+            elif not each.is_short_lived and not each.name.endswith(LOGS):
                 spared.append(Spared(shown((*path, *names)), each.at_s))
         if not sources:
             when = "" if since_s == math.inf else " since then"

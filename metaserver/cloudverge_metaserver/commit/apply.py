@@ -24,7 +24,7 @@ import structlog
 from cloudverge_metaserver.access.admission import NO_HISTORY, Admitted, LastMoment
 from cloudverge_metaserver.access.subtree import Confinement
 from cloudverge_metaserver.chunks.durability import ChunkFacts, ChunkState
-from cloudverge_metaserver.commit.items import NameChange
+from cloudverge_metaserver.commit.items import NameChange, place_of
 from cloudverge_metaserver.commit.workingset import PIECES_PER_REGION, BatchSet
 from cloudverge_protocol import attributelimit, rules
 from cloudverge_protocol.errors import (
@@ -51,6 +51,7 @@ from cloudverge_protocol.ids import (
     SessionId,
 )
 from cloudverge_protocol.inodes import Extents, Inode
+from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import (
     RENAME_EXCHANGE,
@@ -66,6 +67,7 @@ from cloudverge_protocol.operations import (
     Rmdir,
     Setattr,
     Setxattr,
+    Truncate,
     Unlink,
     Write,
     preserved_by,
@@ -148,6 +150,7 @@ class Applied:
     forged: int = 0  # how many receipts of the batch were not made by a chunkserver
     last: LastMoment = NO_HISTORY  # the moment before this batch, see ``history``
     delay_s: float = 0.0  # by how much the next moment is postponed
+    copies: int = 0  # how many inode numbers the copies of emptied files take, see ``emptied``
 
 
 def check_batch(batch: Batch) -> None:
@@ -241,7 +244,10 @@ class Applier:
         inodes = self._ws.inodes
         inode, target = inodes.get(op.ino), inodes.get(op.target) if type(op) is Rename else None
         deleted = _deleted_file(self._ws, op, inode, target)
+        ending = _ending(self._ws, op, inode, target)
         self._apply(op)
+        if ending:
+            self._ws.endings[ending[0]] = ending[1]
         if deleted:
             self._ws.item_births[deleted[0]] = deleted[1]
         if isinstance(op, Unlink | Rmdir):
@@ -321,6 +327,8 @@ class Applier:
                 self._ws.trashed.add(op.ino)
         elif preserved := preserved_by(op):
             self._ws.trashed.add(preserved)
+        elif type(op) is Truncate and not op.size:
+            self._ws.emptied.setdefault(op.ino, Seq(self.result.seq + 1))
         elif type(op) is ChunkDone:
             facts = self._chunks.get(op.chunk)
             if facts is not None and facts.session == self._standing.session:
@@ -389,8 +397,31 @@ def _deleted_file(
     # only tells when the file was last saved, so a restored item counts as old (birth 0).
     if item.born_ns is None:
         return (file.ino, 0) if item.number > 0 else None
-    is_backup = ws.changed_dentries.get(place, ws.versions.dentries.get(place, 0)) < item.generation
-    return None if is_backup else (file.ino, item.born_ns)
+    return None if _is_backup(ws, place) else (file.ino, item.born_ns)
+
+
+def _is_backup(ws: BatchSet, place: Name) -> bool:
+    """Whether this name is an editor's backup, which has got a new item since it was made (rule 3 of ``items``)."""
+    version = ws.changed_dentries.get(place, ws.versions.dentries.get(place, 0))
+    return place in ws.items.names and version < ws.items.names[place].generation
+
+
+def _ending(
+    ws: BatchSet, op: NameChange, inode: Inode | None, target: Inode | None
+) -> tuple[InodeId, bool] | None:
+    """The entry of ``ws.endings`` for the inode whose name ``op`` removes, if any.
+
+    A file without stored bytes has nothing to lose, and the journal of a database is outdated once it is deleted.
+    """
+    if isinstance(op, Unlink | Rmdir):
+        place, file = (op.parent, op.name), inode
+    elif isinstance(op, Rename) and not op.flags & RENAME_EXCHANGE:
+        place, file = place_of(op), target
+    else:
+        return None
+    if file is None or (file.is_file and (file.ino not in ws.writers or place[1].endswith(LOG_ENDINGS))):
+        return None
+    return file.ino, file.is_dir or (isinstance(op, Unlink) and not _is_backup(ws, place))
 
 
 def check_chunks(extents: Extents, chunks: Mapping[ChunkId, ChunkFacts], session: SessionId) -> None:

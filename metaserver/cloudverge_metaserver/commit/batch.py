@@ -36,13 +36,22 @@ from cloudverge_metaserver.commit.apply import (
     check_batch,
     fresh,
 )
+from cloudverge_metaserver.commit.emptied import to_copy, write_copies
 from cloudverge_metaserver.commit.history import Past, replaced
 from cloudverge_metaserver.commit.items import Arrival, may_revive
 from cloudverge_metaserver.commit.load import Presumed, TooMuch, load_batch, presumed_absent
 from cloudverge_metaserver.commit.manyextents import commit_writes
-from cloudverge_metaserver.commit.preserving import committable, first_part, record, unrecorded
+from cloudverge_metaserver.commit.preserving import (
+    committable,
+    first_part,
+    keep_folders,
+    record,
+    unrecorded,
+    young_folders,
+)
 from cloudverge_metaserver.commit.recentrows import WEIGH_EVERY, Kept, KeptSpaces
 from cloudverge_metaserver.commit.removedregions import remove_regions
+from cloudverge_metaserver.commit.turns import Series, turns_in
 from cloudverge_metaserver.commit.workingset import usage_of
 from cloudverge_metaserver.commit.write import (
     write_chunks,
@@ -115,7 +124,7 @@ async def commit_batch(
         batch = first_part(batch, count)  # the mount sends the rest again
     if identity.is_confined:
         async with turn:
-            return await _commit_confined(database, identity, batch, open_elsewhere)
+            return await _commit_confined(database, kept_spaces.series, identity, batch, open_elsewhere)
     kept = kept_spaces.take(identity.space, batch.session)
     if kept is not None and not kept.is_for(identity, batch):
         kept = None
@@ -127,7 +136,7 @@ async def commit_batch(
             kept = None  # the cached rows contain changes that were not committed
     if kept is None or applied is None:
         async with turn:
-            kept, applied = await _commit(database, kept, identity, batch, open_elsewhere)
+            kept, applied = await _commit(database, kept_spaces.series, kept, identity, batch, open_elsewhere)
         if presumed is not None:
             kept.reuses_names = not presumed.absent.dentries.isdisjoint(kept.ws.items.departures)
     met = (InodeId(ino) for entry in applied.entries for ino in inodes_met(entry.op))
@@ -137,21 +146,26 @@ async def commit_batch(
 
 
 async def _commit_confined(
-    database: Database, identity: Identity, batch: Batch, open_elsewhere: OpenElsewhere
+    database: Database, series: Series, identity: Identity, batch: Batch, open_elsewhere: OpenElsewhere
 ) -> BatchReply:
     """Commit the batch of a guest, whose session is confined to one folder. No rows are cached for a guest."""
     scope = Scope(identity.root)
     batch = replace(
         batch, entries=tuple(replace(entry, op=scope.inward_op(entry.op)) for entry in batch.entries)
     )
-    kept, applied = await _commit(database, None, identity, batch, open_elsewhere)
+    kept, applied = await _commit(database, series, None, identity, batch, open_elsewhere)
     _note(identity, applied)
     reply = _reply(applied, kept.admitted.used_bytes)
     return replace(reply, refused_message=scope.words(reply.refused_message))
 
 
 async def _commit(
-    database: Database, kept: Kept | None, identity: Identity, batch: Batch, open_elsewhere: OpenElsewhere
+    database: Database,
+    series: Series,
+    kept: Kept | None,
+    identity: Identity,
+    batch: Batch,
+    open_elsewhere: OpenElsewhere,
 ) -> tuple[Kept, Applied]:
     """Commit under the space's lock, and load the rows that are not in memory."""
     is_restore = any(may_revive(entry.op) for entry in batch.entries)
@@ -186,7 +200,8 @@ async def _commit(
             await _load(connection, kept, ops)
         if identity.is_confined:
             await _confine_backups(connection, identity, kept, ops)
-        kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted)
+        kept.admitted, unpreserved = await record(connection, ops, kept.ws, kept.admitted, series)
+        await keep_folders(connection, ops, kept.ws, kept.admitted)
         room = await _attribute_room(connection, admitted, ops)
         applied, statement, used_bytes, past = _apply(
             kept, batch, open_elsewhere, confinement, unpreserved, room
@@ -267,6 +282,8 @@ def _presumed_absent(kept: Kept, batch: Batch) -> Presumed | None:
     ops = fresh(batch.entries, kept.admitted.high_water)
     if (kept.ids is None and _brings_ids(ops)) or unrecorded(ops, kept.ws, kept.admitted):
         return None
+    if turns_in(ops, kept.ws, kept.admitted) or young_folders(ops, kept.ws, kept.admitted):
+        return None
     if _needs_attribute_room(kept.admitted, ops):
         return None
     if not _chunks_of(batch, ops) <= kept.chunks.keys():
@@ -315,10 +332,13 @@ def _apply(
         if type(entry.op) is Create:
             ws.known.add_made(entry.op.ino)
     applied.last = admitted.last_moment(changes=bool(applied.entries))
-    past = replaced(ws, applied.last, time.time_ns())
+    past = replaced(ws, applied.last, time.time_ns(), admitted.session)
     applied.delay_s = past.delay_s(ws)
     usage = usage_of(ws, past.regions)
     statement = Statement(admitted.space)
+    copies = to_copy(ws, applied.last.seq)
+    applied.copies = len(copies)
+    usage.add(write_copies(statement, ws, copies))
     write_receipts(statement, counted)
     durable = {receipt.chunk: chunks[receipt.chunk].durable for receipt in counted}
     write_chunks(statement, applied, usage, durable)

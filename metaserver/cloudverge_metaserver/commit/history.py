@@ -2,14 +2,19 @@
 
 A *moment* is a seq that can be viewed later. A commit records one, if the last one is at least a minute old. A replaced
 row stays if a moment lies in the time in which it was valid, that is, if it is not newer than the last moment. The last
-state of a deleted file stays in any case, because it is in the trash, unless the file existed for less than a minute.
-If a deleted file is still open, its extents move to the history later, when they are changed or the file is closed.
+state of a deleted or replaced file stays in any case, in the trash (I42). If a deleted file is still open, its extents
+move to the history later, when they are changed or the file is closed.
+
+Most files that last for less than a minute are temporary, and would flood the trash. So their names get the flag
+*short-lived*: the lists of the trash hide them, and ``upkeep.history.shortlived`` limits them. That does not hold for a
+file that another session has stored, or that an operation asks to preserve, nor for the folders that lead to such a
+file. A young file without stored bytes is not kept at all.
 
 The age of a file is that of its item. Example: an editor saves last year's ``report.txt`` by rename, and three seconds
-later another device deletes it. The inode is three seconds old, and the trash must still have it. But git replaces a
-file by deleting it and creating it again, which would fill the trash with states that lasted for seconds. At the
-deletion, the two cases look the same. So a young inode of an old item goes to the trash with the flag *brief*, and
-``thinning`` removes it if a new file has taken over the item as part of the same save.
+later the user deletes it. The inode is three seconds old, and the trash must still list it. But git replaces a file by
+deleting it and creating it again, which would fill the trash with states that lasted for seconds. At the deletion, the
+two cases look the same. So a young inode that is deleted gets the flag *brief*. If its item is old, it becomes
+short-lived only when a new file has taken over the item as part of the same save.
 
 A *region* is 64 MiB of a file. Its list of extents can be long, and its first change after each moment copies that list
 to the history. So the next moment is postponed if long lists were copied (``delay_s``).
@@ -42,10 +47,11 @@ _INODES: Final = f"""insert into meta.past_inodes ({KEPT_COLUMNS}, until, delete
     cross join lateral (select {KEPT_COLUMNS} from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # a list of columns
 _NAME: Final = "space, parent, name, ino, kind, dentry, version, item, generation"
-_DENTRIES: Final = f"""insert into meta.past_dentries ({_NAME}, until, deleted, is_brief, deletion, ended_at)
-    select d.*, k.until, k.deleted, nullif(k.is_brief, false), k.deletion, (select now())
-    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[], {{4}}::boolean[], {{5}}::bigint[])
-        k(parent, name, until, deleted, is_brief, deletion)
+_DENTRIES: Final = f"""insert into meta.past_dentries (
+        {_NAME}, until, deleted, is_brief, is_short_lived, deletion, ended_at
+    ) select d.*, k.until, k.deleted, nullif(k.is_brief, false), nullif(k.is_short, false), k.deletion, (select now())
+    from unnest({{0}}::bigint[], {{1}}::bytea[], {{2}}::bigint[], {{3}}::boolean[], {{4}}::boolean[],
+        {{5}}::boolean[], {{6}}::bigint[]) k(parent, name, until, deleted, is_brief, is_short, deletion)
     cross join lateral (
         select {_NAME} from meta.dentries where space = $1 and parent = k.parent and name = k.name offset 0) d
 """  # noqa: S608
@@ -72,6 +78,7 @@ class Past(NamedTuple):
     regions: Ended[Region]
     attributes: Ended[Attribute]
     brief: Collection[Name] = ()  # the names in ``dentries`` that get the flag *brief*
+    short_lived: Collection[Name] = ()  # and those that get the flag *short-lived*
     deletion_of: Callable[[Name], int | None] = lambda _: None  # for the deleted names in ``dentries``
 
     def delay_s(self, ws: BatchSet) -> float:
@@ -83,8 +90,8 @@ class Past(NamedTuple):
 NOTHING: Final = Past({}, {}, {}, {})
 
 
-def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
-    """The rows that stay, if the changes in ``ws`` are committed now. Pure."""
+def replaced(ws: BatchSet, last: LastMoment, now_ns: int, session: int = 0) -> Past:
+    """The rows that stay, if ``session`` commits the changes in ``ws`` now. Pure."""
     if last.seq < 0:
         return NOTHING
 
@@ -96,15 +103,22 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         return abs(now_ns - born_ns) >= last.every_s * 1e9
 
     of_old_items = {ino for ino, born_ns in ws.item_births.items() if is_old(born_ns)}
-    brief = {ino for ino in of_old_items - ws.trashed if ino in ws.ended and not is_old(ws.ended[ino])}
-    kept_anyway = ws.trashed | of_old_items
+    of_others = {ino for ino in ws.ended if ino in ws.writers and ws.writers[ino].session != session}
+    kept_anyway = ws.trashed | of_others | of_old_items
     ended = {
         ino
-        for ino, born_ns in ws.ended.items()
-        if ino not in ws.nameless
-        and (is_old(born_ns) or ino in kept_anyway)
-        and (ino not in ws.inodes or not ws.inodes[ino].nlink)
+        for ino in ws.ended
+        if ino not in ws.nameless and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
+    young = {ino for ino in ended - ws.trashed - of_others if not is_old(ws.ended[ino])}
+    # A replaced file whose last state is in a moment needs no place in the trash.
+    kept_young = {
+        ino
+        for ino in young & ws.endings.keys()
+        if ws.endings[ino] or ws.versions.inodes.get(ino, 0) > last.seq
+    }
+    kept_anyway |= kept_young
+    ended -= young - kept_anyway
     ws.in_trash |= ended
     versions, left = ws.versions, ws.left
     ws.trash_versions.update((ino, versions.inodes[ino]) for ino in ended if ino in versions.inodes)
@@ -118,9 +132,13 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
         return ino in ws.in_trash and version <= ws.trash_versions.get(ino, -1)
 
     inodes = _kept(ws.changed_inodes, versions.inodes, last.seq, ended.__contains__)
+    names = _kept(ws.changed_dentries, versions.dentries, last.seq, is_name_deleted)
+    deleted = {key: left[key] for key, (_, is_deleted) in names.items() if is_deleted}
+    short_lived = _without_needed_folders(kept_young - of_old_items, deleted)
+    brief = (young & of_old_items) | {ino for ino in short_lived if ws.endings[ino]}
     return Past(
         {ino: end for ino, end in inodes.items() if ino not in ws.nameless},
-        _kept(ws.changed_dentries, versions.dentries, last.seq, is_name_deleted),
+        names,
         _kept(
             ws.changed_regions,
             versions.regions,
@@ -133,9 +151,21 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int) -> Past:
             last.seq,
             lambda key: is_in_trash(key[0], versions.attributes[key]),
         ),
-        {key for key, ino in left.items() if ino in brief} if brief else (),
+        {key for key, ino in deleted.items() if ino in brief},
+        {key for key, ino in deleted.items() if ino in short_lived},
         ws.deletion_of,
     )
+
+
+def _without_needed_folders(young: set[InodeId], deleted: Mapping[Name, InodeId]) -> set[InodeId]:
+    """``young`` without the folders above those ``deleted`` names that go to the ordinary trash."""
+    folders = {ino: folder for (folder, _), ino in deleted.items()}
+    for folder in [folder for (folder, _), ino in deleted.items() if ino not in young]:
+        above: InodeId | None = folder
+        while above in young:
+            young.remove(above)
+            above = folders.get(above)
+    return young
 
 
 def _kept[Key: (InodeId, Name, Region, Attribute)](
@@ -159,7 +189,14 @@ def write_past(statement: Statement, past: Past) -> None:
     """
     statement.add_rows(_INODES, [(ino, *end) for ino, end in past.inodes.items()])
     names = [
-        (*key, until, deleted, key in past.brief, past.deletion_of(key) if deleted else None)
+        (
+            *key,
+            until,
+            deleted,
+            key in past.brief,
+            key in past.short_lived,
+            past.deletion_of(key) if deleted else None,
+        )
         for key, (until, deleted) in past.dentries.items()
     ]
     statement.add_rows(_DENTRIES, names)

@@ -20,14 +20,14 @@ from msgspec.structs import replace
 from cloudverge_metaserver.commit.itemrows import DEPARTURES
 from cloudverge_metaserver.commit.items import Arrival, is_restore, place_of
 from cloudverge_metaserver.commit.restored import load_restorable, load_states
-from cloudverge_metaserver.commit.workingset import BatchSet
+from cloudverge_metaserver.commit.workingset import BatchSet, Writer
 from cloudverge_metaserver.database.departures import GAP_NS, Item, departures_in
 from cloudverge_metaserver.database.past import enter
 from cloudverge_metaserver.database.rows import INODE, Connection, inode_of, unpack_extents
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import ID_MAX, Incarnation, InodeId, SessionId, SpaceId, region_of
-from cloudverge_protocol.inodes import Dentry
+from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.keys import Keys, Name, Span, named_all, read_all, then_all
 from cloudverge_protocol.moments import at_moment, moment_of, present
 from cloudverge_protocol.operations import Create, Link, Operation, Rename, Write
@@ -36,6 +36,7 @@ _INODES = f"""
     select {INODE} from unnest($2::bigint[]) k(ino)
     cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # column lists are constants
+_WITH_WRITERS = _INODES.replace(INODE, f"{INODE}, i.written_by, i.written_seq")  # the history has no writers
 _DENTRIES = f"""
     select k.parent, k.name, {DEPARTURES}, d.ino, d.kind, d.dentry, d.version,
         d.item, d.generation, d.born_ns, d.moved_seq, d.is_shared
@@ -237,8 +238,8 @@ async def _load(
         await _load_past(connection, space, past, ws)
         ws.known.add(past)
     if keys.inodes:
-        for record in await connection.fetch(_INODES, space, list(keys.inodes)):
-            ws.load_inode(inode_of(record))
+        for *row, writer, seq in await connection.fetch(_WITH_WRITERS, space, list(keys.inodes)):
+            ws.load_inode(Inode(*row), None if writer is None else Writer(writer, seq))
     if keys.dentries:
         await _load_names(connection, space, keys.dentries, ws)
     if keys.spans:

@@ -6,11 +6,12 @@ ten seconds later restores yesterday's version over it. The restore asks to *pre
 
 A moment is a seq between two batches. So a batch ends before such an operation if it has changed the same file, and a
 moment is recorded before the batch if no moment has the state of the file yet. That one moment serves all files of the
-batch, however many it replaces.
+batch, however many it replaces. The saves that ``turns`` describes get such a moment without asking.
 
 The moments of one day are limited. Above ``MANY``, a file that loses its last name gets no moment, and stays only in
 the trash. A change in place (a truncation or a change of attributes) cannot be preserved without a moment, so it gets
-one up to ``MOST``, and is refused beyond.
+one up to ``MOST``, and is refused beyond. Turns are ordinary writes, so they are never refused. They get no moment
+above ``FOR_TURNS``, which leaves the rest to the operations that ask.
 """
 
 import time
@@ -21,6 +22,7 @@ from typing import Final
 import msgspec
 
 from cloudverge_metaserver.access.admission import Admitted
+from cloudverge_metaserver.commit.turns import Series, turns_in
 from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_metaserver.database.past import moment_now
 from cloudverge_metaserver.database.rows import Connection
@@ -29,6 +31,7 @@ from cloudverge_protocol.messages import Batch
 from cloudverge_protocol.operations import Entry, Operation, Rmdir, Setattr, Truncate, preserved_by
 from cloudverge_protocol.touched import inodes_met
 
+FOR_TURNS: Final = 3_000
 MANY: Final = 5_000
 MOST: Final = 15_000  # few enough for one reply to a MOMENTS request
 
@@ -38,6 +41,13 @@ _TODAY: Final = """
         select count(*) from (select at from meta.moments where space = $1 order by seq desc limit $2) m
         where at > now() - interval '1 day'
     ) from meta.spaces where space = $1 and moment_due < 'infinity'
+"""
+# Those of the folders $2 that have files in the ordinary trash.
+_WITH_TRASH: Final = """
+    select ino from unnest($2::bigint[]) k(ino) where exists (
+        select from meta.past_dentries
+        where space * 1 = $1 and parent * 1 = k.ino and deleted and is_short_lived is null offset 0
+    )
 """
 
 
@@ -86,17 +96,33 @@ def unrecorded(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> di
 
 
 async def record(
-    connection: Connection, ops: Sequence[Operation], ws: BatchSet, admitted: Admitted
+    connection: Connection, ops: Sequence[Operation], ws: BatchSet, admitted: Admitted, series: Series
 ) -> tuple[Admitted, frozenset[InodeId]]:
     """Record the moment that ``ops`` need. Returns the state of the space, and the files that cannot be preserved."""
     wanted = unrecorded(ops, ws, admitted)
-    count = await connection.fetchval(_TODAY, admitted.space, MOST) if wanted else None
+    is_turn = series.count(admitted.space, turns_in(ops, ws, admitted))
+    count = await connection.fetchval(_TODAY, admitted.space, MOST) if wanted or is_turn else None
     if count is None:
         return admitted, frozenset()
     in_place = frozenset(ino for ino, needs_moment in wanted.items() if needs_moment)
-    if count >= (MOST if in_place else MANY):
+    if count >= (MOST if in_place else MANY if wanted else FOR_TURNS):
         return admitted, in_place
     await moment_now(connection, admitted.space)
     due_s = max(admitted.moment_due_s, time.monotonic() + admitted.moment.every_s)
     moment = admitted.moment._replace(seq=admitted.seq)
     return replace(admitted, moment=moment, moment_due_s=due_s), frozenset()
+
+
+def young_folders(ops: Sequence[Operation], ws: BatchSet, admitted: Admitted) -> list[InodeId]:
+    """The stored folders that these operations delete, and that are young enough to be short-lived."""
+    removed = (ws.inodes.get(op.ino) for op in ops if type(op) is Rmdir and not op.trashed)
+    young_ns = admitted.moment.every_s * 1e9 if admitted.moment.seq >= 0 else 0
+    return [each.ino for each in removed if each and abs(time.time_ns() - each.btime_ns) < young_ns]
+
+
+async def keep_folders(
+    connection: Connection, ops: Sequence[Operation], ws: BatchSet, admitted: Admitted
+) -> None:
+    """Preserve the young folders that have files in the ordinary trash, which could not be found without them."""
+    if folders := young_folders(ops, ws, admitted):
+        ws.trashed.update(ino for (ino,) in await connection.fetch(_WITH_TRASH, admitted.space, folders))

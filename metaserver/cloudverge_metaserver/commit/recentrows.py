@@ -21,6 +21,7 @@ from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import Admitted, terms_of
 from cloudverge_metaserver.chunks.durability import ChunkFacts
 from cloudverge_metaserver.commit.apply import Applied, IdRanges
+from cloudverge_metaserver.commit.turns import Series
 from cloudverge_metaserver.commit.workingset import BatchSet
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import ChunkId, InodeId, SessionId, SpaceId
@@ -94,7 +95,7 @@ class Kept:
 
     def settle(self, applied: Applied, grown_bytes: int, revision: int) -> None:
         """Everything applied is committed, and the space is now at ``revision``."""
-        self.ws.settle()
+        self.ws.settle(self.admitted.session)
         for chunk, end in applied.ends.items():
             facts = self.chunks[chunk]
             facts.committed_end = max(facts.committed_end, end)
@@ -145,6 +146,7 @@ class KeptSpaces:
 
     def __init__(self) -> None:
         self._spaces: FIFOCache[SpaceId, dict[SessionId, Kept]] = FIFOCache(SPACES_MAX)
+        self.series = Series()  # must outlast the rows of a session, which each turn of another one outdates
 
     def take(self, space: SpaceId, session: SessionId) -> Kept | None:
         """Remove and return the rows of a session. The caller puts them back if they are still valid."""

@@ -18,7 +18,7 @@ key without a row means that the row was removed.
 
 from collections.abc import Collection, Iterable, Mapping
 from dataclasses import dataclass, field
-from typing import Any, Final
+from typing import Any, Final, NamedTuple
 
 from msgspec.structs import replace
 
@@ -39,6 +39,13 @@ _ABSENT = sentinel("_ABSENT")
 _ROW_BYTES: Final = 300
 _EXTENT_BYTES: Final = 200
 _NOTHING: Final[Mapping[Any, Any]] = {}
+
+
+class Writer(NamedTuple):
+    """The session that has last changed the contents of a file, and the seq of that change."""
+
+    session: SessionId
+    seq: Seq
 
 
 class Versions:
@@ -66,12 +73,17 @@ class BatchSet:
         self.before: dict[Region, Extents] = {}  # regions as they were loaded
         self.sized: set[Region] = set()  # regions of which only the number of mapped bytes was loaded
         self.versions = Versions()
+        self.writers: dict[InodeId, Writer] = {}  # of the files that had stored bytes before the batch
         # The creation time of each file and folder that has lost its last name in this batch, or was deleted as an
         # orphan.
         self.ended: dict[InodeId, int] = {}
         self.trashed: set[InodeId] = set()  # inodes that an operation asks to preserve, however young
         # For deleted files whose item is older than their inode, the creation time of the item.
         self.item_births: dict[InodeId, int] = {}
+        # The inodes that have lost a name and are worth keeping as short-lived states, each with whether it was deleted
+        # (True) or replaced by a save.
+        self.endings: dict[InodeId, bool] = {}
+        self.emptied: dict[InodeId, Seq] = {}  # files with the seq of their first truncation to zero
         self.nameless: set[InodeId] = set()  # inodes that had no name before the batch
         self.in_trash: set[InodeId] = set()  # nameless inodes whose last named state is in the trash
         self.trash_versions: dict[InodeId, Seq] = {}  # by inode, the version of its state in the trash
@@ -98,8 +110,10 @@ class BatchSet:
 
     # --- loading ---
 
-    def load_inode(self, inode: Inode) -> None:
+    def load_inode(self, inode: Inode, writer: Writer | None = None) -> None:
         self.inodes[inode.ino] = inode
+        if writer is not None:
+            self.writers[inode.ino] = writer
         self.versions.inodes[inode.ino] = inode.version
         if not inode.nlink:
             self.nameless.add(inode.ino)
@@ -139,8 +153,22 @@ class BatchSet:
         """The keys that must be loaded."""
         return self.known.without(keys, self.inodes)
 
-    def settle(self) -> None:
-        """The changes are committed: from now on, all rows count as just loaded."""
+    def new_writers(self, session: SessionId) -> dict[InodeId, Writer | None]:
+        """The writers of the files whose contents this batch of ``session`` has changed; None: no bytes are left."""
+        writers: dict[InodeId, Writer | None] = {}
+        for (ino, _), seq in self.changed_regions.items():
+            inode, known = self.inodes.get(ino), writers.get(ino)
+            has_bytes = inode is not None and inode.size > inode.hole_bytes
+            writers[ino] = Writer(session, max(seq, known.seq) if known else seq) if has_bytes else None
+        return writers
+
+    def settle(self, session: SessionId) -> None:
+        """The changes of ``session`` are committed: from now on, all rows count as just loaded."""
+        for ino, writer in self.new_writers(session).items():
+            if writer is None:
+                self.writers.pop(ino, None)
+            else:
+                self.writers[ino] = writer
         for ino, region in self.changed_regions:
             extents = self.extents(ino, region)
             if extents:
@@ -160,6 +188,8 @@ class BatchSet:
         self.ended.clear()
         self.trashed.clear()
         self.item_births.clear()
+        self.endings.clear()
+        self.emptied.clear()
         self.unlinked.clear()
         self.left.clear()
         self.deletions.clear()

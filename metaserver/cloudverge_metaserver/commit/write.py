@@ -26,16 +26,17 @@ _inode_fields: Final = attrgetter(
 _dentry_fields: Final = attrgetter("parent", "name", "ino", "kind", "dentry")
 
 _PUT_INODES: Final = """insert into meta.inodes (space, ino, mode, uid, gid, nlink, size,
-        atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries, target, hole_bytes, upload, version)
+        atime_ns, mtime_ns, ctime_ns, btime_ns, rdev, parent, entries, target, hole_bytes, upload, version,
+        written_by, written_seq)
     select $1::bigint, * from unnest({0}::bigint[], {1}::integer[], {2}::bigint[], {3}::bigint[], {4}::bigint[],
         {5}::bigint[], {6}::bigint[], {7}::bigint[], {8}::bigint[], {9}::bigint[], {10}::bigint[], {11}::bigint[],
-        {12}::bigint[], {13}::bytea[], {14}::bigint[], {15}::bytea[], {16}::bigint[])
+        {12}::bigint[], {13}::bytea[], {14}::bigint[], {15}::bytea[], {16}::bigint[], {17}::bigint[], {18}::bigint[])
     on conflict (space, ino) do update set mode = excluded.mode, uid = excluded.uid, gid = excluded.gid,
         nlink = excluded.nlink, size = excluded.size, atime_ns = excluded.atime_ns,
         mtime_ns = excluded.mtime_ns, ctime_ns = excluded.ctime_ns, btime_ns = excluded.btime_ns,
         rdev = excluded.rdev, parent = excluded.parent, entries = excluded.entries,
         target = excluded.target, hole_bytes = excluded.hole_bytes, upload = excluded.upload,
-        version = excluded.version"""
+        version = excluded.version, written_by = excluded.written_by, written_seq = excluded.written_seq"""
 _DROP_INODES: Final = "delete from meta.inodes where space = $1 and ino = any({0}::bigint[])"
 _PUT_DENTRIES: Final = """insert into meta.dentries (space, parent, name, ino, kind, dentry, version,
         item, generation, born_ns, moved_seq, is_shared)
@@ -92,6 +93,7 @@ _GROWTH: Final = """update meta.leases set grown_bytes = grown_bytes + {1}, grow
 _NEW_MOMENT: Final = f"""moment_seq = seq, moment_number = {NEXT_NUMBER},
     moment_due = clock_timestamp() + moment_every_s * interval '1 s'"""
 _SPACE: Final = """update meta.spaces set seq = {0}, used_bytes = used_bytes + {1}, used_inodes = {2},
+    next_id = next_id + {4},
     changed_at = case when {0} > seq then clock_timestamp() else changed_at end,
     moment_due = moment_due + {3}::float8 * interval '1 s'"""
 _SPACES: Final = {False: _SPACE, True: _SPACE.replace("moment_due = moment_due", _NEW_MOMENT)}
@@ -100,7 +102,7 @@ _ALWAYS: Final = " where space = $1"
 # raises). Waiting for the lock would delay the other spaces of the group commit, and would be in vain, because the
 # lock's holder raises the revision.
 _AT: Final = """, revision = revision + 1 where space = (
-        select space from meta.spaces where space = $1 and revision = {4}::bigint for no key update skip locked
+        select space from meta.spaces where space = $1 and revision = {5}::bigint for no key update skip locked
     ) returning space"""
 # As the main query, this makes the update of the space run, and take its lock, before any other part. If that update
 # has found no row, the division by zero undoes all parts.
@@ -119,20 +121,21 @@ def write_rows(statement: Statement, ws: BatchSet, session: SessionId, past: Pas
     if ws.sized:
         past = past._replace(regions={key: end for key, end in past.regions.items() if key not in ws.sized})
     write_past(statement, past)
-    _write_inodes(statement, ws)
+    _write_inodes(statement, ws, session)
     _write_dentries(statement, ws)
     _write_content(statement, ws)
     _write_orphans(statement, ws, session)
 
 
-def _write_inodes(statement: Statement, ws: BatchSet) -> None:
-    inodes, dropped = [], []
+def _write_inodes(statement: Statement, ws: BatchSet, session: SessionId) -> None:
+    inodes, dropped, writers = [], [], ws.new_writers(session)
     for ino, seq in ws.changed_inodes.items():
         inode: Inode | None = ws.inodes.get(ino)
         if inode is None:
             dropped.append((ino,))
         else:
-            inodes.append((*_inode_fields(inode), seq))
+            writer = writers[ino] if ino in writers else ws.writers.get(ino)
+            inodes.append((*_inode_fields(inode), seq, *(writer or (None, None))))
     statement.add_rows(_PUT_INODES, inodes)
     statement.add_rows(_DROP_INODES, dropped)
 
@@ -237,7 +240,7 @@ def write_space(statement: Statement, applied: Applied, grown_bytes: int) -> Non
     if applied.entries:
         write_moment(statement, applied.last)
         text = _SPACES[applied.last.is_new] + _ALWAYS
-        statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s)
+        statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s, applied.copies)
 
 
 def write_space_at(
@@ -250,7 +253,9 @@ def write_space_at(
     """
     write_moment(statement, applied.last)
     text = _SPACES[applied.last.is_new] + _AT
-    statement.add(text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s, revision)
+    statement.add(
+        text, applied.seq, grown_bytes, applied.used_inodes, applied.delay_s, applied.copies, revision
+    )
     if absent := presumed.absent:
         parents, names = zip(*absent.dentries, strict=True) if absent.dentries else ((), ())
         statement.add(_IF_HELD + _AND_ABSENT, list(absent.inodes), parents, names, presumed.vacated_before_ns)

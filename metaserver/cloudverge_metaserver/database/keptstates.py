@@ -14,6 +14,9 @@ from cloudverge_protocol.retention import Moment, expired, retention_of
 REGIONS_AT_ONCE: Final = 50
 
 # SQL about a row ``p`` of the past in the space $1
+IN_MOMENT: Final = (
+    "exists (select from meta.moments m where m.space = $1 and m.seq >= p.version and m.seq < p.until)"
+)
 IN_SNAPSHOT: Final = """exists (
     select from unnest(array(
         select m.seq from meta.snapshots n join meta.moments m using (space, number) where space = $1

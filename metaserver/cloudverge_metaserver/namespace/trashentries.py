@@ -7,6 +7,8 @@ entry is a deleted item that is *gone* (has no later inode), whether or not anot
 Programs delete their backups, locks and logs at each save or session. Of these *by-products*, only the newest of a name
 is an entry. ``_ENTRIES`` is the only place with these rules.
 
+Short-lived files (``commit/history``) are entries only for a restore, which asks for them. Lists hide them.
+
 The trash lists the names in folders that exist. A deleted folder is one entry, so a list reads none of the names in it.
 But when a folder has come back, or a new one has its path, the files that were deleted in it and are gone are listed
 there. The deleted folder is then a *source* of the present one.
@@ -47,7 +49,9 @@ WHO: Final = """
 HAS_SUCCESSOR: Final = f"exists (select from {SUCCESSOR} offset 0)"  # our own text
 _IS_GONE: Final = f"{WAS_LAST} and not {HAS_SUCCESSOR}".format("d")
 _DELETED_NAMES: Final = "from meta.past_dentries where space * 1 = $1 and deleted"
-_DELETED_FOLDERS: Final = f"select * {_DELETED_NAMES} and kind = {FOLDER} and parent - 0"
+_DELETED_FOLDERS: Final = (
+    f"select * {_DELETED_NAMES} and is_short_lived is null and kind = {FOLDER} and parent - 0"
+)
 _EXISTS: Final = "exists (select from meta.inodes where space = $1 and ino = {} and nlink > 0 offset 0)"
 # The folder exists, or was deleted after the seq $2.
 _EXISTED: Final = f"""{_EXISTS} or exists (
@@ -87,21 +91,24 @@ _SOURCES: Final = f"""
         ) more
     ) select distinct folder, earlier from pairs
 """  # noqa: S608
+# Whether a name may be an entry, if {0} asks for short-lived ones. Only the brief ones were deleted, and not replaced.
+_IS_WANTED: Final = "(is_short_lived is null or {0}::boolean and is_brief)"
 # The names that were deleted before the seq $4 in the folders $3, each of which is the folder in $2 or its source.
 _CANDIDATES: Final = f"""
     select d.until as seq, k.folder, k.parent, d.name from unnest($2::bigint[], $3::bigint[]) k(folder, parent)
     cross join lateral (
-        select until, name {_DELETED_NAMES} and parent * 1 = k.parent and until * 1 < $4
+        select until, name {_DELETED_NAMES} and parent * 1 = k.parent and until * 1 < $4 and {_IS_WANTED.format("$6")}
         order by until * 1 desc fetch first ($5::bigint) rows with ties
     ) d order by seq desc fetch first ($5::bigint) rows with ties
 """  # noqa: S608
-_CALLED: Final = """
+_CALLED: Final = f"""
     select d.until as seq, $2::bigint as folder, k.parent, d.name from unnest($3::bigint[]) k(parent)
     cross join lateral (
         select until, name from meta.past_dentries where space = $1 and parent = k.parent and name = $4 and deleted
+            and {_IS_WANTED.format("$5")}
         offset 0
     ) d
-"""
+"""  # noqa: S608
 # The backups, swap files and locks of editors, and the logs of databases.
 _BY_PRODUCT_NAMES: Final = r"(~|-wal|-journal|-shm|\.wal)$|^(\.~lock\.|~\$|\.#|#.*#$|\..*\.sw[a-p]$)"
 # Whether the deleted name ``d`` is a by-product. A backup with any name is known by the oplog (``commit/items``).
@@ -119,7 +126,7 @@ _MAY_BE_SAVE: Final = f"d.kind <> {FOLDER} and d.generation <= 0 and d.deletion 
 # then. A deleted folder is no entry if a folder has its name, because it is a source of that folder.
 _ENTRIES: Final = f"""
     select {INODE}, d.until as seq, d.folder, d.parent as deleted_from, d.name, coalesce(d.item, d.ino) as item,
-        coalesce(d.deletion, 0) as deletion, d.is_name_used,
+        coalesce(d.deletion, 0) as deletion, d.is_name_used, d.is_short_lived is true as is_short_lived,
         extract(epoch from meta.date_of(d.ended_at))::float8 as ended_s,
         extract(epoch from meta.date_of(now()) - (now() - d.ended_at))::float8 as kept_from_s,
         who.user_name, who.device_name
@@ -142,7 +149,7 @@ _ENTRIES: Final = f"""
                 select from unnest(array[k.folder, k.parent]) s(parent) cross join lateral (
                     select from meta.past_dentries
                     where space = $1 and parent = s.parent and name = k.name and until > k.seq and until <= $6
-                        and deleted
+                        and deleted and is_short_lived is null
                     limit 1
                 ) later offset 0
             )
@@ -175,7 +182,13 @@ class Page(NamedTuple):
 
 
 async def trash_page(
-    connection: Connection, space: SpaceId, folder: InodeId, before: int, until: int = 0
+    connection: Connection,
+    space: SpaceId,
+    folder: InodeId,
+    before: int,
+    until: int = 0,
+    *,
+    short_lived: bool = False,
 ) -> Page:
     """One page of the space's trash, or of one ``folder`` without its sources.
 
@@ -190,7 +203,7 @@ async def trash_page(
     pairs += ((each, each) for each in folders.union(present for present, _ in pairs))
     where = [present for present, _ in pairs], [source for _, source in pairs]
     rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
-    candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX)
+    candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, short_lived)
     is_last = len(candidates) < EXAMINED_MAX
     for part in _parts(candidates, TRASH_MAX):
         rows += await _entries_among(connection, space, part, until)
@@ -214,7 +227,9 @@ async def _entries_among(
     return [row for row in rows if row["item"] in items]
 
 
-async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, name: bytes) -> Page:
+async def entry_called(
+    connection: Connection, space: SpaceId, folder: InodeId, name: bytes, *, short_lived: bool
+) -> Page:
     """The newest entry with this name in the trash of the whole space, if any, as a page.
 
     While a file has the name, only a deleted folder counts.
@@ -224,7 +239,7 @@ async def entry_called(connection: Connection, space: SpaceId, folder: InodeId, 
     sources = [
         source for present, source in await connection.fetch(_SOURCES, space, NOW) if present == folder
     ]
-    candidates = await connection.fetch(_CALLED, space, folder, [folder, *sources], name)
+    candidates = await connection.fetch(_CALLED, space, folder, [folder, *sources], name, short_lived)
     rows = await _entries_among(connection, space, candidates, NOW) if candidates else []
     return Page([row for row in rows if not row["is_name_used"] or stat.S_ISDIR(row["mode"])][:1], 0)
 

@@ -58,7 +58,7 @@ from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Ve
 from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 from cloudverge_protocol.operations import Unlink, preserved_by
-from cloudverge_protocol.retention import retention_of
+from cloudverge_protocol.retention import LOG_ENDINGS, retention_of
 
 ROWS_MAX: Final = cap(5_000, tiny=3)  # in one page of versions
 # The size of one page of the trash, so that it fits into one message even with long paths and symlink targets.
@@ -110,6 +110,11 @@ _VERSIONS: Final = f"""
         i.folder, i.name, i.item, i.is_here, i.item in (select item from followed) as is_followed,
         i.is_here or i.name = $3 and meta.item_of($1, i.folder) = meta.item_of($1, $2) as has_the_path,
         i.ino in (select ino from sources) as is_source,
+        i.deleted and exists (
+            select from meta.past_dentries
+            where space = $1 and parent = i.folder and name = i.name and until = i.named_until and is_short_lived
+            offset 0
+        ) as is_short_lived,
         i.mode & {TYPE_BITS} = {FOLDER}
             and i.ino not in (select ino from holders union select ino from sources) as is_elsewhere,
         (select op from meta.oplog where space = $1 and seq = i.named_until and i.deleted) as ended_by,
@@ -204,9 +209,18 @@ class PastFiles:
                 return await _links_below(connection, identity, message)
             seq, folder = await seq_of(connection, message.space), scope.inward(message.folder)
             if message.name:
-                page = await entry_called(connection, message.space, folder, message.name)
+                page = await entry_called(
+                    connection, message.space, folder, message.name, short_lived=message.short_lived
+                )
             else:
-                page = await trash_page(connection, message.space, folder, message.before, message.until)
+                page = await trash_page(
+                    connection,
+                    message.space,
+                    folder,
+                    message.before,
+                    message.until,
+                    short_lived=message.short_lived,
+                )
             authors = await authors_of(connection, message.space, identity.name)
             own = await connection.fetchval(_POLICY, message.space)
             kept_s = retention_of(own or await cluster_policy(connection, self._policy)).trash_s
@@ -230,6 +244,7 @@ class PastFiles:
                 row["item"],
                 row["deletion"],
                 row["is_name_used"],
+                row["is_short_lived"],
             )
             for row in page.rows
         )
@@ -333,6 +348,9 @@ async def _earlier_paths(
 
 def _is_version(row: asyncpg.Record) -> bool:
     """Whether a row is listed: it is the present state, a deleted one, or a completely uploaded one in a moment."""
+    # The emptied log of a database is outdated, and must not be restored with it.
+    if row["is_short_lived"]:
+        return not is_partial(row["upload"]) and not row["name"].endswith(LOG_ENDINGS)
     if row["is_now"] or row["deleted"]:
         return True
     return bool(row["number"]) and not is_partial(row["upload"])

@@ -129,6 +129,7 @@ class Trash(Message, frozen=True):
     - ``before``: list only what was deleted before this seq, which is the ``next`` of the previous page; 0: no limit.
     - ``after``: for ``links``, the ``last`` of the previous page, or ``START`` for the first one.
     - ``until``: list the entries that the trash had at this seq and still has; 0: list the present entries.
+    - ``short_lived``: include the files that their own device has deleted in their first minute, which lists hide.
     """
 
     space: SpaceId
@@ -138,6 +139,7 @@ class Trash(Message, frozen=True):
     before: int = 0
     after: Cursor = START
     until: int = 0
+    short_lived: bool = False
 
 
 class Deleted(Message, frozen=True):
@@ -156,6 +158,7 @@ class Deleted(Message, frozen=True):
     item: int
     deletion: int = 0
     is_name_used: bool = False
+    is_short_lived: bool = False
 
 
 class TrashReply(Message, frozen=True):

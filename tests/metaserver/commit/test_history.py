@@ -223,7 +223,7 @@ async def test_nothing_in_the_past_can_be_changed(world, story):
 
 
 @pytest.mark.anyio
-async def test_a_file_that_existed_for_less_than_a_minute_is_not_kept(world, mount):
+async def test_a_young_file_without_stored_bytes_is_not_kept(world, mount):
     await keep_history(world)
     await world.sql("update meta.spaces set moment_every_s = 60, revision = revision + 1 returning 1")
     brief = mount.create(1, b"brief")

@@ -11,7 +11,7 @@ from cloudverge_protocol.moments import DELETED, at_moment
 from cloudverge_protocol.operations import Rename, Truncate, Unlink
 from cloudverge_protocol.retention import POLICY
 from tests.metaserver.commit.test_preserving import busy, commit
-from tests.metaserver.upkeep.test_keptstates import thin
+from tests.metaserver.upkeep.test_keptstates import let_pass, thin
 
 __all__ = ["busy"]
 pytestmark = pytest.mark.anyio
@@ -65,7 +65,7 @@ async def listed(world, mount):
 
 
 @pytest.mark.parametrize("save", WAYS)
-async def test_the_trash_has_the_last_save_and_keeps_no_brief_one_before_it(world, busy, save):
+async def test_the_trash_has_the_last_save_and_keeps_no_brief_one_for_longer_than_a_day(world, busy, save):
     editor = await Editor(busy).begin()
     for size in range(2, 6):
         await save(editor, size)
@@ -73,14 +73,14 @@ async def test_the_trash_has_the_last_save_and_keeps_no_brief_one_before_it(worl
     assert (await listed(world, busy))[b"doc"] == 5
     await thin(world)
     assert (await listed(world, busy))[b"doc"] == 5
-    assert sorted(row[0] for row in await world.sql("select size from meta.past_inodes where deleted")) == [
-        1,
-        5,
-    ]
+    await let_pass(world, "25 hours")
+    await thin(world)
+    sizes = await world.sql("select size from meta.past_inodes where deleted order by size")
+    assert [size for (size,) in sizes] == [1, 5]
 
 
 @pytest.mark.parametrize("save", WAYS)
-async def test_a_young_file_is_not_kept_however_it_was_saved(world, busy, save):
+async def test_a_young_file_is_not_listed_however_it_was_saved(world, busy, save):
     editor = await Editor(busy).begin(age_s=5)
     await save(editor, 2)
     await editor.rm()

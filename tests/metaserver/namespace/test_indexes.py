@@ -97,7 +97,7 @@ async def first_deletion(world, request):
     ("query", "arguments"),
     [
         (deletedtrees._NAMES, ([7], 0, b"", 25_000)),
-        (trashentries._CANDIDATES, ([7], [7], 99, 50_000)),
+        (trashentries._CANDIDATES, ([7], [7], 99, 50_000, False)),
         (trashentries._ENTRIES, ([2] * len(NAMES), [7] * len(NAMES), [7] * len(NAMES), NAMES, 99)),
         (past._over(listings._PAGE, "deleted"), (7, 0, 1000)),
         ("select * from meta.inodes_deleted where space = $1 and ino = $2", (7,)),

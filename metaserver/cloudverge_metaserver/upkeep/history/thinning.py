@@ -9,7 +9,7 @@ from seq 15 to 25 is deleted. The version from seq 25 to 35 stays, because the m
 
 The last rows of deleted files are the trash. They stay until the retention of the trash has ended, even in a gap.
 
-Nothing goes before its time, however full the disks or a quota are (I33).
+Nothing goes before its time, however full the disks or a quota are (I33), except what ``shortlived`` limits.
 """
 
 import asyncio
@@ -21,15 +21,16 @@ from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import (
+    IN_MOMENT,
     by_chunk,
     cluster_time_s,
     follow_policy,
     moments_of,
 )
-from cloudverge_metaserver.database.past import SUCCESSOR
 from cloudverge_metaserver.database.restoring import RunningRestores
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.backupholds import BackupHolds
+from cloudverge_metaserver.upkeep.history.shortlived import NEWEST, ShortLived
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.retention import Moment, Retention, expired, gaps, retention_of
 
@@ -38,8 +39,9 @@ AT_ONCE: Final = 2_000  # rows in one transaction
 PIECES_AT_ONCE: Final = 100_000  # extents in one transaction
 TABLES: Final = ("dentries", "inodes", "extents", "xattrs")
 
-_SPACES: Final = """
-    select space, retention, (select count(*) from meta.snapshots where space = s.space) as snapshots
+_SPACES: Final = f"""
+    select space, retention, (select count(*) from meta.snapshots where space = s.space) as snapshots,
+        {NEWEST.format("s.space")} as short_lived
     from meta.spaces s
     where space > $1 and (exists (select from meta.moments where space = s.space)
         or exists (select from meta.past_gaps where space = s.space)
@@ -48,7 +50,7 @@ _SPACES: Final = """
         or exists (select from meta.past_extents where space = s.space)
         or exists (select from meta.past_xattrs where space = s.space))
     order by space limit 1000
-"""
+"""  # noqa: S608  # our own text
 _STORE_ENDS: Final = """
     update meta.moments m set lasted = e.lasted from (
         select number, lead(at) over (order by seq) - at as lasted from meta.moments where space = $1
@@ -88,9 +90,6 @@ _REMOVE: Final = """
 """
 _IN_GAP: Final = "space + 0 = $1 and until > $2 and until <= $3 and version > $4 and not deleted"
 _OLD: Final = "space + 0 = $1 and deleted and ended_at < to_timestamp($2::float8)"
-_NEEDED: Final = (
-    "exists (select from meta.moments m where m.space = $1 and m.seq >= p.version and m.seq < p.until)"
-)
 _OUT: Final = """
     update meta.past_{table} set deleted = false where ctid = any(array(
         select ctid from meta.past_{table} p where deleted and {which} limit {most}
@@ -103,22 +102,7 @@ _FREE: Final = """
     from unnest($2::bigint[], $3::bigint[]) k(chunk, freed) where c.space = $1 and c.chunk = k.chunk
 """
 _OLD_ROWS: Final = " union all ".join(f"select 1 from meta.past_{each} where {_OLD}" for each in TABLES)  # noqa: S608
-# Young inodes that are in the trash only because a program, such as git, saves by deleting a file and writing it anew.
-# A later inode has continued their item, so they can leave the trash. See ``commit.history``.
-_SUPERSEDED: Final = f"""
-    select ino from meta.past_dentries d where space + 0 = $1 and is_brief and deleted and exists (
-        select from {SUCCESSOR.format("d")} n where n.generation = d.generation offset 0
-    ) limit {AT_ONCE}
-"""  # noqa: S608
-_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS}) or exists ({_SUPERSEDED})"
-_NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[]) and deleted"
-# The rows of the files $2 in the trash. Their names in deleted folders stay, so that a restore of such a folder can
-# report which files are missing.
-_OF_FILES: Final = dict.fromkeys(TABLES, "space = $1 and ino = any($2::bigint[]) and deleted") | {
-    "dentries": f"""{_NAMES} and not exists (
-        select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
-    )"""
-}
+_HAS_ROWS_TO_REMOVE: Final = f"select exists ({_GAPS}) or exists ({_OLD_ROWS})"
 
 
 class _Pass(NamedTuple):
@@ -133,7 +117,8 @@ class Thinning:
     """The job that thins the history of all spaces. ``policy``: the retention of spaces that have none of their own."""
 
     def __init__(self, database: Database, servers: Servers, policy: str) -> None:
-        self._database, self._policy = database, policy
+        self._database, self._servers, self._policy = database, servers, policy
+        self._short_lived = ShortLived(database, self._end_trash)
         self._holds, self._restores = BackupHolds(database, servers), RunningRestores()
         self._done: dict[SpaceId, _Pass] = {}
 
@@ -147,8 +132,10 @@ class Thinning:
                 await follow_policy(connection, space, policy)
         last = 0
         while rows := await self._spaces(last):
+            are_full = any(row["short_lived"] for row in rows) and await self._servers.is_full()
             for row in rows:
                 await self._thin(row["space"], retention_of(row["retention"] or policy), row["snapshots"])
+                await self._short_lived.limit(row["space"], row["short_lived"], disks_are_full=are_full)
             last = rows[-1]["space"]
         return await self._holds.run()
 
@@ -157,6 +144,7 @@ class Thinning:
         # A user who shortens the retention or deletes a snapshot may be waiting for the space, so that counts at once.
         if last and now_s < last.at_s + EVERY_S and kept == last.kept and snapshots == last.snapshots:
             return
+        await self._short_lived.review(space)
         if await self.forget(space, kept, now_s):
             self._done[space] = _Pass(now_s, kept, snapshots)
 
@@ -179,20 +167,8 @@ class Thinning:
             moments = await moments_of(connection, space)
             await _forget_moments(connection, space, moments, expired(moments, now_s, kept))
         await self.empty_trash(space, max(now_s - kept.trash_s, 0.0))
-        await self._end_superseded(space)
         await self._close_gaps(space)
         return True
-
-    async def _end_superseded(self, space: SpaceId) -> None:
-        while True:
-            async with self._database.connection() as connection:
-                files = [row["ino"] for row in await connection.fetch(_SUPERSEDED, space)]
-            if not files:
-                return
-            for table in reversed(TABLES):  # the names go last, because only they lead to the other rows
-                await self._end_trash(
-                    table, _NAMES if table == "dentries" else _OF_FILES[table], space, files
-                )
 
     async def _close_gaps(self, space: SpaceId) -> None:
         async with self._database.connection() as connection:
@@ -226,9 +202,11 @@ class Thinning:
         for table in TABLES:
             await self._end_trash(table, _OLD, space, before_s)
 
-    async def _end_trash(self, table: str, which: str, space: SpaceId, argument: object) -> None:
-        await take_out(self._database, table, f"{which} and {_NEEDED}", space, argument)
-        await remove(self._database, table, f"{which} and not {_NEEDED}", space, argument)
+    async def _end_trash(
+        self, table: str, which: str, space: SpaceId, argument: object, staying: str = IN_MOMENT
+    ) -> None:
+        await take_out(self._database, table, f"{which} and {staying}", space, argument)
+        await remove(self._database, table, f"{which} and not {staying}", space, argument)
 
 
 async def _forget_moments(
