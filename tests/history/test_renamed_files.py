@@ -122,7 +122,7 @@ def test_a_purge_of_a_renamed_file_takes_its_unchanged_backup_out_of_the_trash(m
     do(mount, "touch f; printf half > t; printf secret > t; mv t f")
     do(mount, f"{SAVE_AS_VIM.format('f', 22)}; mv f g")
     ask(mount, "purge", path="g")
-    assert (in_trash(mount), sizes(mount, "f~")) == ([], [])
+    assert (in_trash(mount), sizes(mount, "f~"), sizes(mount, "t")) == ([], [], [])
 
 
 def test_a_restore_prefers_the_version_of_the_file_to_another_file_that_had_its_name(mount):

@@ -27,7 +27,21 @@ def test_a_restored_file_stays_out_of_the_trash_when_it_is_renamed(mount, folder
     (folder / "b").unlink()
     assert in_trash(mount) == ["/r/b"]
     delete_for_good(mount, "r/b")
-    assert in_trash(mount) == ["/r/a"]
+    assert in_trash(mount) == []
+
+
+@pytest.mark.parametrize("left", [[], ["/r"]], ids=["all restored", "one file restored"])
+def test_a_restored_folder_that_is_deleted_for_good_returns_only_with_files_that_were_not_restored(
+    mount, folder, left
+):
+    do(mount, "mkdir r/sub; echo second > r/sub/b; rm -r r")
+    ask(mount, "restore", path="r/a" if left else "r")
+    remove(mount, "r")
+    delete_for_good(mount, "r")
+    assert in_trash(mount) == left
+    if left:
+        ask(mount, "restore", path="r")
+        assert [each.name for each in folder.rglob("*")] == ["sub", "b"]
 
 
 def test_the_original_of_a_renamed_file_stays_a_version_and_does_not_return_with_its_folder(mount, folder):

@@ -13,14 +13,15 @@ The request names some inodes, the *roots*. There are two kinds of purge (``Reac
 1. The roots, the folders below them, and the deleted folders from which these were restored.
 2. The files that are in these folders, or whose last name was there. A file that was moved out keeps the versions that
    it had elsewhere. A full purge takes those that it had inside.
-3. The earlier inodes of these files' items. Emptying the trash takes only those since the item's last restore.
+3. The earlier inodes of these files' items, also those from which they were restored.
 
 Most inodes lose all their history (``Reach.whole``). Some lose only a part (``Reach.partly``): the files that were
 moved out, in a full purge, and the *divided* inodes. An inode that has had several items is divided if one of its other
 items *stands*, which means that this item must keep its versions. The inode then keeps the states from its time with
 that item. In a full purge, only inodes of stage 3 are divided. An item then stands if the inode still has it, had it as
-one of several hard links, or had contents under it that it never had under the purged items. When the trash is emptied,
-an item stands if it exists, or stays in the trash and was deleted after the inode got it.
+one of several hard links, or had contents under it that it never had under the purged items. The half-written states of
+a save's temporary file are no such contents. When the trash is emptied, an item stands if it exists, or stays in the
+trash and was deleted after the inode got it.
 
 Example: Ann saves report.odt (inode 7). Her editor renames inode 7 to report.odt~, which is another item, and writes
 inode 8 as report.odt. Later she deletes report.odt~.
@@ -51,7 +52,7 @@ from cloudverge_metaserver.database.past import EARLIER_FOLDERS, SUCCESSOR, WAS_
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.namespace.trashentries import listed_among
 from cloudverge_protocol.errors import Code, ProtocolFault, Refused
-from cloudverge_protocol.ids import ID_MAX, InodeId
+from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 from cloudverge_protocol.messages import Purge
 from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import present
@@ -112,16 +113,15 @@ _ITEMS: Final = f"""
 """  # noqa: S608
 # One row for each inode ``ino`` that has had one of the items $2. ``last_ino``, ``parent``, ``is_now`` and ``deleted``
 # describe the item's present name, or else its name in the trash, or else its last one.
-# ``is_save``: ``ino`` has had the item since the item was last restored. ``is_later``: ``ino`` got the item only by a
-# restore after that last name. ``was_last``: the inode was deleted with that name, or its later names have left the
-# trash. ``has_folder``: the folder ``parent`` still exists.
+# ``is_later``: ``ino`` got the item only by a restore after that last name. ``was_last``: the inode was deleted with
+# that name, or its later names have left the trash. ``has_folder``: the folder ``parent`` still exists.
 _INODES: Final = f"""
-    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_save, own.is_later,
+    select k.item, last.ino as last_ino, last.parent, last.is_now, last.deleted, own.ino, own.is_later,
         {WAS_LAST.format("last")} as was_last,
         exists (select from meta.inodes where space = $1 and ino = last.parent and nlink > 0 offset 0) as has_folder
     from unnest($2::bigint[]) k(item) cross join lateral meta.last_name($1, k.item) last
     cross join lateral (
-        select ino, bool_or(generation = last.generation) as is_save, min(generation) > last.generation as is_later
+        select ino, min(generation) > last.generation as is_later
         from meta.names_of_item($1, k.item) where kind <> {FOLDER} group by ino
     ) own limit {NAMES_MAX + 1}
 """  # noqa: S608
@@ -134,12 +134,18 @@ _SEVERAL: Final = """
 # The contents (size and mtime) that the history has for the inodes $2, for each item that they had at the time.
 # ``is_own``: the item counts as having contents of its own, whatever these are, because its name still exists or is one
 # of several hard links. Hard links share all their states, so comparing their contents would tell nothing.
+# A half-written state is left out: no other inode has had its item, and it was replaced within a minute or during its
+# upload.
 _CONTENTS: Final = f"""
     select distinct k.ino, n.item, i.size, i.mtime_ns, n.is_now or i.nlink > 1 as is_own
     from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n left join lateral (
         select * from meta.past_inodes
-        where space = $1 and ino = k.ino and version >= n.version and version < n.until offset 0
+        where space = $1 and ino = k.ino and version >= n.version and version < n.until and (
+            nlink > 1 or deleted or n.stated is not null
+            or exists (select from meta.names_of_item($1, n.item) where ino <> k.ino)
+            or upload = '' and abs(extract(epoch from meta.date_of(ended_at)) - ctime_ns / 1e9) > 60
+        ) offset 0
     ) i on true limit {NAMES_MAX + 1}
 """  # noqa: S608
 # Those of the files $2 that are in the trash under several names (hard links). Names in deleted folders count, too.
@@ -178,6 +184,22 @@ FOLDERS_AMONG: Final = f"""
         union all select from meta.names where space = $1 and parent = k.ino limit 1
     ) found
 """  # noqa: S608
+_IS_LEFT: Final = f"d.deleted and not exists (select from {SUCCESSOR.format('d')} offset 0)"
+# The deleted folders in and below the folders $2, each with the one of $2 above it. ``has_files``: the trash has a file
+# in it that was not restored. Subfolders that were restored are left out.
+_LEFT_BELOW: Final = f"""
+    with recursive below(top, ino) as (
+        select ino, ino from unnest($2::bigint[]) k(ino)
+        union
+        select b.top, d.ino from below b cross join lateral (
+            select ino from meta.past_dentries d
+            where space * 1 = $1 and parent - 0 = b.ino and kind = {FOLDER} and {_IS_LEFT} offset 0
+        ) d
+    ) select top, ino, exists (
+        select from meta.past_dentries d
+        where space * 1 = $1 and parent * 1 = b.ino and kind <> {FOLDER} and {_IS_LEFT} offset 0
+    ) as has_files from below b
+"""  # noqa: S608
 _DELETED_FROM: Final = """
     select distinct n.ino, n.parent from unnest($2::bigint[]) k(ino)
     cross join lateral meta.names_of_inode($1, k.ino) n where n.deleted
@@ -210,6 +232,8 @@ class Reach:
     # For each file or subfolder that has or had a name in a purged folder: the purged folders with such a name.
     files_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
     folders_inside: dict[InodeId, set[InodeId]] = field(default_factory=dict)
+    # The sources of purged folders that are not purged, because they may have files that were never restored.
+    sources: set[InodeId] = field(default_factory=set)
     names: int = 0  # how many names of files this step has taken
     last: Cursor | None = None  # the last of these names; None if no further step is needed
 
@@ -298,6 +322,8 @@ class Reaching:
             _check_count(len(reach.whole), FILES_MAX)
         reach.roots.update(ino for ino, parent in parents.items() if parent not in reach.whole)
         reach.folders = set(reach.whole)
+        left = {row["ino"] for row in sources} - reach.whole
+        reach.sources = {row["ino"] for row in sources if row["ino"] in left and row["parent"] not in left}
 
     async def _add_files(self, reach: Reach) -> set[int]:
         """Add the files of this step (stage 2). Returns those of their items that may have had several inodes."""
@@ -348,17 +374,20 @@ class Reaching:
             reach.divide(ino, items, [item for item in items if (ino, item) in standing])
 
     async def _add_saves(self, reach: Reach, below: set[int]) -> None:
-        """When the trash is emptied, add the earlier saves of the chosen files (stage 3), and divide shared inodes.
+        """When the trash is emptied, add the earlier inodes of the chosen files (stage 3), and divide shared inodes.
 
-        If the earlier saves stayed, the trash would list each of them in turn. A request without ``items`` does not say
-        which name of a file with hard links it means, so the earlier saves of all these names stay.
+        If earlier saves or the sources of restores stayed, the trash would list each of them in turn. A request
+        without ``items`` does not say which name of a file with hard links it means, so the earlier saves of all these
+        names stay.
         """
         rows = await self._fetch(_INODES, below | await self._numbers(_ITEMS, reach.roots))
         linked = await self._numbers(_LINKED_IN_TRASH, reach.roots)
         purged = await self._chosen_in_trash(reach, rows, linked)
         if self._message.items is None:
             rows = [row for row in rows if row["last_ino"] not in linked]
-        reach.earlier = {row["ino"] for row in rows if row["item"] in purged and row["is_save"]} - reach.whole
+        reach.earlier = {
+            row["ino"] for row in rows if row["item"] in purged and not row["is_later"]
+        } - reach.whole
         reach.whole |= reach.earlier
         several = await self._fetch(_SEVERAL, reach.whole)
         others = await self._fetch(_INODES, {item for _, items in several for item in items} - purged)
@@ -425,6 +454,16 @@ class Reaching:
 
     async def _numbers(self, query: str, numbers: Collection[int]) -> set[InodeId]:
         return {row[0] for row in await self._fetch(query, numbers)}
+
+
+async def used_up_sources(connection: Connection, space: SpaceId, reach: Reach) -> set[InodeId]:
+    """Those of ``reach.sources`` that have no files left after the purge, with their subfolders.
+
+    Otherwise a restored folder that the user has deleted for good would return to the trash as an empty one.
+    """
+    rows = await connection.fetch(_LEFT_BELOW, space, list(reach.sources))
+    with_files = {row["top"] for row in rows if row["has_files"]}
+    return {row["ino"] for row in rows if row["top"] not in with_files}
 
 
 def _add_children(reach: Reach, children: Iterable[asyncpg.Record]) -> set[InodeId]:

@@ -37,7 +37,7 @@ from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.places import last_paths
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
-from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching
+from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching, used_up_sources
 from cloudverge_metaserver.upkeep.history.purgesnapshots import snapshots_with, staying
 from cloudverge_metaserver.upkeep.history.purgewait import check_all_confirmed
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, remove, take_out
@@ -171,9 +171,18 @@ class Purging:
             await remove(self._database, table, f"{which} and not {stays}", space, *keys)
         for part in _parts(set(reach.partly)):
             await take_out(self._database, "dentries", _STATELESS, space, part)
+        if reach.sources and reach.last is None:
+            await self._unlist_used_up_sources(space, reach)
         # Mounts must drop their cached history. Emptying the trash needs this, too: it changes automatic snapshots.
         await self._log(space, message.session, [PURGED])
         return PurgeStep(reach.last, reach.names, total)
+
+    async def _unlist_used_up_sources(self, space: SpaceId, reach: Reach) -> None:
+        async with self._database.connection() as connection:
+            folders = await used_up_sources(connection, space, reach)
+        for part in _parts(folders):
+            for table, which in (("dentries", _NAMES), ("inodes", _OF), ("xattrs", _OF)):
+                await take_out(self._database, table, which, space, part)
 
     async def _count_names(self, space: SpaceId, reach: Reach) -> int:
         async with self._database.connection() as connection:
