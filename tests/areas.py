@@ -62,6 +62,7 @@ AREAS = {
     "metaserver/upkeep/buckets/": "buckets/",
     "metaserver/upkeep/history/purging": HISTORY,
     "metaserver/upkeep/history/thinning": HISTORY,
+    "metaserver/upkeep/purgedbytes": "metaserver/upkeep/ offsite/test_purged_bytes buckets/",
     "mount/": "mount/ posix/ devices/",
     "mount/process/openvaults": "vaults/",
     "mount/process/shares/": "devices/test_shares",

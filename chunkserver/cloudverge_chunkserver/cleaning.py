@@ -5,7 +5,7 @@ readers notice nothing.
 
 1. The checksums of the blocks are calculated with zeroes in the unused ranges.
 2. The new table is published. It names the ranges, which read as zeroes from now on.
-3. The disk frees their space.
+3. The disk frees their space. Where a range has only a part of a page, the filesystem writes zeroes there.
 
 After a crash between these steps, the table on the disk matches the bytes, old or new. The metaserver then repeats the
 request.
@@ -37,7 +37,7 @@ class Cleaner:
             held = self._store.find(chunk)
             if not isinstance(held, SealedChunk):
                 raise Refused(Code.STALE, f"chunk {chunk} is not sealed here")
-            unused = _whole(unused, held.length)
+            _check_inside(unused, held.length)
             merged = merged_ranges([*_pairs(held.table.unused), *unused])
             if merged != held.table.unused:
                 table = await self._workers.run(self._table, held, unused, merged)
@@ -92,17 +92,8 @@ def _covers(unused: Crcs, span: Span) -> bool:
     return at % 2 == 1 and unused[at] >= span.start + span.size
 
 
-def _whole(unused: Sequence[Range], length: int) -> list[Range]:
-    """Check that the ranges consist of whole pages, and return them. Raises ProtocolFault.
-
-    The last range may end within a page, at the length that the database has. It is rounded down if the replica is
-    longer than that, as it can be after a restore.
-    """
-    pages = []
+def _check_inside(unused: Sequence[Range], length: int) -> None:
+    """Raise ProtocolFault unless all ranges lie within the chunk."""
     for start, end in unused:
-        is_whole = start % PAGE_BYTES == 0 and (end % PAGE_BYTES == 0 or end in (length, unused[-1][1]))
-        if not 0 <= start < end <= length or not is_whole:
+        if not 0 <= start < end <= length:
             raise ProtocolFault(Code.BAD_REQUEST, f"range {start} to {end} of a chunk with {length} bytes")
-        if (stop := end if end == length else end - end % PAGE_BYTES) > start:
-            pages.append((start, stop))
-    return pages

@@ -318,7 +318,8 @@ class Backup:
 
     def _to_send(self, needs: Needs) -> Iterator[tuple[Need, list[Range]]]:
         for need in needs:
-            _, lacking = cover(need.ranges, usable_pieces(self._catalog, need), only_dense=True)
+            pieces = _without_purged(usable_pieces(self._catalog, need), need)
+            _, lacking = cover(need.ranges, pieces, only_dense=True)
             # Send whole pages of 4 KiB, so that the loss of one piece leaves no partial page.
             pages = whole_pages(_if_used(lacking, need))
             for ranges in portions(common(pages, need.ranges), self._object_bytes):
@@ -389,9 +390,13 @@ class Backup:
 
     def _index(self, needs: Needs, undecided: Collection[int]) -> Iterator[Piece]:
         for need in needs:
-            pieces, lacking = cover(need.ranges, usable_pieces(self._catalog, need))
+            usable = usable_pieces(self._catalog, need)
+            pieces, lacking = cover(need.ranges, _without_purged(usable, need))
+            # A piece with purged bytes is listed only if it has the last copy of bytes that a file needs.
+            last_copies, lacking = cover(common(lacking, need.used), usable)
+            pieces += last_copies
             self._content_bytes += size_of(need.ranges)
-            if lacking := common(lacking, need.used):
+            if lacking:
                 self._lacking[need.chunk] = lacking
             if need.chunk in undecided:
                 self._undecided[need.chunk] = need.used
@@ -504,6 +509,11 @@ def back_up(folder: Folder, settings: Settings, config: Config, *, yields: bool)
 
     with Progress() as progress:
         return asyncio.run(run(progress))
+
+
+def _without_purged(pieces: list[Piece], need: Need) -> list[Piece]:
+    """The pieces that have no purged bytes. The others are sent anew, so that pruning can delete them."""
+    return [piece for piece in pieces if not common(piece.ranges, need.purged)]
 
 
 def _if_used(ranges: list[Range], need: Need) -> list[Range]:

@@ -19,6 +19,7 @@ from tests.fixtures.cluster import Cluster, assert_consistent, program, try_prog
 from tests.fixtures.framecaller import calling
 from tests.fixtures.garage import garage
 from tests.fixtures.sharing import Sharer
+from tests.history.conftest import record_always
 
 MARKER = b"a line that no provider may read\n"
 NEVER_S = 1e9
@@ -227,6 +228,24 @@ def test_damaged_and_missing_objects_are_named_and_count_again_when_they_are_bac
     try_program("cv", "fsck", "--dir", site.cluster.home)  # its listing finds the object
     site.until_moved()
     assert (cold / "file").read_bytes() == files["file"]
+
+
+def test_an_object_is_written_anew_without_a_few_purged_bytes(site):
+    cluster, files = site.cluster, {"kept": os.urandom(1000), "secret": MARKER, "other": b"a neighbour"}
+    mount = cluster.mount()
+    record_always(cluster, mount)
+    site.written(files, mount)
+    site.until_moved()
+    (chunk,) = site.chunks_of(mount)
+    size, cold = site.objects()[chunk], cluster.mount(user=mount.user)
+    (cold / "secret").unlink()
+    program("cv", "purge", cold / "secret", "--yes")
+    cluster.sql("update meta.backups set keeps_until = meta.now()")
+    cluster.sql("update meta.purged_bytes set checked_at = checked_at - interval '21 min'")
+    site.until("select state = 3 and size_bytes < $2 from meta.objects where chunk = $1", chunk, size)
+    site.until_moved()
+    del files["secret"]
+    site.assert_reads(cold, files)
 
 
 def test_an_object_is_written_anew_without_deleted_files_while_it_is_read_and_goes_with_the_last_one(site):

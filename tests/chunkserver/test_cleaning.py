@@ -88,12 +88,11 @@ async def test_cleaning_a_restored_chunk_keeps_the_files_that_share_a_page_with_
     assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(DATA, (*gaps, *UNUSED[1:]))
 
 
-async def test_a_replica_that_is_longer_than_the_database_says_keeps_the_page_at_that_end(cluster):
+async def test_parts_of_pages_leave_the_disk_and_their_neighbours_stay(cluster):
     await sealed_on(cluster, 1)
-    await clean(cluster, 1, ((PAGE_BYTES, 3 * PAGE_BYTES + 5),))
-    assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(
-        DATA, ((PAGE_BYTES, 3 * PAGE_BYTES),)
-    )
+    await clean(cluster, 1, unused := ((100, 140), (PAGE_BYTES, 3 * PAGE_BYTES + 5)))
+    assert (await (await cluster.client(1)).read(5, 0, 4 << 20))[1] == blanked(DATA, unused)
+    assert cluster.servers[1].store.disk.read(5, Part.DATA, 0, len(DATA)) == blanked(DATA, unused)
 
 
 async def test_each_reply_names_the_unused_ranges_in_it(cluster):
@@ -141,14 +140,12 @@ async def test_damage_in_a_block_that_files_use_is_reported_and_not_hidden(clust
 @pytest.mark.parametrize(
     "unused",
     [
-        ((1, PAGE_BYTES),),
-        ((0, 100), (PAGE_BYTES, 2 * PAGE_BYTES)),
         ((PAGE_BYTES, PAGE_BYTES),),
         ((0, 21 * BLOCK_BYTES),),
         ((-PAGE_BYTES, 0),),
     ],
 )
-async def test_ranges_that_are_not_whole_pages_of_the_chunk_are_refused(cluster, unused):
+async def test_ranges_that_are_empty_or_outside_the_chunk_are_refused(cluster, unused):
     await sealed_on(cluster, 1)
     with pytest.raises(CloudVergeError) as caught:
         await clean(cluster, 1, unused)

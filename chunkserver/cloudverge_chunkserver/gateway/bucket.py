@@ -17,7 +17,13 @@ from typing import Final
 from cloudverge_chunkserver.blockchecks import Span
 from cloudverge_chunkserver.digesting import Digesting
 from cloudverge_chunkserver.gateway import cipher
-from cloudverge_chunkserver.gateway.objectformat import Blocks, StoredChunk, TooShort, associated_data
+from cloudverge_chunkserver.gateway.objectformat import (
+    TABLE_BYTES_MAX,
+    Blocks,
+    StoredChunk,
+    TooShort,
+    associated_data,
+)
 from cloudverge_chunkserver.gateway.s3 import PAGE, Store
 from cloudverge_protocol.bucketfile import BucketFile
 from cloudverge_protocol.errors import Code, Denied, Unavailable
@@ -99,8 +105,9 @@ class Bucket:
 
     async def head(self, chunk: ChunkId) -> StoredChunk | None:
         """The present version of an object; None if there is none. Raises SidecarDamaged."""
-        for segments in (1, 2):  # only a table with thousands of unused ranges needs the second one
-            got = await self.store.get(path_of(chunk), 0, segments * cipher.SEGMENT_BYTES)
+        # Only a table with thousands of unused ranges needs the second request.
+        for size in (cipher.SEGMENT_BYTES, TABLE_BYTES_MAX + cipher.SEGMENT_BYTES):
+            got = await self.store.get(path_of(chunk), 0, size)
             if got is None:
                 await self.owner()
                 return None

@@ -26,7 +26,8 @@ from cloudverge_protocol.sidecar import (
 )
 
 _SIZE_BYTES: Final = 4
-_TABLE_ROOM: Final = 128 * 1024  # a chunk in which every second page is unused has a table of 68 KiB
+# A table has 4 KiB, and 8 bytes for each unused range. Purges can add up to 100,000 ranges, and a restore as many.
+TABLE_BYTES_MAX: Final = 2 * 1024 * 1024
 
 
 class Blocks(NamedTuple):
@@ -56,8 +57,8 @@ class ObjectWriter:
     def __init__(self, header: Header, length: int) -> None:
         self._header, self._length = header, length
         self._crcs, self._unused = array("I"), list[Range]()
-        self._plain = mmap.mmap(-1, _TABLE_ROOM + length)
-        self._plain.seek(_TABLE_ROOM)
+        self._plain = mmap.mmap(-1, TABLE_BYTES_MAX + length)
+        self._plain.seek(TABLE_BYTES_MAX)
 
     def add(self, span: Span, piece: Piece) -> None:
         """The next piece."""
@@ -69,8 +70,8 @@ class ObjectWriter:
     def finish(self, access: BucketFile) -> mmap.mmap:
         """The object."""
         table = encode_table(Table(self._header, self._length, self._crcs, merged_ranges(self._unused)))
-        start = _TABLE_ROOM - _SIZE_BYTES - len(table)
-        self._plain[start:_TABLE_ROOM] = len(table).to_bytes(_SIZE_BYTES, "little") + table
+        start = TABLE_BYTES_MAX - _SIZE_BYTES - len(table)
+        self._plain[start:TABLE_BYTES_MAX] = len(table).to_bytes(_SIZE_BYTES, "little") + table
         plain = memoryview(self._plain)[start : self._plain.tell()]
         return cipher.encrypt(access.key, associated_data(access, self._header.chunk), plain)
 

@@ -3,7 +3,8 @@
 Reading order:
 
 - ``jobs`` runs all jobs, and seals abandoned chunks;
-- unused contents: ``allextents``, ``backups``, ``backupholds``, ``deadchunks``, ``lostchunks``, ``cleaning``;
+- unused contents: ``allextents``, ``backups``, ``backupholds``, ``deadchunks``, ``lostchunks``, ``cleaning``,
+  ``purgedbytes``;
 - what sessions, spaces and rights leave behind: ``orphans``, ``holdnotices``, ``deletedspaces``, ``oplogpruning``,
   ``revokedtickets``;
 - the packages ``repairs``, ``history``, ``buckets`` and ``checks``.

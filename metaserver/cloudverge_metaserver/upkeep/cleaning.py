@@ -5,7 +5,8 @@ of the chunk (``ReplicaClean``) by punching holes into its file. Nothing else ch
 places, so neither extents nor mounts notice it. Chunks without any used byte are deleted as a whole (``deadchunks``).
 
 No index leads from a chunk to its files. So one pass reads all extents of a space, and finds the used pages of many
-chunks. A pass runs only if enough bytes are unused (``Worth``).
+chunks. A pass runs only if enough bytes are unused (``Worth``), or for bytes that a user has purged
+(``purgedbytes``). These are freed exactly, also within pages that other files use.
 
 A page that no extent uses stays unused, if its chunk is sealed and not pinned:
 
@@ -44,9 +45,11 @@ from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.backups import needed_since
 from cloudverge_metaserver.upkeep.deadchunks import TIGHT_GRACE_S
+from cloudverge_metaserver.upkeep.purgedbytes import DUE_CHUNKS, PurgedSearch, ranges_in
 from cloudverge_protocol.errors import CloudVergeError, Unavailable
 from cloudverge_protocol.ids import PAGE_BYTES, ChunkId, ServerId, SpaceId
 from cloudverge_protocol.messages import Empty, FrameType, Place, ReplicaClean
+from cloudverge_protocol.ranges import merged
 
 _log = structlog.get_logger("cloudverge.metaserver")
 
@@ -57,20 +60,28 @@ PAUSE_FACTOR: Final = 5  # each pause is this many times as long as the work bef
 CLEAN_WITHIN_S: Final = 60.0
 
 _UNUSED: Final = "coalesce(c.kept_bytes, c.sealed_length) - c.live_bytes + c.past_bytes"
+_MAY_BE_CLEANED: Final = f"c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0"
 # The chunks that are worth cleaning. The first size condition repeats that of the index ``chunks_unclean``, so that
 # PostgreSQL uses it. The share $3 can be stricter. After random writes, the unused pages are scattered and must be
 # freed one by one, which is slow. So cleaning waits until a larger share of the chunk is unused.
-_UNCLEAN: Final = f"""c.state = {ChunkState.SEALED} and c.pinned_by is null and c.live_bytes > 0
+_UNCLEAN: Final = f"""{_MAY_BE_CLEANED}
     and ({_UNUSED}) * 8 > c.sealed_length and ({_UNUSED}) > $3::float8 * c.sealed_length"""
 _SPACES: Final = f"""
     select c.space from meta.chunks c join meta.spaces s on s.space = c.space where {_UNCLEAN}
     group by c.space having sum({_UNUSED}) > greatest($1::bigint, $2::float8 * min(s.used_bytes))
     order by sum({_UNUSED}) desc limit 1
 """  # noqa: S608
+_PURGED: Final = f"c.chunk = any(array({DUE_CHUNKS})) and {_MAY_BE_CLEANED}"
+_PURGED_SPACE: Final = f"select c.space from meta.chunks c where {_PURGED} order by c.idle_since limit 1"  # noqa: S608
 _BEGIN: Final = f"""
     update meta.chunks m set kept_bytes = coalesce(m.kept_bytes, m.sealed_length), has_all_pages = false from (
         select c.chunk, c.kept_bytes is null or c.has_all_pages as had_all_pages from meta.chunks c
-        where c.space = $1 and {_UNCLEAN} order by {_UNUSED} desc limit $2
+        where c.space = $1 and c.chunk = any(array(
+            (select c.chunk from meta.chunks c where c.space + 0 = $1 and {_PURGED} limit $2)
+            union all
+            (select c.chunk from meta.chunks c where c.space = $1 and {_UNCLEAN} order by {_UNUSED} desc limit $2)
+            limit $2
+        ))
     ) c where m.chunk = c.chunk
     returning m.chunk, m.sealed_length, m.kept_bytes - m.live_bytes + m.past_bytes as unused, c.had_all_pages
 """  # noqa: S608
@@ -86,7 +97,7 @@ _STORE: Final = """
     from found where m.chunk = found.chunk
 """
 _DUE: Final = f"""
-    select u.chunk, u.found_at, u.pages, u.waits_for, c.sealed_length from meta.unused_pages u
+    select u.chunk, u.found_at, u.pages, u.purged, u.waits_for, c.sealed_length from meta.unused_pages u
     join meta.chunks c on c.chunk = u.chunk and c.state = {ChunkState.SEALED}
     where u.found_at < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("u.found_at")}
         and (u.waits_for is null or u.waits_for && $3::bigint[])
@@ -170,7 +181,7 @@ class Pages:
 
 
 class Cleaning:
-    """Cleans the space with the most unused bytes in each pass.
+    """Cleans the space with the most unused bytes in each pass, and one with purged bytes.
 
     ``grace_s``: how long unused pages stay, for reads that are under way.
     """
@@ -188,21 +199,26 @@ class Cleaning:
         self._answering = set[ServerId]()  # the servers that answer in this pass
 
     async def run(self) -> bool:
-        """Clean the space with the most unused bytes; returns whether that worked, because then there may be more."""
+        """Do one pass; returns whether it has found work, because then there may be more."""
         is_tight = await self._servers.is_tight()
         worth = NORMAL
         if is_tight:
             worth = FULL if await self._servers.is_full() else TIGHT
+        pause_factor = 0 if is_tight else PAUSE_FACTOR
+        async with self._database.connection() as connection:
+            with_purged = await connection.fetchval(_PURGED_SPACE)
+        if with_purged is not None:
+            await self._find(SpaceId(with_purged), worth.share_of_chunk, pause_factor)
         async with self._database.connection() as connection:
             space = await connection.fetchval(_SPACES, *worth)
         grace_s = min(self._grace_s, TIGHT_GRACE_S) if is_tight else self._grace_s
         if space is not None:
-            await self._find(SpaceId(space), worth.share_of_chunk, 0 if is_tight else PAUSE_FACTOR)
+            await self._find(SpaceId(space), worth.share_of_chunk, pause_factor)
             await asyncio.sleep(grace_s)
-        return await self._free(grace_s, is_tight) > 0
+        return await self._free(grace_s, is_tight) > 0 or with_purged is not None
 
     async def _find(self, space: SpaceId, chunk_share: float, pause_factor: int) -> None:
-        """Find and store the unused pages of the space's emptiest chunks.
+        """Find and store the unused pages of the space's chunks with purged bytes, and of its emptiest ones.
 
         From then on, commits refuse ``write`` operations that refer to these chunks, unless they are pinned again.
         """
@@ -211,15 +227,20 @@ class Cleaning:
         pages = {ChunkId(row["chunk"]): Pages(row["sealed_length"]) for row in rows}
         async with self._database.snapshot() as connection:
             found_at = await connection.fetchval("select clock_timestamp()")
+            purged = await PurgedSearch.begin(connection, pages)
             for of_past in (False, True):
                 async for regions in all_extents(connection, space, pause_factor, of_past=of_past):
-                    await asyncio.to_thread(note_used, pages, [row["packed"] for row in regions])
+                    extents = [row["packed"] for row in regions]
+                    await asyncio.to_thread(note_used, pages, extents)
+                    await asyncio.to_thread(purged.note_used, extents)
         packed = await asyncio.to_thread(lambda: [each.pack() for each in pages.values()])
         unused = [row["unused"] for row in rows]
         sizes = [each.unused_bytes for each in pages.values()]
         whole = [row["chunk"] for row in rows if row["had_all_pages"] and pages[row["chunk"]].are_all_used]
+        whole = [chunk for chunk in whole if not purged.has_unused(chunk)]
         async with self._database.on_space(space) as connection:
             await connection.execute(_STORE, found_at, list(pages), packed, unused, whole, sizes)
+            await purged.store(connection, found_at)
 
     async def _free(self, grace_s: float, is_tight: bool) -> int:
         """Free the pages that nothing needs any more; returns in how many chunks."""
@@ -227,10 +248,11 @@ class Cleaning:
         async with self._database.connection() as connection:
             due = await connection.fetch(_DUE, grace_s, CHUNKS_MAX, list(self._answering))
         cleaned = 0
-        for chunk, found_at, pages, waits_for, length in due:
+        for chunk, found_at, pages, purged, waits_for, length in due:
             began_s = time.monotonic()
             found = Pages(length, pages)
-            is_done, away = await self._clean(ChunkId(chunk), found.unused(), waits_for)
+            unused = tuple(merged([*found.unused(), *ranges_in(purged)]))
+            is_done, away = await self._clean(ChunkId(chunk), unused, waits_for)
             async with self._database.connection() as connection:
                 if is_done:
                     await connection.execute(_CLEANED, chunk, found.unused_bytes)

@@ -59,6 +59,8 @@ _FORGET: Final = f"""
             and c.idle_since < clock_timestamp() - $1::float8 * interval '1 s'
             and not exists (select from meta.replicas r where r.chunk = c.chunk)
             and not exists (select from meta.objects o where o.chunk = c.chunk) returning chunk
+    ), purged as (
+        delete from meta.purged_bytes where chunk in (select chunk from gone)
     ) delete from meta.unused_pages where chunk in (select chunk from gone)
 """  # noqa: S608
 

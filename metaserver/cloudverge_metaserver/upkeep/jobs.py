@@ -20,6 +20,7 @@ from cloudverge_metaserver.activity import Activity
 from cloudverge_metaserver.chunks.durability import ChunkState
 from cloudverge_metaserver.chunks.seal import Sealer
 from cloudverge_metaserver.database.database import Database
+from cloudverge_metaserver.upkeep.purgedbytes import HAS_WAITED
 from cloudverge_metaserver.wakeups import Wakeup
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, SpaceId
@@ -40,7 +41,7 @@ _ABANDONED: Final = f"""
         ) or exists (
             select from meta.replicas r join meta.servers s on s.server = r.server
             where r.chunk = c.chunk and s.draining and s.removed_at is null
-        ))
+        ) or exists (select from meta.purged_bytes b where b.chunk = c.chunk and {HAS_WAITED} offset 0))
         and (c.tried_at is null or c.tried_at < clock_timestamp() - $1::float8 * interval '1 s')
     order by c.tried_at nulls first limit $2
 """  # noqa: S608  # our own text
@@ -102,9 +103,10 @@ class Job:
 class Abandoned:
     """The job that seals the chunks that no writer will seal.
 
-    These are OPEN chunks whose writer is gone, away or has finished, or whose server is being drained. It also retries
-    interrupted seals, and those of DAMAGED chunks, for which no reachable replica was long enough. Only sealed chunks
-    are repaired, so the chunks of a sleeping laptop must not stay OPEN until it returns.
+    These are OPEN chunks whose writer is gone, away or has finished, whose server is being drained, or that have
+    purged bytes. It also retries interrupted seals, and those of DAMAGED chunks, for which no reachable replica was
+    long enough. Only sealed chunks are repaired and cleaned, so the chunks of a sleeping laptop must not stay OPEN
+    until it returns.
     """
 
     def __init__(self, database: Database, sealer: Sealer) -> None:

@@ -187,7 +187,7 @@ class ReplicaFetch(Message, frozen=True):
 class ReplicaClean(Message, frozen=True):
     """Metaserver: no file uses these ranges (start, end) of the SEALED ``chunk``: free their disk space.
 
-    They are whole pages (PAGE_BYTES), but the last one may end with the chunk. From now on they read as zeroes.
+    From now on they read as zeroes. Only whole pages give space back, and the rest of a range is overwritten.
     """
 
     ticket: str

@@ -5,14 +5,20 @@ import random
 import pytest
 
 from cloudverge_metaserver.access.tickets import TicketDesk
+from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.upkeep import allextents, cleaning
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
+from cloudverge_metaserver.upkeep.history.purging import Purging
+from cloudverge_metaserver.upkeep.history.thinning import remove
 from cloudverge_protocol.errors import Code, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.inodes import Extent
-from cloudverge_protocol.messages import Empty
+from cloudverge_protocol.messages import Empty, Purge, Snapshot
 from cloudverge_protocol.operations import ChunkDone, CloneRange, Unlink, Write
+from cloudverge_protocol.retention import POLICY
+from tests.fixtures.wiring import ignore
+from tests.metaserver.conftest import NOW_NS, keep_history
 
 pytestmark = pytest.mark.anyio
 
@@ -90,6 +96,48 @@ async def test_exactly_the_pages_without_a_used_byte_are_freed(world, mount, cle
     for ranges in links.cleaned.values():
         assert pages_of(ranges) == set(range(-(-sum(sizes) // PAGE_BYTES))) - used
         assert ranges[-1][1] <= sum(sizes)
+
+
+async def purge(mount, name, ino):
+    await mount.do(Unlink(1, name, ino, False, NOW_NS))
+    await Purging(mount.world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (ino,), True))
+
+
+async def let_purged_bytes_wait(world):
+    await world.sql("update meta.purged_bytes set checked_at = checked_at - interval '21 min'")
+    await world.sql("update meta.chunks set idle_since = idle_since - interval '21 min'")
+
+
+async def test_exactly_the_purged_bytes_are_freed_however_few_they_are(world, mount, clean):
+    await keep_history(world)
+    _, files = await filled(mount, [100, 40, 60, 7, 1 << 20])
+    for number, ranges in ((1, ((100, 140),)), (3, ((100, 140), (200, 207)))):
+        await purge(mount, b"%d" % number, files[number].ino)
+        assert not (await clean()).cleaned
+        await let_purged_bytes_wait(world)
+        assert list((await clean()).cleaned.values()) == [ranges] * 2
+    assert not await world.value("select has_all_pages from meta.chunks"), "a mount could reuse the bytes"
+    await let_purged_bytes_wait(world)
+    assert not (await clean()).cleaned
+
+
+@pytest.mark.parametrize("holder", ["copy", "snapshot"])
+async def test_purged_bytes_stay_as_long_as_something_needs_them_and_no_longer(world, mount, clean, holder):
+    await keep_history(world)
+    _, files = await filled(mount, [100, 40, 1 << 20])
+    if holder == "copy":
+        copy = mount.create(1, b"copy")
+        await mount.do(copy, CloneRange(files[1].ino, 0, 40, copy.ino, 0, NOW_NS))
+    else:
+        await Snapshots(world.database, POLICY).change(mount.who, Snapshot(1, 1, b"s"))
+    await purge(mount, b"1", files[1].ino)
+    await let_purged_bytes_wait(world)
+    assert not any((await clean()).cleaned.values())
+    if holder == "copy":
+        await mount.do(Unlink(1, b"copy", copy.ino, False, NOW_NS))
+    await remove(world.database, "extents", "space = $1", 1)  # as when the trash or the snapshot has ended
+    await let_purged_bytes_wait(world)
+    assert list((await clean()).cleaned.values()) == [((100, 140),)] * 2
 
 
 async def test_a_cleaned_chunk_is_cleaned_again_when_more_is_unused(mount, clean):

@@ -41,14 +41,15 @@ _BEGIN_DRAIN: Final = _BEGIN.format(
     f"select chunk from meta.objects where bucket || '' = $1 and state = {ObjectState.STORED}"  # noqa: S608
 )
 # Chooses objects of which at least half is unused. An object waits until no backup needs any of its unused pages, so
-# that one rewrite frees them all.
+# that one rewrite frees them all. An object with purged bytes is chosen as soon as no backup needs these.
 _BEGIN_REWRITE: Final = _BEGIN.format(f"""
     select distinct p.chunk from meta.unused_pages p
     join meta.objects o on o.chunk = p.chunk and o.bucket = $1 and o.state + 0 = {ObjectState.STORED}
     join meta.chunks c on c.chunk = p.chunk and c.state = {ChunkState.SEALED} and c.live_bytes > 0
-        and c.kept_bytes * 2 <= o.size_bytes
-    where p.waits_for is null
+    where p.waits_for is null and (
+        p.has_newly_purged and not {needed_since("p.found_at")} or c.kept_bytes * 2 <= o.size_bytes
         and not exists (select from meta.unused_pages u where u.chunk = c.chunk and {needed_since("u.found_at")})
+    )
 """)  # noqa: S608
 _ON_DISKS: Final = f"""
     select o.chunk, o.changed_at, c.space, c.sealed_length, c.wanted_replicas, r.places

@@ -3,6 +3,7 @@
 Reading order:
 
 - by age: ``thinning``;
-- at an owner's request: ``purgereach`` (finds what goes), ``purgewait`` (checks it), ``purging`` (removes it);
+- at an owner's request: ``purgereach`` (finds what goes), ``purgewait`` (checks it), ``purgesnapshots`` (what named
+  snapshots keep), ``purging`` (removes it);
 - when space is short: ``sizenotices`` (asks people to choose).
 """
