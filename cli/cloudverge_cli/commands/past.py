@@ -194,6 +194,10 @@ def restore(
         say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
     if answer["outdated_log_count"] > SHOWN:
         say(f"and {answer['outdated_log_count'] - SHOWN} more logs")
+    for each in answer["older"][:SHOWN]:
+        say(f"{each}: its last save was dropped before the upload, so this gives at most an older one")
+    if answer["older_count"] > SHOWN:
+        say(f"and {answer['older_count'] - SHOWN} more: see cv status")
     _name_spared(answer["spared"], answer["spared_count"])
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")

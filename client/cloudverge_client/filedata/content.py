@@ -256,6 +256,18 @@ class Content:
         return self._uploader.progress
 
     @property
+    def are_servers_full(self) -> bool:
+        """See ``FileData``."""
+        stall = self._uploader.stall
+        return isinstance(stall, NoRoom) and not stall.retry_after_s and not self._rights.contact.is_away
+
+    def stuck_files(self) -> set[InodeId]:
+        """See ``FileData``."""
+        if not self._keeper.has_lost_bytes:
+            return set()
+        return {ino for ino, file in self._files.items() if file.is_stuck()}
+
+    @property
     def reused_bytes(self) -> int:
         """How many written bytes were reused instead of uploaded, since this mount started."""
         return self._reuser.reused_bytes

@@ -121,6 +121,13 @@ class FileData(Protocol):
     def received_bytes(self) -> int:
         """The number of bytes that this mount has received from chunkservers."""
 
+    @property
+    def are_servers_full(self) -> bool:
+        """Whether uploads fail for lack of space, and the servers are not freeing any."""
+
+    def stuck_files(self) -> set[InodeId]:
+        """The files with dirty bytes that can never be uploaded, because the spill file has lost them."""
+
     async def upload_all(self) -> None: ...
     @property
     def upload_bytes_per_s(self) -> float: ...

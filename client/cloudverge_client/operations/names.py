@@ -23,6 +23,7 @@ from cloudverge_client.metadata.virtualfolders import (
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
+from cloudverge_client.operations.deletedsaves import DeletedSaves
 from cloudverge_client.operations.deleters import Deleters
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import IncompleteFiles
@@ -71,8 +72,9 @@ class Names:
         preserver: Preserver,
         behaviour: Behaviour,
         incomplete: IncompleteFiles,
+        deleted: DeletedSaves,
     ) -> None:
-        self._incomplete = incomplete
+        self._incomplete, self._deleted = incomplete, deleted
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._content, self._handles, self._leases, self._shipper = content, handles, leases, shipper
         self._aside, self._gate, self._pages, self._orphans = aside, gate, pages, orphans
@@ -278,23 +280,30 @@ class Names:
         This is a part of ``deletion``, or else of the deletion that the calling ``thread`` is making (``deleters``).
         """
         with self.deleters.of(thread) as own:
-            is_saved = not trashed and await self._preserver.store_last_save(parent, name)
-            return await self._runner.change(self._unlink, parent, name, trashed, deletion or own, is_saved)
+            return await self._runner.change(self._unlink, parent, name, trashed, deletion or own)
 
-    def _unlink(self, parent: int, name: bytes, trashed: bool, deletion: int, is_saved: bool = False) -> None:
+    def _unlink(self, parent: int, name: bytes, by_user: bool, deletion: int) -> None:
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name))
         self._guard.check_writable(parent)
         ino = self._entry(parent, name).ino
         self._guard.check_writable(parent, ino)
-        if trashed:
-            self._preserver.check_stored(ino)
-        keep = self._orphans.must_outlive_name(ino)
-        now_ns = self._ledger.clock_ns()
-        self._ledger.accept(
-            Unlink(InodeId(parent), name, ino, keep, now_ns, trashed or is_saved, trashed, deletion)
-        )
+        is_file = self._view.row(ino).is_file
+        keeps_save, trashed = (is_file, True) if by_user else self._preserver.deleting(parent, name)
+        sources = self._last_save(ino) if keeps_save else ()
+        keep, now_ns = bool(sources) or self._orphans.must_outlive_name(ino), self._ledger.clock_ns()
+        op = Unlink(InodeId(parent), name, ino, keep, now_ns, trashed, by_user, deletion, keeps_save)
+        self._ledger.accept(op, sources=sources)
         self._orphans.pin_nameless(ino)
+        if sources:
+            self._deleted.drop_if_servers_full()
+
+    def _last_save(self, ino: InodeId) -> tuple[int, ...]:
+        """Like ``_sources``, for a file that is about to be deleted. It never raises: a deletion must always work."""
+        if not self._content.is_dirty(ino):
+            return ()
+        self._content.save_locally(ino)
+        return (ino,)
 
     async def rmdir(
         self, parent: int, name: bytes, thread: int = 0, *, trashed: bool = False, deletion: int = 0
@@ -466,9 +475,15 @@ class Names:
             return
         if trashed and target:
             self._preserver.check_stored(target)
-        self._preserver.renaming(parent, name)
-        self._preserver.renaming(new_parent, new_name)
         exchange, now_ns = bool(flags & RENAME_EXCHANGE), self._ledger.clock_ns()
+        ids = DentryId(self._runner.take_id()), DentryId(self._runner.take_id() if exchange else 0)
+        sources, keeps_save = self._sources(ino, target if exchange else 0), False
+        self._preserver.moving(parent, name)
+        if exchange:
+            self._preserver.moving(new_parent, new_name)
+        elif target and self._view.row(target).is_file:
+            keeps_save = self._preserver.replacing(new_parent, new_name, self._view.row(ino)) or trashed
+        replaced = self._last_save(target) if keeps_save else ()
         op = Rename(
             InodeId(parent),
             name,
@@ -477,15 +492,15 @@ class Names:
             ino,
             target,
             flags,
-            bool(target) and self._orphans.must_outlive_name(target),
-            DentryId(self._runner.take_id()),
-            DentryId(self._runner.take_id() if exchange else 0),
+            bool(target) and (bool(replaced) or self._orphans.must_outlive_name(target)),
+            *ids,
             now_ns,
             trashed,
             self._handles.new_files.just_written(now_ns, ino, target if exchange else 0),
             by_user,
+            keeps_save,
         )
-        self._ledger.accept(op, sources=self._sources(ino, target if exchange else 0))
+        self._ledger.accept(op, sources=sources + replaced)
         self._pages.drop(parent)
         self._pages.drop(new_parent)
         if target:

@@ -4,7 +4,6 @@ The work pauses regularly for other tasks (``pacing``). Immediately before each 
 the folders above it are still in place. So if somebody moves one of them away meanwhile, nothing more is deleted in it.
 """
 
-from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -71,9 +70,8 @@ class _Level:
 class Removal:
     """Deletes one file or folder tree.
 
-    The trash normally ignores files that are less than a minute old; with ``trashed``, it keeps these, too. ``check``
-    gets the inode number of each file just before the file is deleted, and can raise to prevent that. Each deleted name
-    is recorded in ``deletion``, for an undo.
+    The trash normally ignores files that are less than a minute old; with ``trashed``, it keeps these, too.
+    Each deleted name is recorded in ``deletion``, for an undo.
     """
 
     def __init__(
@@ -82,10 +80,9 @@ class Removal:
         listing: Listing,
         *,
         trashed: bool,
-        check: Callable[[int], None] = lambda _: None,
         deletion: Deletion | None = None,
     ) -> None:
-        self._check, self._deletion = check, deletion
+        self._deletion = deletion
         self._number = new_deletion() if deletion is None else deletion.number
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
@@ -125,7 +122,6 @@ class Removal:
             nonlocal removed
             self._check_way()
             removed = self._names.inode_at(parent, name)  # a save may have replaced the file since the lookup
-            self._check(removed)
 
         await self._names.remove(parent, name, check, trashed=self._trashed, deletion=self._number)
         await self._deleted(parent, name, removed, inode.ino)

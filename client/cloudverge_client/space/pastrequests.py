@@ -204,7 +204,7 @@ class PastRequests:
             way = {row.ino for depth in depths if (row := await self._files.now(names[:depth]))}
             for file in list(files):
                 met = {file}.union(*(held.met for held in ledger.holding.behind((file,))))
-                is_linked = (row := ledger.entries.row(file)) is None or row.nlink != 1 or not row.parent
+                is_linked = (row := ledger.entries.row(file)) is None or row.nlink > 1 or not row.parent
                 if is_linked or not way.isdisjoint(met) or any([await is_below(ino) for ino in met]):
                     files.remove(file)
         return files
@@ -328,6 +328,7 @@ class PastRequests:
         await self._commit(restoring, "restore", left, but)
         outdated = {job.source for job in restoring.logs.outdated}
         told = list(islice((each for each in sources if each.inode.ino not in outdated), SHOWN_MAX))
+        older = [] if is_timed else await self._with_dropped_saves(sources)
         return {
             "restored": restoring.count,
             "paths": [shown(source.path) for source in told],
@@ -338,9 +339,23 @@ class PastRequests:
             "stayed_count": len(restoring.stayed),
             "spared": [{"path": each.path, "at": each.at_s} for each in _newest(spared, restoring.spared)],
             "spared_count": len(spared) + len(restoring.spared),
+            "older": older[:SHOWN_MAX],
+            "older_count": len(older),
             "outdated_log_count": len(restoring.logs.outdated),
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
+
+    async def _with_dropped_saves(self, sources: Iterable[Source]) -> list[str]:
+        """The paths at or below these sources whose last save this device has had to drop."""
+        if not (dropped := self._vfs.deleted_saves.dropped.read()):
+            return []
+        places = {place for each in dropped for place in each.places()}
+        inodes, since = set[int](), dict[str, int]()
+        async for source in paced(sources):
+            inodes.update({present(source.inode.ino)} & places)
+            if (path := shown(source.path)) in places:
+                since[path] = source.inode.btime_ns if source.inode.is_dir else source.inode.mtime_ns
+        return sorted({each.path for each in dropped if each.is_lacking_in(inodes, since)})
 
     async def undelete(
         self,

@@ -43,6 +43,7 @@ from cloudverge_client.operations.contentport import ContentPort, Fragments
 from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.copyrange import Copying
 from cloudverge_client.operations.defragment import Defragment
+from cloudverge_client.operations.deletedsaves import DeletedSaves
 from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import FileSystem, Layer
 from cloudverge_client.operations.holes import Holes
@@ -170,6 +171,7 @@ class Vfs:
         self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
         self._meta, self._root = setup.meta, sharing.root if sharing else ROOT_INODE
         self.guard = LeaseGuard(self.ledger, self.view, self.leases, self._root)
+        self.deleted_saves = DeletedSaves(ledger, self.content, self.handles, self.gate, setup.folder)
         early = EarlyCommits(ledger, self.content, self.shipper, self.gate, setup.meta.round_trip_s)
         self.barriers = Barriers(
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour, early
@@ -179,9 +181,7 @@ class Vfs:
         self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard, catch_up)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
-        self.preserver = Preserver(
-            self.ledger, self.view, self.guard, self.content, self.handles, self.shipper
-        )
+        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)
         self.attributes = Attributes(
             self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside, self.acls
         )
@@ -202,6 +202,7 @@ class Vfs:
             self.preserver,
             self.behaviour,
             self.incomplete,
+            self.deleted_saves,
         )
         self.listing = Listing(
             self.ledger,
@@ -257,6 +258,7 @@ class Vfs:
             self._defragment,
             self.incomplete,
             self.shipper,
+            self.deleted_saves,
         )
 
     def _lock_lost(self, key: Key, owner: int) -> None:
@@ -485,7 +487,7 @@ class Vfs:
             task_status.started()
 
     async def _keep_trying(self) -> None:
-        """Repeat failed writes to the journal."""
+        """Repeat failed writes to the journal, and end the waits for bytes that cannot be uploaded."""
 
         def has_work() -> object:
             ledger = self.ledger
@@ -503,6 +505,7 @@ class Vfs:
                     # the next round retries.
                     with suppress(CloudVergeError):
                         await self.runner.retry(self.view.row, ino)
+                self.deleted_saves.tend()
                 try:
                     self.ledger.writes.retry()
                 except CloudVergeError as error:
@@ -563,6 +566,7 @@ class Vfs:
             *problems(ProblemKind.UPLOAD, shipping),
             *problems(ProblemKind.LOCAL_DISK, self.writer.trouble, self.ledger.journal.trouble.reason),
             *problems(ProblemKind.OTHER, OUTDATED if self.changes.is_outdated else ""),
+            *problems(ProblemKind.OTHER, *self.deleted_saves.dropped.problems()),
         ]
         sharing = self.leases.status() if isinstance(self.leases, Leases) else MountStatus()
         return sharing | {

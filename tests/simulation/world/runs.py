@@ -32,6 +32,7 @@ from tests.simulation.world import (
     clock,
     database,
     databasecases,
+    deletioncases,
     device,
     fsynccases,
     greetingcases,
@@ -54,6 +55,7 @@ CASES = (
     | claimcases.CASES
     | databasecases.CASES
     | greetingcases.CASES
+    | deletioncases.CASES
     | holdcases.CASES
     | pincases.CASES
     | reusecases.CASES

@@ -58,6 +58,7 @@ class Keeper:
         self._note = note
         self._last_load: tuple[int, bytes] = (0, b"")  # number and bytes of the record that was read last
         self._whole: set[int] = set()  # numbers of records that this start has verified
+        self.has_lost_bytes = False  # whether an upload has ever missed bytes in the spill file
 
     # --- before a crash ---------------------------------------------------------------------------------
 
@@ -203,6 +204,7 @@ class Keeper:
             for item in taken:
                 data = self.bytes_of(item.piece, item.start, item.end)
                 if data is None:
+                    self.has_lost_bytes = True
                     file.strand(parcel.flight, item.start, item.end)
                     parcel.length -= item.end - item.start
                 else:
