@@ -176,8 +176,8 @@ create table meta.spaces (
     moment_number bigint not null default 0,
     -- The first commit after this time records a new moment. It is 'infinity' while the retention policy is 'none'.
     moment_due timestamptz not null default meta.now(),
-    -- The shortest regular interval between two moments. A deleted file that is younger than this usually does not go
-    -- to the trash (commit/history.py).
+    -- The shortest regular interval between two moments. A deleted file that is younger than this is usually
+    -- short-lived (commit/history.py).
     moment_every_s integer not null default 60,
     -- The time of the last commit.
     changed_at timestamptz not null default meta.now(),
@@ -228,6 +228,11 @@ create table meta.inodes (
     -- The upload mark: a packed Upload (cloudverge_protocol/inodes.py) while a device has not finished uploading this
     -- closed file, and empty otherwise. Its first 8 bytes are the id of the session.
     upload bytea not null default '\x',
+    -- The session that last changed the contents of this file; null if the file has no bytes, or if release 6 or an
+    -- earlier one made that change. If another session replaces or deletes them, they stay as an ordinary version.
+    written_by bigint,
+    -- The seq of that change. If it is higher than spaces.moment_seq, no moment has the contents yet.
+    written_seq bigint,
     primary key (space, ino)
 ) with (fillfactor=90);
 -- Finds the files that have an upload mark of a given session.
@@ -817,14 +822,17 @@ create table meta.past_dentries (
     ended_at timestamptz not null default meta.now(),
     item bigint,
     generation bigint not null default 0,
-    -- True if the deleted inode existed for less than a minute, and is in the trash only because its item is older;
-    -- otherwise null. The deletion may have been a step of a save. So thinning removes the row if a later save
-    -- continues the item (commit/history.py).
+    -- True if the inode was deleted, and not replaced, in its first minute; otherwise null. If its item is older, the
+    -- deletion may have been a step of a save. So thinning sets is_short_lived if a later save continues the item
+    -- (commit/history.py).
     is_brief boolean,
     -- The deletion that removed the name: the number that a device gave to all that one process or request deleted
     -- (Unlink.deletion), or the negative seq of a rename that replaced the name. Null if the name was not deleted, or
     -- if it was deleted by a program of release 6 or earlier.
     deletion bigint,
+    -- True if the device that stored this inode has deleted, replaced or emptied it within a minute; otherwise null.
+    -- The trash does not list such a name, and keeps it for a day at most (upkeep/history/shortlived.py).
+    is_short_lived boolean,
     primary key (space, parent, name, until)
 );
 create index past_dentries_brief on meta.past_dentries ((space + 0)) where is_brief and deleted;
@@ -840,6 +848,8 @@ create index past_dentries_deleted_by_inode on meta.past_dentries ((ino * 1), (s
 -- Lets the trash and a purge find the former subfolders of a folder (16384 is FOLDER) without reading the names of its
 -- files.
 create index past_dentries_of_folders on meta.past_dentries ((space * 1), (parent - 0)) where kind = 16384 and (parent - 0) is not null;
+-- Finds the newest short-lived states of a space.
+create index past_dentries_short_lived on meta.past_dentries ((space + 0), (until - 0)) where is_short_lived and deleted;
 create index past_dentries_trash on meta.past_dentries ((space + 0), ended_at) where deleted and (space + 0) is not null;
 
 -- Earlier rows of extents. The columns are those of extents, with until, deleted and ended_at as in past_inodes. The
@@ -1444,7 +1454,8 @@ create function meta.successor(bigint, bigint, bigint) returns table(parent bigi
     (select parent, name, generation from meta.dentries where space * 1 = $1 and item + 0 = $2 limit 1)
     union all (
         select parent, name, generation from meta.past_dentries
-        where space * 1 = $1 and item + 0 = $2 and deleted and until + 0 > $3 order by until + 0 desc limit 1
+        where space * 1 = $1 and item + 0 = $2 and deleted and until + 0 > $3 and is_short_lived is null
+        order by until + 0 desc limit 1
     ) limit 1
 $$;
 
@@ -1527,25 +1538,41 @@ create function meta.names_of_item(bigint, bigint) returns setof meta.names lang
     select * from meta.names_of_inode($1, $2) where stated is null
 $$;
 
+-- The names that were deleted in the folders in the trash. is_together: the deletion that removed the folder has
+-- removed this name, too. For a folder that an earlier release deleted, that is assumed of the hour before. A name is
+-- left out if its item has lived on elsewhere, because restoring it would duplicate it. That is a file that had a newer
+-- inode before the folder was deleted, or a subfolder that was restored and then moved.
+create view meta.names_in_deleted_folders as
+ select d.space, d.parent, d.name, d.ino, d.kind, d.dentry, d.version, d.item, d.until, d.ended_at,
+        case
+            when own.deletion is null then d.ended_at > (f.ended_at - '01:00:00'::interval)
+            else not d.deletion is distinct from own.deletion
+        end as is_together
+   from meta.past_dentries d
+     cross join lateral ( select f_1.ended_at, f_1.until
+           from meta.past_inodes f_1
+          where f_1.space = d.space and f_1.ino = d.parent and f_1.deleted
+          order by f_1.until desc
+         limit 1) f
+     left join lateral ( select n.deletion
+           from meta.past_dentries n
+          where (n.ino * 1) = d.parent and (n.space * 1) = d.space and n.deleted
+          order by (n.until * 1) desc
+         limit 1) own on true
+  where d.deleted and not (exists ( select
+           from meta.past_dentries n
+          where n.space = d.space and n.parent = d.parent and n.name = d.name and n.until > d.until and n.deleted
+         offset 0)) and not (exists ( select
+           from meta.successor(d.space, coalesce(d.item, d.ino), d.until) n(parent, name, generation)
+          where (n.generation < f.until or d.kind = 16384) and (n.name <> d.name or meta.item_of(d.space, n.parent) <> meta.item_of(d.space, d.parent))
+         offset 0));
+
 -- The names inside the folders in the trash. A folder is empty when it is deleted, so the trash shows it with the names
 -- that were deleted in it during the hour before. A name is left out if its item has lived on elsewhere, because
 -- restoring the folder would duplicate it. That is a file that had a newer inode before the folder was deleted, or a
 -- subfolder that was restored and then moved.
 create view meta.names_deleted as
-    select d.space, d.parent, d.name, d.ino, d.kind, d.dentry, d.version from meta.past_dentries d
-    cross join lateral (
-        select f.ended_at, f.until from meta.past_inodes f where f.space = d.space and f.ino = d.parent and f.deleted
-        order by f.until desc limit 1
-    ) f
-    where d.deleted and d.ended_at > f.ended_at - interval '1 hour' and not exists (
-        select from meta.past_dentries n
-        where n.space = d.space and n.parent = d.parent and n.name = d.name and n.until > d.until and n.deleted offset 0
-    ) and not exists (
-        select from meta.successor(d.space, coalesce(d.item, d.ino), d.until) n
-        where (n.generation < f.until or d.kind = 16384)
-            and (n.name <> d.name or meta.item_of(d.space, n.parent) <> meta.item_of(d.space, d.parent))
-        offset 0
-    );
+    select space, parent, name, ino, kind, dentry, version from meta.names_in_deleted_folders where is_together;
 
 -- The rows of names_deleted whose inodes are in the trash. This leaves out a removed hard link of a file that still
 -- exists.
@@ -1565,9 +1592,18 @@ create view meta.inodes_deleted as
     coalesce(
         case
             when (i.mode & 61440) = 16384 then ( select f.mtime_ns
-               from ( select d.until as seq
+               from ( select n.deletion
+                       from meta.past_dentries n
+                      where (n.ino * 1) = i.ino and (n.space * 1) = i.space and n.deleted
+                      order by (n.until * 1) desc
+                     limit 1) own
+                 cross join lateral ( select d.until as seq
                        from meta.past_dentries d
-                      where (d.space * 1) = i.space and (d.parent * 1) = i.ino and d.deleted and d.ended_at > (i.ended_at - '01:00:00'::interval)
+                      where (d.space * 1) = i.space and (d.parent * 1) = i.ino and d.deleted and
+                            case
+                                when own.deletion is null then d.ended_at > (i.ended_at - '01:00:00'::interval)
+                                else d.deletion = own.deletion
+                            end
                       order by (d.until * 1)
                      limit 1) emptied
                  join meta.past_inodes f on f.space = i.space and f.ino = i.ino and f.version < emptied.seq and f.until >= emptied.seq
