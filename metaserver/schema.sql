@@ -349,7 +349,7 @@ create table meta.oplog (
     -- otherwise null. With it, a file that gets this name later can continue the item.
     departure bytea,
     -- Further names that the operation has vacated, such as those of folders, symlinks and special files, in the format
-    -- of vacated. They tell which deleted files the trash did not list at an earlier seq (namespace/trashentries.py).
+    -- of vacated. The trash knows the backups of saves by them, and access/guestpast.py the renames of folders.
     vacated_by_others bytea[],
     -- The other Departure of an operation that has two, such as an exchange of two files. Its name is the first element
     -- of vacated_by_others.
@@ -1568,9 +1568,7 @@ create view meta.names_in_deleted_folders as
          offset 0));
 
 -- The names inside the folders in the trash. A folder is empty when it is deleted, so the trash shows it with the names
--- that were deleted in it during the hour before. A name is left out if its item has lived on elsewhere, because
--- restoring the folder would duplicate it. That is a file that had a newer inode before the folder was deleted, or a
--- subfolder that was restored and then moved.
+-- that were deleted together with it.
 create view meta.names_deleted as
     select space, parent, name, ino, kind, dentry, version from meta.names_in_deleted_folders where is_together;
 

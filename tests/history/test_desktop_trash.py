@@ -83,7 +83,7 @@ def test_a_folder_stays_whole_if_another_device_has_deleted_a_file_from_it(team)
     throw_away(owner, "top")
     empty(owner, "top")
     assert (listed(owner), in_trash(owner)) == ([], ["/top"])
-    program("cv", "restore", editor / "top")
+    program("cv", "restore", editor / "top", "--since", "1h")
     assert len(list((editor / "top").rglob("*.txt"))) == 6
 
 
@@ -91,8 +91,7 @@ def test_an_older_file_of_another_device_that_comes_to_light_is_not_erased(team)
     owner, editor = team
     throw_away(editor, "scan", "older")
     throw_away(owner, "scan", "newer")
-    empty(owner, "scan")
-    wait_until(lambda: listed(owner), what="the older file is listed")
+    wait_until(lambda: len(listed(owner)) == 2, what="both files are listed")
     empty(owner, *listed(owner))
     program("cv", "restore", editor / "scan")
     assert (editor / "scan").read_text() == "older"

@@ -218,19 +218,18 @@ NEW_FILE_AT_A = "sleep 2.1; printf 333 > a"  # too late to continue a save
 
 
 @pytest.mark.parametrize("then", [NEW_FILE_AT_A, f"{NEW_FILE_AT_A}; rm a"], ids=["taken", "deleted again"])
-def test_a_hard_link_in_a_deleted_folder_does_not_take_an_unlisted_one_with_it(mount, then):
+def test_a_hard_link_in_a_deleted_folder_does_not_take_one_whose_name_is_used_again_with_it(mount, then):
     do(mount, "mkdir d; printf 1 > a; printf 22 > t; mv t a; ln a d/f; rm -r d; rm a")
     item = next(each["item"] for each in ask(mount, "trash")["deleted"] if each["path"] == "/a")
     do(mount, then)
-    with pytest.raises(Refused, match="several names"):
+    with pytest.raises(Refused, match="another name"):
         ask(mount, "purge", items=[item], paths=["/d/f"])
     assert sizes(mount, "a") == [3, 2, 1]
 
 
 def test_a_file_in_a_deleted_folder_is_deleted_for_good_although_it_once_had_another_name(mount):
-    do(mount, "mkdir d; printf 1 > t; ln t d/f; rm t; rm d/f")
-    item = next(each["item"] for each in ask(mount, "trash")["deleted"] if each["path"] == "/d/f")
-    do(mount, "rmdir d")
+    do(mount, "mkdir d; printf 1 > t; ln t d/f; rm t; rm -r d")
+    item = history(mount, "d/f")[0]["item"]
     ask(mount, "purge", items=[item], paths=["/d/f"])
     assert sizes(mount, "d/f") == []
 

@@ -172,13 +172,14 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
         assert note in undo(who, who.do("delete", f"{top}r")).text
         assert who.listed(f"{top}r") == ["again", "keep.txt"]
         assert who.trash() == before
-    assert re.findall(r"</time> by (\S+)</td>", who.get(f"/trash/{who.space}").text) == [ann.name] * 2
+    assert re.findall(r"</time> by (\S+)</td>", who.get(f"/trash/{who.space}").text) == [ann.name] * 3
     assert who.read(f"{top}r/again").text == "new"
-    assert sorted(who.trash()) == [f"/{top}r/old.txt", f"/{top}r/older"]
+    assert sorted(who.trash()) == [f"/{top}r/again", f"/{top}r/old.txt", f"/{top}r/older"]
     who.do("rename", top.rstrip("/"), item="r", name="s")
-    assert sorted(who.trash()) == [f"/{top}s/old.txt", f"/{top}s/older"]
+    assert sorted(who.trash()) == [f"/{top}s/again", f"/{top}s/old.txt", f"/{top}s/older"]
     who.post(f"/trash/{who.space}", data={"do": "restore", "everything": "1"})
     assert who.read(f"{top}s/older/a").text == "older/a"
+    assert (who.read(f"{top}s/again").text, who.read(f"{top}s/again (2)").text) == ("new", "again")
 
 
 def test_deleting_for_good_says_that_an_earlier_item_with_that_name_is_kept(ann):

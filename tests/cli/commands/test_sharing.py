@@ -231,6 +231,9 @@ def test_who_shows_all_users_with_access_and_the_rule(cv, enter, people):
     assert cv("who", "ann:photos") == 0
     assert "grant 1 of photos by ann" in cv.out
     assert "link" not in cv.out
+    people.places = {2: "pictures"}
+    assert cv("who", "ann:photos") == 0
+    assert "grant 1 of pictures by ann" in cv.out
 
 
 def test_why_shows_the_rule_or_the_rules_that_do_not_apply(cv, enter, people):
