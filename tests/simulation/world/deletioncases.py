@@ -29,12 +29,12 @@ def case(function):
 
 
 def cases(**variants):
-    """One case for each variant, which is a dictionary of arguments."""
+    """Like ``case``, and one more case for each variant, which is a dictionary of arguments."""
 
     def register(function):
-        CASES.update(
-            {f"{function.__name__}_{name}": partial(function, **each) for name, each in variants.items()}
-        )
+        for name, arguments in variants.items():
+            CASES[f"{function.__name__}_{name}"] = partial(function, **arguments)
+        return case(function)
 
     return register
 
@@ -100,7 +100,7 @@ async def _work_offline(laptop):
     await trio.sleep(62)
 
 
-@cases(plain={}, killed={"is_killed": True}, guest={"guests": ("laptop",)})
+@cases(killed={"is_killed": True}, guest={"guests": ("laptop",)})
 async def rm_offline(world, is_killed=False, guests=()):
     laptop, desktop = await _devices(world, guests)
     await _work_offline(laptop)
@@ -110,7 +110,7 @@ async def rm_offline(world, is_killed=False, guests=()):
     assert [await _restored(desktop, path) for path in (THESIS, NOTES)] == [WORK, WORK]
 
 
-@cases(plain={}, killed={"is_killed": True})
+@cases(killed={"is_killed": True})
 async def rm_r_offline(world, is_killed=False):
     laptop, desktop = await _devices(world)
     await _leave(laptop)
@@ -129,7 +129,7 @@ async def rm_r_offline(world, is_killed=False):
     assert {path: await desktop.read(path) for path in files} == files
 
 
-@cases(plain={}, killed={"is_killed": True})
+@cases(killed={"is_killed": True})
 async def mv_over_offline(world, is_killed=False):
     laptop, desktop = await _devices(world)
     await _work_offline(laptop)
@@ -178,7 +178,7 @@ async def a_temporary_file_is_not_uploaded(world):
     assert await _trashed(laptop) == []
 
 
-@cases(plain={}, killed={"is_killed": True})
+@cases(killed={"is_killed": True})
 async def rm_on_a_slow_line_delays_nothing_else(world, is_killed=False):
     laptop, desktop = await _devices(world)
     await laptop.write("videos/report", b"1", syncs=True)
@@ -222,13 +222,15 @@ async def _rename(desktop):
 
 
 @cases(
-    **{
-        f"{other.__name__[1:]}{'_killed' * is_killed}": {"other": other, "is_killed": is_killed}
-        for other in (_edit, _delete, _delete_folder, _rename)
-        for is_killed in (False, True)
-    }
+    killed={"is_killed": True},
+    deletion={"other": _delete},
+    deletion_killed={"other": _delete, "is_killed": True},
+    of_the_folder={"other": _delete_folder},
+    of_the_folder_killed={"other": _delete_folder, "is_killed": True},
+    rename={"other": _rename},
+    rename_killed={"other": _rename, "is_killed": True},
 )
-async def rm_offline_against(world, other, is_killed):
+async def rm_offline_meets_a_change(world, other=_edit, is_killed=False):
     laptop, desktop = await _devices(world)
     await _work_offline(laptop)
     await laptop.unlink(THESIS), await laptop.unlink(NOTES)
