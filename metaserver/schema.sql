@@ -724,6 +724,10 @@ create table meta.unused_pages (
     -- The servers that were down when the pages were to be freed, and must free them after their return. Null: no
     -- server has been asked yet.
     waits_for bigint[],
+    -- The unused purged bytes. They are freed, too, although their pages may be in use.
+    purged int8multirange not null default '{}'::int8multirange,
+    -- No earlier pass has found some of the purged bytes. So the chunk's object in a bucket must be written anew.
+    has_newly_purged boolean not null default false,
     primary key (chunk, found_at)
 );
 create index unused_pages_by_age on meta.unused_pages (found_at);
@@ -1316,6 +1320,20 @@ create table meta.last_failover (
     primary key (one),
     check (one)
 );
+
+-- The bytes of chunks that purges have taken from the history. Cleaning frees them however few they are, once nothing
+-- uses them, and off-site backups leave them out (upkeep/purgedbytes.py). A row stays as long as that of its chunk.
+create table meta.purged_bytes (
+    chunk bigint not null,
+    -- All purged ranges. Snapshots, copies and present files may still use parts of them.
+    ranges int8multirange not null,
+    -- The part of ranges that cleaning has not found unused yet.
+    pending int8multirange not null,
+    -- When cleaning last looked for the extents that use the ranges, or else the time of the first purge.
+    checked_at timestamptz not null default meta.now(),
+    primary key (chunk)
+);
+create index purged_bytes_pending on meta.purged_bytes (checked_at) where not isempty(pending);
 
 -- The user and the device that made the operations of each incarnation. is_former tells that the session has got
 -- another device or device name since.

@@ -49,7 +49,8 @@ def test_what_is_deleted_after_the_page_was_loaded_stays_in_the_trash(ann, form)
     ann.do("delete-selected", item=["a"])
     until = until_of(ann.get(f"/trash/{ann.space}"))
     ann.do("delete-selected", item=["b"])
-    ann.post(f"/trash/{ann.space}", data=form | {"seq": until})
+    page = ann.post(f"/trash/{ann.space}", data=form | {"seq": until})
+    assert "except for the items below" in page.text
     assert list(ann.trash()) == ["/b"]
 
 
@@ -78,7 +79,7 @@ def test_emptying_takes_a_listed_file_although_a_newer_one_has_got_its_name(ann,
     assert ann.trash() == {}
 
 
-def test_emptying_leaves_a_file_that_a_namesake_hid_when_the_page_was_loaded(cluster, ann):
+def test_emptying_takes_a_file_that_had_a_namesake_when_the_page_was_loaded(cluster, ann):
     mount = mount_of(cluster, ann.name)
     ann.upload("a", b"hidden")
     ann.upload("other", b"x")
@@ -89,7 +90,7 @@ def test_emptying_leaves_a_file_that_a_namesake_hid_when_the_page_was_loaded(clu
     (mount / "a").rename(mount / "b")
     mount.sync()
     ann.post(f"/trash/{ann.space}", data={"do": "empty", "seq": until})
-    assert list(ann.trash()) == ["/a"]
+    assert ann.trash() == {}
 
 
 @pytest.mark.parametrize("query", ["before=x", "skip=-1", "before=" + "9" * 30])

@@ -183,11 +183,11 @@ def test_undo_leaves_in_the_trash_what_was_deleted_in_the_folder_before(ann, bob
 
 
 def test_deleting_for_good_says_that_an_earlier_item_with_that_name_is_kept(ann):
-    ann.upload("a", b"a")
-    undo(ann, ann.do("delete", "a"))
-    ann.do("delete", "a")
+    for _ in range(2):  # the trash lists only the newest backup of a name
+        ann.upload("a~", b"a")
+        ann.do("delete", "a~")
     for has_earlier in (True, False):
-        page = ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a"]})
+        page = ann.post(f"/trash/{ann.space}", data={"do": "purge", "item": ann.trash()["/a~"]})
         assert ("an earlier item" in page.text) == has_earlier == bool(ann.trash())
 
 

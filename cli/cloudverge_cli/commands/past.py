@@ -292,9 +292,10 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
         )
-    snapshots = _ask_to_change(place, "empty-trash", until=until)["snapshots"]
-    typer.echo(f"the trash of {space} is emptied")
-    if snapshots:
+    answer = _ask_to_change(place, "empty-trash", until=until)
+    rest = "" if answer["is_empty"] else ", except for what has changed meanwhile: cv trash lists that"
+    typer.echo(f"the trash of {space} is emptied{rest}")
+    if snapshots := answer["snapshots"]:
         say(
             f"named snapshots still have some of these files: {_listed(snapshots)}. "
             "Delete the snapshots, or run cv purge --from-snapshots PATH for each file"
@@ -546,8 +547,7 @@ def purge(
             f"named snapshots still have earlier versions of {name}: {_listed(answer['snapshots'])}. "
             "To remove the versions there, too, run the command again with --from-snapshots",
         )
-    say("the bytes are not overwritten: earlier backups keep them until these backups expire")
-    say("the storage disks, later backups and the caches of devices can keep them, too, with no time limit")
     say(
-        '"What a purge leaves" in the guide to privacy tells when they go; cv backups shows what holds their space'
+        "the bytes leave the storage disks within an hour, or when the backups and copies that need them have ended: "
+        'see cv backups, and "What a purge leaves" in the guide to privacy'
     )

@@ -15,7 +15,10 @@ from cloudverge_protocol.moments import present
 
 
 async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
-    """Purge each entry that was deleted up to the seq ``form.until``. ``form`` is a template without inodes."""
+    """Purge each entry that was deleted up to the seq ``form.until``, and then the hidden short-lived states.
+
+    ``form`` is a template without inodes.
+    """
     before = None
     # Repeat, because the trash lists only the last backup or log of each name, and a purge can uncover an earlier one.
     while True:
@@ -34,6 +37,7 @@ async def empty_trash(meta: TrashSource, send: Send, form: Purge) -> None:
                         raise
                     refusal = error  # somebody has just restored one of them; the next round takes the others
         if not listed[0]:
+            await send(replace(form, short_lived=True))
             return
         if listed == before:
             raise refusal or Refused(

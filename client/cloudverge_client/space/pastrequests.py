@@ -662,7 +662,9 @@ class PastRequests:
 
     @_explained
     async def _empty_trash(self, request: EmptyTrashRequest) -> Answer:
-        return {"done": True, "snapshots": await self.empty_trash(request.until)}
+        snapshots = await self.empty_trash(request.until)
+        is_empty = not (await self.trash(TrashRequest(count=1)))["deleted"]
+        return {"done": True, "is_empty": is_empty, "snapshots": snapshots}
 
     async def empty_trash(self, until: int) -> list[dict[str, str]]:
         """Purge all entries that were deleted up to this seq; with 0, up to now.

@@ -306,6 +306,7 @@ class Purge(Message, frozen=True):
     - ``from_snapshots``: named snapshots lose the earlier contents of the files, too. Otherwise they do not change.
     - ``keeps_names``: an earlier answer of this full purge had ``snapshots``. The past names and folders then stay, so
       that a later purge with ``from_snapshots`` finds the same files.
+    - ``short_lived``: remove the short-lived states, which the trash does not list, instead of ``inodes``.
     """
 
     space: SpaceId
@@ -320,6 +321,7 @@ class Purge(Message, frozen=True):
     confirmed: tuple[int, int] | None = None
     from_snapshots: bool = False
     keeps_names: bool = False
+    short_lived: bool = False
 
 
 class PurgeStep(Message, frozen=True):

@@ -164,8 +164,6 @@ class Model:
         """A file was deleted from the trash, with its versions."""
         entries = [entry for entry in self._candidates(path) if entry.fits(save)]
         self._lose_certainty(entry.file for entry in entries)
-        for entry in entries:
-            self._may_return_to_the_trash(entry.file)
         if len(entries) == 1:
             self._erase(entries[0])
 

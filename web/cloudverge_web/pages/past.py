@@ -130,7 +130,7 @@ async def _purge(files: Files, form: Form, snapshots: set[str]) -> tuple[str, in
     until = _number(form.text("seq"))  # what was deleted since the page was loaded stays
     if form.text("do") == "empty":
         snapshots.update(await files.past.empty_trash(until))
-        return "purged", 1
+        return await _note_after_emptying(files), 1
     items, listed = await _chosen(files, form, until), ScratchMap[int, None]()
     listed.update((each["item"], None) for each in await files.past.trash())
     if isinstance(items, list):
@@ -140,8 +140,14 @@ async def _purge(files: Files, form: Form, snapshots: set[str]) -> tuple[str, in
         numbers = (each["item"] for each in items)
         while part := list(islice(numbers, PURGED_AT_ONCE)):
             snapshots.update(await files.past.purge(part))
+        return await _note_after_emptying(files), len(items)
     has_earlier = any(each["item"] not in listed for each in await files.past.trash())
     return "purged-newest" if has_earlier else "purged", len(items)
+
+
+async def _note_after_emptying(files: Files) -> str:
+    """Emptying leaves each entry that the page may not have listed, and the user must learn of that."""
+    return "purged-listed" if (await files.past.trash_page(0, 1))["deleted"] else "purged"
 
 
 async def _restore(files: Files, form: Form) -> tuple[TakenOut, int]:

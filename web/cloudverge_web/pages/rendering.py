@@ -71,6 +71,10 @@ NOTES: Final = {
     "others-stay": N_("The device was signed out, and its shares have ended. These changes stay."),
     "renamed": N_("Renamed."),
     "purged": N_("Deleted for good."),
+    "purged-listed": N_(
+        "Deleted for good, except for the items below, which have changed since you loaded the page. "
+        "To delete them, too, empty the trash again."
+    ),
     "purged-newest": N_(
         "Deleted for good. The trash now lists an earlier item in its place, which is still kept."
     ),

@@ -37,6 +37,7 @@ from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.places import last_paths
 from cloudverge_metaserver.database.rows import Connection, pack_operation
 from cloudverge_metaserver.search.factindex import forget_earlier_facts
+from cloudverge_metaserver.upkeep.history.purgehidden import remove_short_lived
 from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching, used_up_sources
 from cloudverge_metaserver.upkeep.history.purgesnapshots import snapshots_with, staying
 from cloudverge_metaserver.upkeep.history.purgewait import check_all_confirmed
@@ -140,6 +141,8 @@ class Purging:
         _check_owner(identity, message)
         async with self._database.turn_of_past(message.space):
             reach = await self._reach(identity, message)
+            if message.short_lived:
+                return await self._erase_short_lived(message)
             if not message.full and message.items:
                 await self._check_still_in_trash(message, message.items)
             async with self._database.snapshot() as connection:
@@ -157,6 +160,13 @@ class Purging:
         async with self._database.connection() as connection:
             if await connection.fetchval(_HAS_RETURNED, message.space, items, message.until or ID_MAX):
                 raise Refused(Code.NOT_FOUND, "this item has been restored meanwhile: list the trash again")
+
+    async def _erase_short_lived(self, message: Purge) -> PurgeStep:
+        """Each step takes the states that are left, so the cursor only tells the client to go on."""
+        if not (count := await remove_short_lived(self._database, message)):
+            return PurgeStep(None, 0)
+        await self._log(message.space, message.session, [PURGED])
+        return PurgeStep(START, count, count)
 
     async def _erase(self, message: Purge, reach: Reach) -> PurgeStep:
         space, total = message.space, 0
