@@ -1243,14 +1243,17 @@ create table meta.unreported (
     primary key (space)
 );
 
--- How long the trash is kept in spaces without their own retention policy (database/clusterpolicy.py).
+-- The retention of spaces that have no policy of their own (database/clusterpolicy.py).
 create table meta.cluster_trash (
     one boolean not null default true,
-    -- The time that applies if the metaserver has no --retention: 30 days, or 7 if the cluster had spaces before
-    -- migration 0047.
+    -- The time that applies while policy is null: 30 days, or 7 if the cluster had spaces before migration 0047.
     default_days integer not null,
-    -- The time that an administrator has chosen, which has priority; null: --retention or default_days applies.
+    -- The time that an administrator has chosen, which has priority; null: policy or default_days applies.
     chosen_hours integer,
+    -- The rules that the operator has set; null: the default.
+    policy text,
+    -- The last --retention of a metaserver. The same option does not replace policy again.
+    start_option text,
     primary key (one),
     check (one)
 );

@@ -56,6 +56,7 @@ FEEDS = {
     "await lost_files_problems(cluster.database, paths, claims)": (
         "metaserver/upkeep/repairs/lostfiles:lost_files_problems"
     ),
+    "quota_problem(use, viewer)": "metaserver/access/historynotices:quota_problem protocol/fulldisk:HISTORY_FULL",
     "NO_TARGET": "metaserver/api/peopleroutes:NO_TARGET",
     "*_servers_down(folder, report)": "host/datadisks:missing_in_words",
     **dict.fromkeys(["*_health(folder, endpoints, told)", "*_daily_backup(folder)"], ""),

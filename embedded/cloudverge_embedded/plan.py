@@ -129,6 +129,7 @@ def _metaserver(folder: Folder, settings: Settings, python: str) -> ChildSpec:
         *_metaserver_flags(folder, settings, METASERVER),
         "--replicas", str(settings.replicas),
         *(("--retention", settings.retention) if settings.retention else ()),
+        *(("--pause-thinning",) if settings.pauses_thinning else ()),
         *(("--links-port", str(settings.ports[LINKS])) if settings.has_links_port else ()),
         *(("--links-certificate", settings.certificate, "--links-key", settings.certificate_key)
           if settings.certificate else ()),

@@ -51,6 +51,7 @@ class Wish(msgspec.Struct, frozen=True):
     public_url: str | None = None
     trusted_proxy: str | None = None
     metaservers: int | None = None
+    pauses_thinning: bool = False  # lasts only until the next wish
 
 
 class Settings(msgspec.Struct, frozen=True):
@@ -69,13 +70,14 @@ class Settings(msgspec.Struct, frozen=True):
     certificate_key: str = ""
     links_url: str = ""  # beginning of links; "": the page's address, or else the metaserver's
     backups: str = ""  # folder of the daily backups; "": in the cluster's folder
-    retention: str = ""  # which earlier states of files to keep; "": the metaserver's default
+    retention: str = ""  # the rules with which the cluster began; the database has the present ones
     web: bool = True  # whether to serve the web page
     removed: tuple[int, ...] = ()  # numbers up to ``chunkservers`` whose disks were taken out
     public_url: str = ""  # the one address; "": there is none
     trusted_proxy: str = ""  # addresses or networks, with commas
     metaservers: int = 1  # on this machine
     gateways: dict[str, str] = {}  # the bucket of each gateway on this machine
+    pauses_thinning: bool = False  # while cv up changes the retention
 
     @property
     def host(self) -> str:
@@ -157,6 +159,7 @@ def settle(old: Settings | None, wish: Wish, cluster: str, external_database: bo
             new, retention="" if wish.retention == DEFAULT else checked(wish.retention)
         )
     new = _with_network(msgspec.structs.replace(new, metaservers=wish.metaservers or new.metaservers), wish)
+    new = msgspec.structs.replace(new, pauses_thinning=wish.pauses_thinning)
     count = len(chunkserver_names(new))
     # A cluster that has lost a disk must still start.
     if new.replicas > count and (old is None or new.replicas != old.replicas):

@@ -16,7 +16,7 @@ from cloudverge_embedded.disks import missing_disks
 from cloudverge_embedded.launcher import bring_down, bring_up, use_reserve
 from cloudverge_embedded.openmounts import check_unused, wait_for_local_mounts
 from cloudverge_embedded.operatorclient import ask
-from cloudverge_embedded.retentionchange import with_all_rules
+from cloudverge_embedded.retentionchange import with_stored_rules
 from cloudverge_embedded.settings import FRONT, LINKS, LOOPBACK, Restart, Settings, Wish
 from cloudverge_embedded.storagenode import load_node, stop_node
 from cloudverge_host.clusterfolder import Folder, advice_for, default_root, expanded
@@ -166,7 +166,7 @@ def up(
     wish = with_addresses(wish, certificate, key, links_url, old.public_url if old else "")
     if with_reserve:
         use_reserve(root)
-    report = bring_up(root, with_all_rules(root, wish))
+    report = bring_up(root, with_stored_rules(root, wish))
     _warn(Folder(root), old, replicas, saved or (old.backups if old else None))
     for reason in reasons_for_root(report):
         typer.echo(reason, err=True)

@@ -461,12 +461,12 @@ def _add_handlers(
     """Add the handlers of requests about chunks and about earlier states."""
     routes.add(FrameType.CHUNK_SEAL, sealer.seal_own)
     routes.add(FrameType.DAMAGE, suspicions.report)
-    files = PastFiles(database, settings.retention)
+    files = PastFiles(database)
     routes.add(FrameType.MOMENTS, History(database).moments)
     routes.add(FrameType.VERSIONS, files.versions)
     routes.add(FrameType.TRASH, files.trash)
     routes.add(FrameType.CHANGED_BY, DeviceChanges(database).find)
-    snapshots = Snapshots(database, settings.retention)
+    snapshots = Snapshots(database)
     routes.add(FrameType.SNAPSHOT, snapshots.change)
     routes.add(FrameType.RETENTION, snapshots.retention)
 
@@ -503,7 +503,7 @@ def _jobs(
         return await repairer.run()
 
     deletion = Deletion(database, servers, links, desk, settings.delete_grace_s)
-    thinning = Thinning(database, servers, settings.retention)
+    thinning = Thinning(database, servers)
     cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
     copies = copycount.CopyCount(database, wake.look_at_all_chunks)
     compare = comparing.Comparing(database, Digests(database, links, desk), wake.copies_changed)
@@ -516,7 +516,7 @@ def _jobs(
         Job("reap", Reaper(database).run, 10.0, kicked=wake.reap),
         Job("delete", deletion.run, 3.0, database, wake.delete),
         Job("clean", cleaning.run, CLEAN_EVERY_S, database, wake.clean),
-        Job("thin", thinning.run, 10.0, database, wake.thin),
+        *(() if settings.pause_thinning else (Job("thin", thinning.run, 10.0, database, wake.thin),)),
         Job("repair", repair, 5.0, database, wake.repair),
         Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
         Job("digests", compare.run, comparing.EVERY_S, database, keeps_pace=compare.is_within_round),

@@ -20,7 +20,7 @@ import structlog
 
 from cloudverge_metaserver.access.authserver import Authority
 from cloudverge_metaserver.database.activelock import AGAIN_S, CONNECTION_NAME, ActiveLock
-from cloudverge_metaserver.database.clusterpolicy import default_policy
+from cloudverge_metaserver.database.clusterpolicy import store_start_option
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.restored import RAISE_COUNTERS
 from cloudverge_metaserver.database.roster import Member, Roster
@@ -129,8 +129,8 @@ async def _as_first(start: _Start) -> tuple[ClusterIds, str]:
     async with AsyncExitStack() as stack:
         stack.enter_context(database_errors())
         connection, settings = await _connect(stack, start.dsn), start.settings
-        if "retention" not in settings.model_fields_set:
-            settings = settings.model_copy(update={"retention": await default_policy(connection)})
+        if settings.retention:
+            await store_start_option(connection, settings.retention)
         await connection.execute(_SHARE, settings.shared)
     return ids, settings.shared
 

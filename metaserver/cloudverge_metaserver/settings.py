@@ -6,7 +6,7 @@ from typing import Final, Self
 
 from pydantic import Field, field_validator, model_validator
 
-from cloudverge_protocol.retention import POLICY, retention_of
+from cloudverge_protocol.retention import retention_of
 from cloudverge_wire.arguments import DatabaseSettings, settings_config
 from cloudverge_wire.listen import TlsFiles
 
@@ -19,7 +19,7 @@ _SHARED: Final = {
     "settle_s",
     "lost_after_s",
     "audit_days",
-    "retention",
+    "pause_thinning",
 }
 
 
@@ -62,10 +62,12 @@ class MetaSettings(DatabaseSettings):
         description="days to keep the log of changes (0: forever; default: 730, or 0 if begun with release 1 or 2)",
     )
     retention: str = Field(
-        POLICY,
-        description="which earlier states to keep, for spaces without a rule of their own (none: nothing); "
-        "a time for the trash that was set on the page wins; a cluster that began with trash=7d keeps that default",
+        "",
+        description="which earlier states to keep, for spaces without a rule of their own (none: nothing); it is "
+        "stored in the database when it changes, and stays without this option; a time for the trash that was set on "
+        "the page wins",
     )
+    pause_thinning: bool = Field(False, description="delete no history whose retention has ended")
     links_port: int = Field(
         0,
         ge=0,
@@ -78,7 +80,8 @@ class MetaSettings(DatabaseSettings):
     @field_validator("retention")
     @classmethod
     def _check_retention(cls, text: str) -> str:
-        retention_of(text)
+        if text:
+            retention_of(text)
         return text
 
     @model_validator(mode="after")

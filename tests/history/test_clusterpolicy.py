@@ -1,11 +1,15 @@
-"""``cv up --retention`` on a cluster that has earlier states."""
+"""How much history a cluster keeps: ``cv up --retention``, new volumes, and the limit under a quota."""
 
+import errno
 import os
 from contextlib import closing
 
+import pytest
+
 from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
-from tests.fixtures.cluster import UP_WITHIN_S, Cluster, try_program
+from tests.fixtures.cluster import UP_WITHIN_S, Cluster, program, try_program, wait_until
+from tests.fixtures.sharing import Sharer
 from tests.history.conftest import record_always
 
 
@@ -25,10 +29,58 @@ def test_new_rules_of_a_cluster_keep_the_others_and_ask_before_they_delete():
                 keys.write(answer)
                 command = ("cv", "up", "--dir", cluster.home, "--retention", "trash=0d")
                 done = try_program(*command, stdin=stdin, within_s=UP_WITHIN_S)
+            assert not Settings.load(Folder(cluster.home)).pauses_thinning
             assert "earlier states: 0, items in the trash: 1" in done.stderr
-            return done.returncode == 0, Settings.load(Folder(cluster.home)).retention
+            return done.returncode == 0, cluster.sql("select policy from meta.cluster_trash")[0][0]
 
-        assert change(b"n\n") == (False, "")
+        assert change(b"n\n") == (False, None)
         cluster.down()
-        assert change(b"n\n") == (False, "")
+        assert change(b"n\n") == (False, None)
         assert change(b"y\n") == (True, "all=1d,hourly=7d,daily=31d,weekly=365d,trash=0d")
+
+
+def test_a_new_volume_keeps_its_history_for_a_day_and_a_used_space_keeps_its_rules(cluster):
+    mount = cluster.mount()
+    account = "--cluster", cluster.home, "--user", mount.user
+
+    def rules_of(name):
+        return cluster.sql(
+            "select m.retention from meta.spaces m join auth.spaces a on a.id = m.space where a.name = $1",
+            name,
+        )[0][0]
+
+    program("cv", "volume", "create", name := f"volume-{os.urandom(4).hex()}", "--size", "1G", *account)
+    assert rules_of(name) == "all=1h,hourly=1d,trash=1d"
+    cluster.sql("update meta.spaces set retention = null, seq = 1 where retention = $1", rules_of(name))
+    program("cv", "volume", "create", name, "--reuse", *account)
+    assert rules_of(name) is None
+
+
+@pytest.mark.slow
+def test_a_full_history_refuses_new_files_until_the_trash_is_emptied(cluster):
+    ann = Sharer(cluster, "ann")
+    cluster.sql("update auth.spaces set quota_bytes = $2 where name = $1", ann.name, 1 << 20)
+    mount = ann.mount()
+    record_always(cluster, mount)
+    contents = [os.urandom(900_000) for _ in range(2)]
+    for number, data in enumerate(contents):
+        (mount / str(number)).write_bytes(data)
+        mount.sync()
+        (mount / str(number)).unlink()
+        mount.sync()
+
+    def is_refused():
+        try:
+            (mount / "new").write_bytes(b"")
+        except OSError as error:
+            return error.errno == errno.EDQUOT
+        return False
+
+    wait_until(is_refused, 30, "the mount has heard of the limit")
+    wait_until(lambda: "cv trash --empty" in str(mount.status().get("problems")), 30, "the status says why")
+    program("cv", "restore", mount / "0")
+    assert (mount / "0").read_bytes() == contents[0]
+    (mount / "0").unlink()
+    mount.sync()
+    program("cv", "trash", "--empty", "--yes", mount.path)
+    assert not is_refused()

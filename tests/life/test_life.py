@@ -53,7 +53,7 @@ def test_no_byte_is_wrong_after_rollbacks_a_copy_wrong_dates_and_a_full_disk():
 
 
 @pytest.mark.timeout(2 * ENDS_WITHIN_S)
-def test_another_program_that_fills_the_disk_costs_only_history_that_makes_room():
+def test_another_program_that_fills_the_disk_costs_no_history():
     assert live(1, "share_the_disk", "--without=offsite", "--without=bucket") == 0
 
 

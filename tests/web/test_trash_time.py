@@ -92,10 +92,26 @@ def test_an_older_cluster_keeps_its_days_until_the_page_or_the_command_names_oth
     assert days_left(ann) == [50]
 
 
-def test_a_stopped_cluster_that_gets_a_longer_time_deletes_nothing_by_the_old_one(site):
+@pytest.mark.parametrize("on_the_page", [False, True])
+def test_a_stopped_cluster_that_gets_a_longer_time_deletes_nothing_by_the_old_one(site, on_the_page):
     cluster, ann = site
+    if on_the_page:
+        ann.post("/admin/settings", data={"do": "trash", "days": "35"})
     cluster.kill("metaserver-1")
     age_the_trash(cluster, 40)
     cluster.down()
     up(cluster, "--retention", "trash=90d")
     assert days_left(ann) == [50]
+
+
+def test_the_page_says_how_much_the_history_holds_until_the_trash_is_emptied(site):
+    cluster, ann = site
+    ann.upload("Office/large", os.urandom(2 << 20))
+    ann.do("delete", "Office/large")
+    cluster.sql("update auth.spaces set quota_bytes = 1 << 20")
+    cluster.down()  # so that the web server gets a new ticket, and has cached nothing
+    up(cluster)
+    for page in (ann.home, f"/trash/{ann.space}"):
+        assert "holds 3 MiB" in ann.get(page).text
+    ann.post(f"/trash/{ann.space}", data={"do": "empty"})
+    assert "holds 3 MiB" not in ann.get(ann.home).text

@@ -139,6 +139,7 @@ METASERVER: Final = _routes(
     (Rule(ANYONE), "GET /v1/keys  GET,HEAD /l/{secret}/file  GET,HEAD,POST /l/{secret:path}"),
     (Rule(TICKETS), """
         GET /v1/path  GET /v1/places  GET /v1/health  GET /v1/search  GET /v1/newest  GET /v1/page  GET /v1/sizes
+        GET /v1/history-warnings  PUT /v1/first-retention
         GET /v1/recent  GET /v1/inodes  GET /v1/successors  GET /v1/items  GET /v1/items/inodes
         GET /v1/documents  GET /v1/photos
     """),
@@ -156,7 +157,7 @@ METASERVER: Final = _routes(
         GET /metrics  GET /v1/mounts  GET /v1/repairs  GET,POST /v1/check  POST /v1/items/bind  POST /v1/items/find
         POST /v1/items/restored
         POST /v1/servers/{server}/remove  POST /v1/servers/{server}/drain
-        GET /v1/servers/metaservers  GET,PUT /v1/servers/copies
+        GET /v1/servers/metaservers  GET,PUT /v1/servers/copies  PUT /v1/servers/retention
         GET /v1/servers/buckets  GET,PUT /v1/servers/buckets/{name}
         POST /v1/servers/buckets/{name}/drain  POST /v1/servers/buckets/{name}/remove
     """),

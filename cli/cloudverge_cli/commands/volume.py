@@ -1,6 +1,6 @@
 """``cv volume``: a team space with a quota and a machine token, as a volume for Kubernetes."""
 
-from typing import Annotated
+from typing import Annotated, Final
 from urllib.parse import urlsplit
 
 import typer
@@ -19,6 +19,9 @@ from cloudverge_protocol.ids import ROOT_INODE
 from cloudverge_protocol.typed import NONE, parse_size
 
 volume = typer.Typer(help="Create volumes for Kubernetes.", no_args_is_help=True)
+
+# A pod cannot empty a trash, so a long history would soon exceed its limit, and the volume would refuse writes.
+RETENTION: Final = "all=1h,hourly=1d,trash=1d"
 
 Name = Annotated[str, typer.Argument(metavar="NAME", help="The name of the space, and of the claim.")]
 Size = Annotated[
@@ -62,6 +65,7 @@ def create_volume(
 
     async def ask(people: People) -> None:
         space = await (_existing(people, name) if reuse else _created(people, name, size_bytes))
+        await _shorten_retention(people, space)
         token = await _token(people, space, namespace)
         unique = f"{name}-{cluster_id[:8]}-{space.id}"
         claim = Claim(name, namespace, unique, space.quota_bytes, endpoints.auth_url, ca, token)
@@ -97,6 +101,21 @@ async def _existing(people: People, name: str) -> Space:
     raise Refused(Code.NOT_FOUND, f"you own no team space named {name}: create one with --size")
 
 
+async def _shorten_retention(people: People, space: Space) -> None:
+    """A space that has been used keeps its rules, so --reuse deletes nothing."""
+    try:
+        is_set = await people.set_first_retention(await people.ticket(space.id), RETENTION)
+    except CloudVergeError as error:
+        raise _half_made(error, space) from None
+    if is_set:
+        say(f"volume {space.name} keeps deleted files and versions for a day; cv retention changes that")
+
+
+def _half_made(error: CloudVergeError, space: Space) -> CloudVergeError:
+    advice = f"the space exists, but no token was made: cv volume create {space.name} --reuse tries again"
+    return type(error)(error.code, f"{error.message}; {advice}")
+
+
 async def _token(people: People, space: Space, namespace: str) -> str:
     body = {
         "space": space.id,
@@ -108,8 +127,7 @@ async def _token(people: People, space: Space, namespace: str) -> str:
     try:
         made = await people.grant(body)
     except CloudVergeError as error:
-        advice = f"the space exists, but no token was made: cv volume create {space.name} --reuse tries again"
-        raise type(error)(error.code, f"{error.message}; {advice}") from None
+        raise _half_made(error, space) from None
     size = size_in_words(space.quota_bytes)
     say(f"volume {space.name} has {size}. Its token is shown only now; cv revoke {made.id} ends it")
     assert made.token

@@ -171,6 +171,17 @@ class MetaRoutes:
         """The storage servers, and the state of all copies."""
         return await self._ask_meta(ticket, "/v1/status", dict[str, Any], {})
 
+    async def history_warnings(self, ticket: Ticket) -> list[str]:
+        """The warnings that the history of the ticket's space fills the disks or its quota."""
+        return (await self._ask_meta(ticket, "/v1/history-warnings", dict[str, list[str]], {}))["warnings"]
+
+    async def set_first_retention(self, ticket: Ticket, rules: str) -> bool:
+        """Set the retention of a space that was never changed; returns False for any other space."""
+        asked = {"rules": rules}
+        return (await self._ask_meta(ticket, "/v1/first-retention", dict[str, bool], asked, method="PUT"))[
+            "is_set"
+        ]
+
     async def files_log(
         self,
         ticket: Ticket,

@@ -37,7 +37,8 @@ from cloudverge_client.operations.openfiles import FileHandle, Handles
 from cloudverge_client.operations.runner import Runner
 from cloudverge_client.servers.soleuse import SoleUse
 from cloudverge_protocol.checksum import Buffer
-from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom, Refused, Unavailable
+from cloudverge_protocol.fulldisk import HISTORY_FULL
 from cloudverge_protocol.ids import FILE_BYTES_MAX, REGION_BYTES, InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.moments import PRESENT_END, VIRTUAL_START
@@ -96,6 +97,8 @@ class Files:
         The kernel calls this only for names that it did not find. So if the file exists, another device has just
         created it, and may delete it again before it is opened. Then this method tries again, up to ``tries`` times.
         """
+        if self._ledger.rights.is_history_full:
+            await self._check_history()
         try:
             row = await self._names.make(parent, name, stat.S_IFREG | stat.S_IMODE(mode), ctx)
             self._handles.new_files.created(row.ino, row.btime_ns)
@@ -127,6 +130,8 @@ class Files:
         It is an orphan from the start (see ``Create`` in the protocol). If it is closed without a name, it is deleted,
         and also if this process is killed, because its incarnation ends then.
         """
+        if self._ledger.rights.is_history_full:
+            await self._check_history()
         row = await self._names.make(parent, b"", stat.S_IFREG | stat.S_IMODE(mode), ctx)
         fh = self._handle(row, flags, ctx)
         self._handles.new_files.created(row.ino, row.btime_ns)
@@ -134,11 +139,26 @@ class Files:
         self._orphans.pin_nameless(row.ino)
         return fh, row
 
+    async def _check_history(self) -> None:
+        """Raise NoRoom if the space's history still exceeds its limit under the quota (I33).
+
+        The limit refuses the opening of a file, and not its writes. So no file is emptied or cut short, and no change
+        in a memory map is lost. The servers are asked again, because the user may just have emptied the trash. Work
+        without the servers is never refused.
+        """
+        rights = self._ledger.rights
+        with rights.contact.limited(0), suppress(Unavailable, Denied):
+            await rights.ask_promise()
+            if rights.is_history_full:
+                raise NoRoom(Code.QUOTA, HISTORY_FULL)
+
     def _handle(self, row: Inode, flags: int, ctx: Caller) -> int:
         return self._handles.open_file(row.ino, ctx.uid, flags, may_keep_setgid(row, ctx))
 
     async def open(self, ino: int, flags: int, ctx: Caller) -> Opened:
         """Open a file. O_TRUNC empties it, and clears setuid and setgid like a write."""
+        if flags & (os.O_ACCMODE | os.O_TRUNC) and self._ledger.rights.is_history_full:
+            await self._check_history()
         row = await self._runner.retry(self._row_to_open, ino)
         if row.upload and not flags & os.O_TRUNC and flags & TO_RESIZE != TO_RESIZE:
             row = await self._incomplete.wait(row)

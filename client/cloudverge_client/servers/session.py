@@ -110,6 +110,7 @@ class Session:
         self.quota_bytes = self.quota_inodes = 0
         self._bytes_promise, self._inodes_promise = Promise(), Promise()
         self.used_bytes = self.used_inodes = self.attribute_bytes = 0
+        self.is_history_full = False
         self._used_seq = 0  # the seq that the used bytes and inodes belong to
         # The free and the used bytes at the time of the servers' last report of free space.
         self._free_then = self._used_then = 0
@@ -252,7 +253,7 @@ class Session:
         self.quota_bytes, self.quota_inodes = reply.quota_bytes, reply.quota_inodes
         self._bytes_promise.told(reply.promised_bytes, reply.used_bytes)
         self._inodes_promise.told(reply.promised_inodes, reply.used_inodes)
-        self.attribute_bytes = reply.attribute_bytes
+        self.attribute_bytes, self.is_history_full = reply.attribute_bytes, reply.is_history_full
         self._seq_now = reply.seq
 
     async def close(self) -> None:

@@ -68,6 +68,10 @@ class Rights(Protocol):
     def attribute_bytes(self) -> int:
         """The size of the space's extended attributes at the last renewal."""
 
+    @property
+    def is_history_full(self) -> bool:
+        """Whether the space's history exceeded its limit under the quota at the last renewal."""
+
     def take_id(self) -> int:
         """Take an unused inode or dentry id. Raises Unavailable if none is left."""
 

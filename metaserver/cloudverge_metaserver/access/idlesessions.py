@@ -86,7 +86,9 @@ def _shares_quota(identity: Identity) -> bool:
 
 
 def _lacks_quota(message: SessionRef, renewed: SessionRenewed) -> bool:
-    """Whether other sessions keep this one from getting the reservation that it asks for."""
+    """Whether the session waits for a reservation that others hold, or for the history to shrink."""
+    if renewed.is_history_full:  # thinning can end that without any request
+        return True
     lacks_bytes = renewed.promised_bytes < min(message.claim_bytes, renewed.quota_bytes)
     return lacks_bytes or renewed.promised_inodes < min(message.claim_inodes, renewed.quota_inodes)
 

@@ -24,6 +24,7 @@ from cloudverge_metaserver.access.admission import (
     sharer_of,
     terms_of,
 )
+from cloudverge_metaserver.access.historylimit import is_history_full
 from cloudverge_metaserver.access.idlerows import EXPIRY
 from cloudverge_metaserver.access.quotas import alone_of, attribute_use, promise, tell
 from cloudverge_metaserver.access.subtree import check_root
@@ -179,24 +180,11 @@ class SessionOpener:
         await connection.execute(_HOLD_LEASES, identity.space)
         epoch: int | None = await connection.fetchval(_MEMBERSHIP_EPOCH, identity.space)
         if epoch is None:
-            await self._make_space(connection, identity)
+            await make_space(connection, identity, self._replicas)
             await connection.execute(_LOCK, identity.space)
             epoch = await connection.fetchval(_MEMBERSHIP_EPOCH, identity.space)
         assert epoch is not None
         return epoch
-
-    async def _make_space(self, connection: Connection, identity: Identity) -> None:
-        root = root_inode(time.time_ns(), _ROOT_MODE)
-        await connection.execute(
-            _NEW_SPACE,
-            identity.space,
-            self._replicas,
-            identity.membership_epoch,
-            *terms_of(identity),
-            root.ino,
-            root.mode,
-            root.mtime_ns,
-        )
 
     async def _session(self, connection: Connection, identity: Identity, message: SessionOpen) -> SessionId:
         name = _shown(identity.device_name or message.device_name)
@@ -256,6 +244,7 @@ class SessionOpener:
             promised_inodes=told.promised_inodes,
             attribute_bytes=(await attribute_use(connection, identity.space, told.allowed_bytes))[0],
             uploads=tuple(row[0] for row in await connection.fetch(_UPLOADS, identity.space, session)),
+            is_history_full=await is_history_full(connection, identity.space, told.allowed_bytes),
         )
 
     async def _open_reader(
@@ -274,6 +263,21 @@ class SessionOpener:
             replicas, told.allowed_bytes, told.allowed_inodes, used_bytes, used_inodes,
             read_only=True, confined=not identity.sees_past,
         )  # fmt: skip
+
+
+async def make_space(connection: Connection, identity: Identity, replicas: int) -> None:
+    """Create the ticket's space with its root folder, unless it exists."""
+    root = root_inode(time.time_ns(), _ROOT_MODE)
+    await connection.execute(
+        _NEW_SPACE,
+        identity.space,
+        replicas,
+        identity.membership_epoch,
+        *terms_of(identity),
+        root.ino,
+        root.mode,
+        root.mtime_ns,
+    )
 
 
 def _shown(text: str) -> str:

@@ -9,6 +9,7 @@ import asyncpg
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import admit, check_writer, fenced, sharer_of, terms_of
 from cloudverge_metaserver.access.freespace import placeable_now
+from cloudverge_metaserver.access.historylimit import is_history_full
 from cloudverge_metaserver.access.leases import add_range, close_incarnation
 from cloudverge_metaserver.access.opensession import IDS_AT_OPEN, NO_LEASE, READER, SessionOpener
 from cloudverge_metaserver.access.quotas import Told, alone_of, attribute_use, promise, tell
@@ -76,6 +77,9 @@ class Sessions:
             told, sharer = await tell(connection, identity.space)
             free_bytes = await placeable_now(connection, row["replicas"])
             attribute_bytes, _ = await attribute_use(connection, identity.space, told.allowed_bytes)
+            is_full = identity.may_write and await is_history_full(
+                connection, identity.space, told.allowed_bytes
+            )
         if sharer and _may_write(identity, message):
             told = await self._promise(sharer, identity, message)
         return SessionRenewed(
@@ -90,6 +94,7 @@ class Sessions:
             told.promised_inodes,
             attribute_bytes,
             await self._mark(identity, told.seq, message),
+            is_full,
         )
 
     async def _extend(

@@ -158,6 +158,12 @@ class ProtectionOut(pydantic.BaseModel):
     problems: list[str] = pydantic.Field([], description="others that the operator must attend to, in words")
 
 
+class WarningsOut(pydantic.BaseModel):
+    """Warnings in words; none if all is well."""
+
+    warnings: list[str]
+
+
 class ServersOut(ProtectionOut):
     """All chunkservers."""
 
@@ -169,7 +175,7 @@ class ServersOut(ProtectionOut):
     )
     is_known: IsKnown = True
     notices: list[str] = pydantic.Field(
-        [], description="in words, and no problems: the disk space that the caller's absent devices hold"
+        [], description="in words, and no problems: the space that absent devices or the history hold"
     )
 
 

@@ -9,7 +9,9 @@ from urllib.parse import parse_qsl
 from fastapi import APIRouter, Query, Request
 
 from cloudverge_auth.tokens import Identity
-from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, StatusOut
+from cloudverge_metaserver.access.historylimit import history_use
+from cloudverge_metaserver.access.historynotices import quota_notice, quota_problem
+from cloudverge_metaserver.api.bodies import Bytes64, PlacesOut, ServersOut, StatusOut, WarningsOut
 from cloudverge_metaserver.api.cluster import Cluster
 from cloudverge_metaserver.audit.reader import LIMIT_MAX, Asked, AuditLog, LogOut
 from cloudverge_metaserver.audit.recent import RecentOut
@@ -28,7 +30,7 @@ from cloudverge_metaserver.upkeep.repairs.filehealth import FileHealth, HealthOu
 from cloudverge_metaserver.upkeep.repairs.lostfiles import lost_files_problems, partial_chunks_of
 from cloudverge_metaserver.upkeep.repairs.repairwaits import explain
 from cloudverge_protocol.errors import Code, Denied
-from cloudverge_protocol.ids import ROOT_INODE, InodeId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId, SpaceId
 from cloudverge_wire.openapi import problems
 
 INOS_PATTERN: Final = r"^[0-9]{1,18}(,[0-9]{1,18}){0,499}$"
@@ -52,6 +54,16 @@ def make_people_routes(cluster: Cluster, paths: Paths, log: AuditLog, health: Fi
         """Where the copies of a file are, or which files in a folder lack some."""
         return await health.examine(_person(request), _raw(request, "path"))
 
+    @router.get("/v1/history-warnings", responses=_REFUSALS | problems(403))
+    async def history_warnings(request: Request) -> WarningsOut:
+        """What ``/v1/servers`` says about the size of the space's history, for the web page."""
+        viewer = _person(request)
+        async with cluster.database.connection() as connection:
+            use = await history_use(connection, SpaceId(viewer.space))
+        low = await low_disks_problem(cluster.database, cluster.servers, viewer)
+        found = quota_problem(use, viewer), quota_notice(use, viewer), low
+        return WarningsOut(warnings=[each for each in found if each])
+
     return router
 
 
@@ -64,6 +76,12 @@ def _add_servers(router: APIRouter, cluster: Cluster, paths: Paths) -> None:
         shown |= await _protection(cluster, rows, viewer)
         shown["most_copies"] = await cluster.servers.most_copies() if viewer is None else 0
         shown["notices"] = hold_notices(await old_holds(cluster.database, viewer))
+        if viewer is not None:
+            async with cluster.database.connection() as connection:
+                use = await history_use(connection, SpaceId(viewer.space))
+            shown["notices"].extend(filter(None, [quota_notice(use, viewer)]))
+            if use.is_full and viewer.may_write:
+                shown["problems"].append(quota_problem(use, viewer))
         shown["problems"].extend(
             f"the bucket {each.name} is {each.state}: see cv nodes on the server"
             for each in await all_buckets(cluster.database, cluster.servers)

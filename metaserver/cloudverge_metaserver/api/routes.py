@@ -23,6 +23,7 @@ from cloudverge_metaserver.api.operatorroutes import CHECK, MOUNTS, REPAIRS, mak
 from cloudverge_metaserver.api.peopleroutes import make_finding_routes, make_people_routes
 from cloudverge_metaserver.api.publicroutes import LINK, LINK_FILE, make_public_routes
 from cloudverge_metaserver.api.purgeroutes import PURGES, make_purge_routes
+from cloudverge_metaserver.api.retentionroutes import make_retention_routes
 from cloudverge_metaserver.api.searchroutes import make_search_routes
 from cloudverge_metaserver.api.serverroutes import JOINED, StorageNode, make_server_routes
 from cloudverge_metaserver.api.toleader import ToLeader
@@ -170,6 +171,7 @@ def make_api(cluster: Cluster, people: ForPeople, peers: Peers | None = None) ->
     add_routes(api, make_server_routes(cluster))
     add_routes(api, make_usage_routes(cluster))
     add_routes(api, make_trash_routes(cluster))
+    add_routes(api, make_retention_routes(cluster))
     add_routes(api, make_purge_routes(cluster.database))
     add_routes(api, make_metaserver_routes(cluster.database, cluster.join_token, peers))
     add_routes(api, make_operator_routes(cluster))

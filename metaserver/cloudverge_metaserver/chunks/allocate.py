@@ -26,6 +26,7 @@ from cloudverge_metaserver.access.admission import (
     fenced,
     sharer_of,
 )
+from cloudverge_metaserver.access.historylimit import history_use
 from cloudverge_metaserver.access.tickets import TicketDesk, life_left_s
 from cloudverge_metaserver.chunks.buckets import explain_full_disks
 from cloudverge_metaserver.chunks.durability import ChunkState, ReplicaState
@@ -37,6 +38,7 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.randomids import CHUNKS, Jumps, below_chunk_step
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, NoRoom, ProtocolFault, Unavailable
+from cloudverge_protocol.fulldisk import HISTORY_FULL
 from cloudverge_protocol.ids import CHUNK_BYTES, ID_MAX, ChunkId, Epoch, ServerId
 from cloudverge_protocol.messages import (
     ChunkAllocate,
@@ -235,6 +237,8 @@ class Chunks:
             admitted = await admit(
                 connection, identity, message.session, message.incarnation, message.lease_epoch
             )
+            if admitted.quota_bytes and (await history_use(connection, admitted.space)).refuses_chunks:
+                raise NoRoom(Code.QUOTA, HISTORY_FULL)
             held = await held_by(connection, admitted)
             for _ in range(message.count):
                 try:

@@ -4,6 +4,8 @@ from typing import Final
 
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.access.admission import check_past, check_space
+from cloudverge_metaserver.access.historylimit import history_use
+from cloudverge_metaserver.access.historynotices import quota_notice, quota_problem
 from cloudverge_metaserver.access.subtree import inside
 from cloudverge_metaserver.database.clusterpolicy import cluster_policy
 from cloudverge_metaserver.database.database import Database
@@ -13,9 +15,8 @@ from cloudverge_metaserver.database.keptstates import (
     cluster_time_s,
     follow_policy,
     losses,
-    snapshots_size,
 )
-from cloudverge_metaserver.database.past import moment_now, size_and_limit
+from cloudverge_metaserver.database.past import moment_now
 from cloudverge_metaserver.database.places import deleted_with_snapshots, places_of
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, Denied, NoRoom, Refused
@@ -26,13 +27,6 @@ from cloudverge_protocol.retention import DEFAULT, merged
 from cloudverge_protocol.rules.checks import check_name, shown
 
 SNAPSHOTS_MAX: Final = 1_000  # of one space
-_SNAPSHOTS_TOO_LARGE: Final = (
-    "snapshots take more than half of the quota: delete some snapshots before you make a new one"
-)
-_TOO_LARGE: Final = (
-    "earlier states take more than half of the quota: "
-    "remove large files from them with cv purge, or ask for a larger quota"
-)
 
 _FOLDER: Final = f"""
     select exists (select from meta.inodes where space = $1 and ino = $2
@@ -58,9 +52,9 @@ _UPLOADING: Final = """
 
 
 class Snapshots:
-    """The handlers of SNAPSHOT and RETENTION. ``policy`` is the retention of spaces that have none of their own."""
+    """The handlers of SNAPSHOT and RETENTION. ``policy`` replaces the cluster's stored retention, for tests."""
 
-    def __init__(self, database: Database, policy: str) -> None:
+    def __init__(self, database: Database, policy: str = "") -> None:
         self._database, self._policy = database, policy
 
     async def retention(self, identity: Identity, message: Retention) -> RetentionReply:
@@ -89,21 +83,18 @@ class Snapshots:
                 if not message.dry_run:
                     await connection.execute(_SET_POLICY, space, own)
                     await follow_policy(connection, space, default)
-        return RetentionReply(own or default, own is None, *lost, await self._warning(space))
+        return RetentionReply(own or default, own is None, *lost, await self._warning(identity))
 
-    async def _warning(self, space: SpaceId) -> str:
-        """What the user should know about the size of the history. It can take a while, so it takes no lock."""
-        async with self._database.snapshot() as connection:
-            size, most = await size_and_limit(connection, space)
-            named = await snapshots_size(connection, space) if size > most else 0
-        return _SNAPSHOTS_TOO_LARGE if named > most else _TOO_LARGE if size - named > most else ""
+    async def _warning(self, identity: Identity) -> str:
+        """What the user should know about the size of the history."""
+        async with self._database.connection() as connection:
+            use = await history_use(connection, SpaceId(identity.space))
+        return quota_problem(use, identity) or quota_notice(use, identity)
 
     async def change(self, identity: Identity, message: Snapshot) -> SnapshotsReply:
         """Add or remove a named snapshot, and return all named snapshots. Raises Refused."""
         check_past(identity, message.space)
-        warning = "" if message.remove else await self._warning(message.space)
-        if message.name and warning == _SNAPSHOTS_TOO_LARGE:
-            raise NoRoom(Code.QUOTA, warning)
+        warning = "" if message.remove else await self._warning(identity)
         incomplete = ""
         async with self._database.on_space(message.space) as connection:
             if message.remove:

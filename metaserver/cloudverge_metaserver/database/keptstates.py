@@ -1,6 +1,5 @@
-"""Queries about the history of a space: its moments, what a new policy would delete, and the size of snapshots."""
+"""Queries about the history of a space: its moments, and what a new policy would delete."""
 
-import asyncio
 from collections import Counter
 from collections.abc import Iterable
 from itertools import chain
@@ -10,8 +9,6 @@ from cloudverge_metaserver.database.rows import Connection, unpack_extents
 from cloudverge_protocol.extents import chunk_bytes
 from cloudverge_protocol.ids import ChunkId, SpaceId
 from cloudverge_protocol.retention import Moment, expired, retention_of
-
-REGIONS_AT_ONCE: Final = 50
 
 # SQL about a row ``p`` of the past in the space $1
 IN_MOMENT: Final = (
@@ -35,17 +32,6 @@ _TRASH: Final = """
         and ended_at >= to_timestamp($2::float8) and ended_at < to_timestamp($3::float8)
 """
 _WITHOUT_POLICY: Final = "select space from meta.spaces where retention is null"
-_HAS_SNAPSHOTS: Final = "select exists (select from meta.snapshots where space = $1)"
-_NAMED_REGIONS: Final = f"""
-    select ino, region, until, packed from meta.past_extents p
-    where space = $1 and (ino, region, until) > ($2, $3, $4) and {IN_SNAPSHOT}
-    order by ino, region, until limit {REGIONS_AT_ONCE}
-"""  # noqa: S608  # our own texts
-_ON_DISKS: Final = """
-    select coalesce(sum(least(
-        k.size, greatest(0, coalesce(sealed_length, durable_length) - live_bytes + past_bytes)
-    )), 0)::bigint from unnest($1::bigint[], $2::bigint[]) k(chunk, size) join meta.chunks using (chunk)
-"""
 _SWITCH: Final = """
     update meta.spaces set moment_due = case when moment_due < 'infinity' then 'infinity' else clock_timestamp() end,
         moment_seq = coalesce(
@@ -90,23 +76,6 @@ async def cluster_losses(connection: Connection, old: str, new: str, now_s: floa
     spaces = await connection.fetch(_WITHOUT_POLICY)
     found = [await losses(connection, space, old, new, now_s) for (space,) in spaces]
     return Losses(sum(each.states for each in found), sum(each.trash for each in found))
-
-
-async def snapshots_size(connection: Connection, space: SpaceId) -> int:
-    """The bytes on the disks that named snapshots need, and no present file. This reads all their extents."""
-    if not await connection.fetchval(_HAS_SNAPSHOTS, space):
-        return 0
-    sizes = await snapshots_by_chunk(connection, space)
-    return int(await connection.fetchval(_ON_DISKS, list(sizes), list(sizes.values())))
-
-
-async def snapshots_by_chunk(connection: Connection, space: SpaceId) -> Counter[ChunkId]:
-    """For each chunk, how many of the bytes that the history refers to belong to named snapshots."""
-    sizes, last = Counter[ChunkId](), [0, 0, 0]
-    while rows := await connection.fetch(_NAMED_REGIONS, space, *last):
-        *last, _ = rows[-1]
-        sizes.update(await asyncio.to_thread(by_chunk, [row["packed"] for row in rows]))
-    return sizes
 
 
 def by_chunk(packed: Iterable[bytes]) -> Counter[ChunkId]:

@@ -14,20 +14,11 @@ from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_protocol.errors import Code, NoRoom
-from cloudverge_protocol.ids import ID_MAX, SpaceId
+from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.moments import DELETED, MOMENT_MAX
 
 _TABLE: Final = re.compile(r"\bmeta\.(inodes|dentries|extents|xattrs)\b")
 _SEQ: Final = "select seq from meta.moments where space = $1 and number = $2"
-QUOTA_SHARE: Final = 0.5  # the part of the quota that the history may take
-_SIZE: Final = f"""
-    select coalesce(sum(least(
-        past_bytes, greatest(0, coalesce(sealed_length, durable_length) - live_bytes + past_bytes)
-    )), 0)::bigint as size, coalesce((
-        select {QUOTA_SHARE} * least(nullif(quota_bytes, 0), nullif(owner_quota_bytes, 0)) from meta.spaces
-        where space = $1
-    )::bigint, {ID_MAX}) as most from meta.chunks where space = $1 and past_bytes > 0
-"""  # noqa: S608  # our own numbers
 # SQL for the time at which the present state of the space $1 began. A purge takes a seq without setting ``changed_at``,
 # which could give two moments the same time. So the result is at least 10 microseconds after the last moment.
 BEGAN: Final = """greatest(changed_at, (
@@ -111,12 +102,6 @@ async def enter(connection: Connection, space: SpaceId, number: int) -> Connecti
         return None
     await connection.execute(_ENTER, str(seq))
     return PastRows(connection, "then")  # type: ignore[return-value]
-
-
-async def size_and_limit(connection: Connection, space: SpaceId) -> tuple[int, int]:
-    """The bytes on the disks that only the past of a space needs, and the limit for them."""
-    row = await connection.fetchrow(_SIZE, space)
-    return (row["size"], row["most"]) if row else (0, ID_MAX)
 
 
 async def record_moment(database: Database, space: SpaceId) -> None:

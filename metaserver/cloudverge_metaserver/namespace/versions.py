@@ -159,9 +159,9 @@ _POLICY: Final = "select retention from meta.spaces where space = $1"
 
 
 class PastFiles:
-    """The handlers of VERSIONS and TRASH. ``policy`` is the retention of spaces that have none of their own."""
+    """The handlers of VERSIONS and TRASH. ``policy`` replaces the cluster's stored retention, for tests."""
 
-    def __init__(self, database: Database, policy: str) -> None:
+    def __init__(self, database: Database, policy: str = "") -> None:
         self._database, self._policy = database, policy
 
     async def versions(self, identity: Identity, message: Versions) -> VersionsReply:

@@ -37,8 +37,8 @@ class SessionReply(Message, frozen=True):
     ``high_water`` gives, for each incarnation of this session that is not closed yet, the highest entry number
     already applied. ``first_id``/``ids`` is a fresh range of inode and dentry ids.
 
-    Mounts store this reply in ``offline.json``, by position, so no field may move. A stored one can have a further
-    boolean after ``uploads``.
+    Mounts store this reply in ``offline.json``, by position, so no field may move. An earlier release may have stored
+    another boolean in the place of ``is_history_full``, which does no harm: a mount asks again before it refuses.
     """
 
     session: SessionId
@@ -64,6 +64,7 @@ class SessionReply(Message, frozen=True):
     spare: Spare | None = None  # not in ``high_water``
     attribute_bytes: int = 0  # see ``attributelimit``; 0 without a quota of bytes
     uploads: tuple[InodeId, ...] = ()  # files with an ``Upload`` mark of this session
+    is_history_full: bool = False  # as in SessionRenewed
 
 
 class SessionRef(Message, frozen=True):
@@ -97,6 +98,9 @@ class SessionRenewed(Message, frozen=True):
     promised_inodes: int = 0
     attribute_bytes: int = 0
     mark: str = ""  # names a state of the database that contains ``seq``; see ``Hello``
+    is_history_full: bool = (
+        False  # the history exceeds its limit under the quota, so programs may not begin to write
+    )
 
 
 class IncarnationClose(Message, frozen=True):

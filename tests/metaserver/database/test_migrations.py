@@ -3,7 +3,12 @@
 import asyncpg
 import pytest
 
-from cloudverge_metaserver.database.clusterpolicy import default_policy
+from cloudverge_metaserver.database.clusterpolicy import (
+    cluster_policy,
+    default_policy,
+    store_policy,
+    store_start_option,
+)
 from cloudverge_protocol.codec import encode
 from cloudverge_protocol.ids import CHUNK_BYTES
 from cloudverge_protocol.inodes import Extent
@@ -61,3 +66,27 @@ async def test_a_cluster_in_use_keeps_its_whole_log_and_the_time_of_its_trash(po
         await connection.close()
     assert is_whole
     assert policy == "all=1d,hourly=7d,daily=31d,weekly=365d,trash=7d"
+
+
+@pytest.mark.parametrize(("hours", "policy"), [(None, "all=9d,trash=90d"), (48, "all=9d,trash=2d")])
+async def test_the_rules_of_a_cluster_outlast_the_upgrade_and_only_a_new_start_option_changes_them(
+    postgres, monkeypatch, hours, policy
+):
+    migrations, option = migrate.load_migrations(PACKAGE), "all=9d,trash=90d"
+    with postgres.database() as dsn:
+        connection = await asyncpg.connect(dsn)
+        with monkeypatch.context() as patch:
+            patch.setattr(migrate, "load_migrations", lambda _: migrations[:60])
+            await migrate.migrate(connection, PACKAGE, "meta")
+        await connection.execute(
+            "insert into meta.shared_settings (settings) values ($1)", f'{{"retention": "{option}"}}'
+        )
+        await connection.execute("update meta.cluster_trash set chosen_hours = $1", hours)
+        await migrate.migrate(connection, PACKAGE, "meta")
+        found = [await cluster_policy(connection)]
+        await store_policy(connection, "trash=1y")
+        for given in (option, "trash=2y"):
+            await store_start_option(connection, given)
+            found.append(await cluster_policy(connection))
+        await connection.close()
+    assert found == [policy, "trash=1y", "trash=2y"]

@@ -14,7 +14,6 @@ from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, Thinning
 from cloudverge_metaserver.upkeep.orphans import Reaper
-from cloudverge_protocol.errors import NoRoom
 from cloudverge_protocol.ids import PAGE_BYTES
 from cloudverge_protocol.messages import Purge, Retention, Snapshot, Trash, Versions
 from cloudverge_protocol.moments import MOMENT_MAX
@@ -140,20 +139,6 @@ async def test_endless_restores_and_a_wrong_date_do_not_stop_thinning(world, mou
     assert [await is_held(), await is_held()] == [False, True]
     await let_pass(world, "-1 year")
     assert not await is_held()
-
-
-async def test_large_snapshots_push_no_other_state_out(world, mount, save):
-    await world.sql("update meta.spaces set quota_bytes = 1000")
-    snapshots = Snapshots(world.database, POLICY)
-    await save(900)
-    await snapshots.change(mount.who, Snapshot(1, 1, b"large"))
-    await save(1, 2, 3)
-    await let_pass(world, "3 days")
-    await thin(world, "all=1y")
-    assert await sizes(world, b"a") == [3, 2, 1, 900, 0]
-    assert "half of the quota" in (await snapshots.change(mount.who, Snapshot(1))).warning
-    with pytest.raises(NoRoom):
-        await snapshots.change(mount.who, Snapshot(1, 1, b"more"))
 
 
 async def test_a_new_policy_says_what_it_deletes_and_leaves_the_other_rules(world, mount, save):

@@ -122,6 +122,7 @@ class Browser:
             usage="" if place.grant else _usage(files), edit=url_of("edit", place, path),
             marks=await marks_in(visit, place), mark=await mark_inside(visit, place, files, path),
             is_home=not path and await visit.is_home(place),
+            warnings=await self._pages.history_warnings.of(visit, place),
         )  # fmt: skip
         return remember_view(request, page)
 

@@ -219,6 +219,7 @@ def make_trash_routes(pages: Pages) -> APIRouter:
             name=await visit.name_of(here), rows=[_row(each) for each in deleted[skip:end]], until=found["seq"],
             count=len(deleted) if found["is_complete"] and not before else 0, older=older, is_first=not before,
             may_purge=role == "owner", is_cut=not (found["is_complete"] or older), taken=taken and _spared(taken),
+            warnings=await pages.history_warnings.of(visit, here),
         )  # fmt: skip
 
     async def restore(request: Request, place: str, files: Files, form: Form) -> Response:

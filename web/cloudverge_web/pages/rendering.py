@@ -21,6 +21,7 @@ from cloudverge_protocol.translation import N_, _, ngettext, translated
 from cloudverge_web.devices import Place
 from cloudverge_web.languagechoice import language_links
 from cloudverge_web.localtexts import TEMPLATE_GLOBALS
+from cloudverge_web.pages.historywarnings import HistoryWarnings
 from cloudverge_web.pages.unread import Unread
 from cloudverge_web.views import may_write
 from cloudverge_web.visits import Visit
@@ -160,7 +161,7 @@ class Pages:
     """Renders pages."""
 
     def __init__(self) -> None:
-        self.unread = Unread()
+        self.unread, self.history_warnings = Unread(), HistoryWarnings()
         self._templates = Environment(
             loader=PackageLoader(PACKAGE), autoescape=True, undefined=StrictUndefined, trim_blocks=True,
             lstrip_blocks=True,
@@ -176,6 +177,7 @@ class Pages:
             unread=0,
             spaces=(),
             message="",
+            warnings=(),
             heading="",
             note="",
             watch="",

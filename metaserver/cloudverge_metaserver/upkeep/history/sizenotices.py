@@ -1,4 +1,4 @@
-"""Tells users and operators how much the history holds while space is short, and how to free it (I33).
+"""Tells users and operators how much the history holds while the disks are almost full, and how to free it (I33).
 
 No history is deleted to make space, so people must learn in time that they have to choose what goes.
 """
@@ -22,7 +22,7 @@ async def low_disks_problem(database: Database, servers: Servers, viewer: Identi
         size_bytes = await history_bytes(connection, None if viewer is None else SpaceId(viewer.space))
     if size_bytes < shortage.noticeable_bytes:
         return ""
-    size = f"{size_bytes >> 20:,}"
+    size = size_bytes >> 20
     if viewer is None:
         return N_(
             "the disks are almost full, and the history of all spaces (trash, versions and snapshots) holds "

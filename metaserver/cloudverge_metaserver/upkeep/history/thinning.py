@@ -18,13 +18,12 @@ from typing import Final, NamedTuple
 import asyncpg
 
 from cloudverge_metaserver.chunks.servers import Servers
-from cloudverge_metaserver.database.clusterpolicy import cluster_policy
+from cloudverge_metaserver.database.clusterpolicy import cluster_policy, follow_policies
 from cloudverge_metaserver.database.database import Database
 from cloudverge_metaserver.database.keptstates import (
     IN_MOMENT,
     by_chunk,
     cluster_time_s,
-    follow_policy,
     moments_of,
 )
 from cloudverge_metaserver.database.restoring import RunningRestores
@@ -71,9 +70,6 @@ _LAST: Final = """
         then moment_due else least(moment_due, clock_timestamp())
     end where space = $1 returning seq
 """
-_SWITCHED: Final = """
-    select space from meta.spaces where (moment_due < 'infinity') <> (coalesce(retention, $1) <> 'none')
-"""
 _GAPS: Final = "select low, high from meta.past_gaps where space = $1 order by low"
 _CLOSED: Final = "delete from meta.past_gaps where space = $1 and low = $2 and high = $3"
 _WINDOW: Final = """
@@ -114,9 +110,9 @@ class _Pass(NamedTuple):
 
 
 class Thinning:
-    """The job that thins the history of all spaces. ``policy``: the retention of spaces that have none of their own."""
+    """The job that thins the history of all spaces. ``policy`` replaces the cluster's stored retention, for tests."""
 
-    def __init__(self, database: Database, servers: Servers, policy: str) -> None:
+    def __init__(self, database: Database, servers: Servers, policy: str = "") -> None:
         self._database, self._servers, self._policy = database, servers, policy
         self._short_lived = ShortLived(database, self._end_trash)
         self._holds, self._restores = BackupHolds(database, servers), RunningRestores()
@@ -126,10 +122,7 @@ class Thinning:
         """Remove what is due; returns whether there may be more soon."""
         async with self._database.connection() as connection:
             policy = await cluster_policy(connection, self._policy)
-            switched = await connection.fetch(_SWITCHED, policy)
-        for (space,) in switched:
-            async with self._database.on_space(space) as connection:
-                await follow_policy(connection, space, policy)
+        await follow_policies(self._database, policy)
         last = 0
         while rows := await self._spaces(last):
             are_full = any(row["short_lived"] for row in rows) and await self._servers.is_full()
