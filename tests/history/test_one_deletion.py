@@ -49,6 +49,13 @@ def test_a_restore_brings_back_one_command_and_names_the_rest(mount, mistake):
     assert [each["path"] for each in ask(mount, "trash")["deleted"]] == ["/plans/salaries"]
 
 
+def test_the_last_deletion_counts_also_in_a_subfolder_but_not_that_of_a_swap_file(mount):
+    fill(mount, "public/salaries", "public/plans/a", "public/.b.swp")
+    shell(mount, "rm public/salaries; rm public/plans/a; rm public/.b.swp")
+    assert "/public/salaries was deleted separately" in restore(mount / "public")
+    assert files_in(mount / "public") == ["plans/a"]
+
+
 @pytest.mark.parametrize("target", ["plans", "copy"])
 def test_since_brings_back_what_a_loop_has_deleted(mount, target):
     fill(mount, "plans/salaries", "plans/a", "plans/sub/b", "plans/sub/deep/c")

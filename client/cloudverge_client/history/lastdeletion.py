@@ -1,13 +1,14 @@
 """Chooses which entries of the trash ``cv restore FOLDER`` brings back into a folder that exists. Pure.
 
-It is one deletion (``operations/deleters``): the last one in that folder. Otherwise a restore after a mistake would
-also bring back what was deleted on purpose just before, perhaps into a folder that has been shared since.
+It is one deletion (``operations/deleters``): the last one in or below that folder. Otherwise a restore after a
+mistake would also bring back what was deleted on purpose before, perhaps into a folder that has been shared since.
 """
 
 import os
-from collections.abc import Sequence
+from collections.abc import Iterable, Sequence
 from typing import Final
 
+from cloudverge_protocol.byproducts import is_by_product
 from cloudverge_protocol.messages import Deleted
 
 # Earlier releases have stored no number of a deletion. What they deleted from a folder within this time counts as one.
@@ -19,6 +20,21 @@ def is_same_deletion(entry: Deleted, other: Deleted) -> bool:
     if entry.deletion or other.deletion:
         return entry.deletion == other.deletion
     return entry.parent == other.parent and abs(entry.at_s - other.at_s) < TOGETHER_S
+
+
+def first_by_user(entries: Iterable[Deleted]) -> Deleted | None:
+    """The first of these entries whose name is free. A by-product counts only if there is nothing else.
+
+    An editor that deletes its swap file, or a database its log, must not hide what the user has deleted before.
+    """
+    by_product = None
+    for each in entries:
+        if each.is_name_used:
+            continue
+        if each.inode.is_dir or not is_by_product(each.name):
+            return each
+        by_product = by_product or each
+    return by_product
 
 
 def names_below(folder: Sequence[bytes], path: str) -> tuple[bytes, ...]:

@@ -2,7 +2,7 @@
 
 import math
 import os
-from collections.abc import Awaitable, Callable, Iterable, Sequence
+from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
 from itertools import chain
 from typing import NamedTuple, Protocol
@@ -10,12 +10,12 @@ from typing import NamedTuple, Protocol
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.history.lastdeletion import is_same_deletion, names_below
+from cloudverge_client.history.lastdeletion import first_by_user, is_same_deletion, names_below
 from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import LOGS, database_of
+from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import (
     distinct,
     is_listed,
@@ -467,9 +467,9 @@ class PastFiles:
             for place, each in page:
                 if names := names_below(path, place):
                     (hidden if each.is_short_lived else below).append((names, each))
-        last = await self._last_deletion(path, folder, below) if since_s == math.inf else None
+        last = await self._last_deletion(path, below) if since_s == math.inf else None
         # Programs delete temporary files all the time, so these choose the deletion only if nothing else does.
-        last = last or await self._newest(each for _, each in hidden if each.parent == folder)
+        last = last or first_by_user(each for _, each in hidden if each.parent == folder)
         if isinstance(last, Inode):
             return ScratchList([Source(tuple(path), last)])
         sources, taken = ScratchList[Source](), ScratchMap[bytes, None]()
@@ -488,48 +488,21 @@ class PastFiles:
         return sources
 
     async def _last_deletion(
-        self, path: Sequence[bytes], folder: InodeId, below: ScratchList[tuple[tuple[bytes, ...], Deleted]]
+        self, path: Sequence[bytes], below: ScratchList[tuple[tuple[bytes, ...], Deleted]]
     ) -> Deleted | Inode | None:
-        """An entry of the deletion to take back in a folder, or the deleted folder that this one has replaced.
+        """An entry of the last deletion among those ``below`` a folder, which has the newest first.
 
-        ``below`` has the entries below the folder. What was deleted from the folder itself comes first. Next is the
-        replaced folder, while the trash lists a part of it, and then what was deleted from subfolders.
+        If that deletion was of an earlier folder at this path, the result is that folder, because it also has hard
+        links that the trash does not list.
         """
-        own = ScratchList[Deleted]()
-        async for page in TrashPages(self._meta, Trash(self._space, folder)):
-            own.extend(each.deleted for each in page)
-        if last := await self._newest(own):
-            return last
-        if earlier := await self.last(path):
-            async for names, each in paced(below):
-                if not each.is_name_used and await self.now(names, earlier.ino):
-                    return earlier
-        return (
-            await self._newest(each for _, each in below if each.parent == folder)
-            or await self._newest(each for _, each in below)
-            or earlier
-            or next((each for _, each in below), None)
-        )
-
-    async def _newest(self, entries: Iterable[Deleted]) -> Deleted | None:
-        """The first of these entries whose name is free.
-
-        The logs (``-wal``, ``-journal``) of existing sqlite databases count only if nothing else was deleted. Programs
-        delete these logs all the time, which must not hide what the user has deleted.
-        """
-        log = None
-        async for each in paced(entries):
-            if each.is_name_used:
-                continue
-            _, database = database_of((each.parent, each.name))
-            if (
-                database == each.name
-                or not each.inode.is_file
-                or await self.now((database,), each.parent) is None
-            ):
-                return each
-            log = log or each
-        return log
+        last, earlier = first_by_user(each for _, each in below), await self.last(path)
+        if last is None:
+            return earlier or next((each for _, each in below), None)
+        if earlier is not None:
+            there = await self.now(next(names for names, each in below if each == last), earlier.ino)
+            if there is not None and there.ino == last.inode.ino:
+                return earlier
+        return last
 
 
 def _version_at(versions: Sequence[Version], at_s: float) -> Version | None:

@@ -31,6 +31,7 @@ from cloudverge_metaserver.database.departures import departures_in
 from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import INODE, Connection
+from cloudverge_protocol.byproducts import BY_PRODUCT_NAMES
 from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
@@ -109,11 +110,9 @@ _CALLED: Final = f"""
         offset 0
     ) d
 """  # noqa: S608
-# The backups, swap files and locks of editors, and the logs of databases.
-_BY_PRODUCT_NAMES: Final = r"(~|-wal|-journal|-shm|\.wal)$|^(\.~lock\.|~\$|\.#|#.*#$|\..*\.sw[a-p]$)"
 # Whether the deleted name ``d`` is a by-product. A backup with any name is known by the oplog (``commit/items``).
 _IS_BY_PRODUCT: Final = f"""d.kind <> {FOLDER} and (
-    encode(d.name, 'escape') ~ '{_BY_PRODUCT_NAMES}'
+    encode(d.name, 'escape') ~ '{BY_PRODUCT_NAMES}'
     or coalesce(d.item, 0) < 0 and exists (
         select from meta.oplog
         where space = $1 and seq = -d.item and int8send(d.parent) || d.name = any(vacated_by_others) offset 0
