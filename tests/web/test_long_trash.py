@@ -81,12 +81,13 @@ def test_emptying_takes_a_listed_file_although_a_newer_one_has_got_its_name(ann,
 
 def test_emptying_takes_a_file_that_had_a_namesake_when_the_page_was_loaded(cluster, ann):
     mount = mount_of(cluster, ann.name)
-    ann.upload("a", b"hidden")
+    ann.upload("a", b"deleted")
     ann.upload("other", b"x")
     ann.do("delete-selected", item=["a", "other"])
     (mount / "a").write_text("young")
     mount.sync()
     until = until_of(ann.get(f"/trash/{ann.space}"))
+    assert sorted(ann.trash()) == ["/a", "/other"]
     (mount / "a").rename(mount / "b")
     mount.sync()
     ann.post(f"/trash/{ann.space}", data={"do": "empty", "seq": until})
