@@ -41,7 +41,9 @@ def test_purged_bytes_leave_the_disks_and_later_backups_however_few_they_are(mak
 
     cluster.sql("update meta.backups set keeps_until = meta.now()")
     cluster.sql("update meta.purged_bytes set checked_at = checked_at - interval '21 min'")
-    wait_until(lambda: not cluster.sql("select from meta.chunks where state = 1"), 90, "the chunk is sealed")
+    wait_until(
+        lambda: not cluster.sql("select 1 from meta.chunks where state = 1"), 90, "the chunk is sealed"
+    )
     save(mount / "later", b"the mount goes on with another chunk, and unpins this one")
     wait_until(lambda: not is_on_disks(cluster), 180, "the bytes have left the disks", 0.5)
     mount = cluster.remount_cold(mount)

@@ -2,7 +2,7 @@
 
 Reading order:
 
-- by age: ``thinning``;
+- by age: ``thinning``, ``shortlived``;
 - at an owner's request: ``purgereach`` (finds what goes), ``purgewait`` (checks it), ``purgesnapshots`` (what named
   snapshots keep), ``purging`` (removes it), ``purgehidden`` (short-lived states);
 - when space is short: ``sizenotices`` (asks people to choose).
