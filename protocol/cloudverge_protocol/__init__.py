@@ -10,7 +10,7 @@ Reading order: ``ids``, ``errors``, ``versions``; ``inodes``, ``moments``, ``ope
 ``frames``, ``messages``, ``codec``; ``checksum``, ``sidecar``, ``digests``, ``receipts``, ``databasekey``,
 ``refusals``, ``jsontext``, ``clocks``, ``typed``, ``retention``, ``attributelimit``, ``fulldisk``, ``bucketfile``,
 ``metaservercode``, ``servertokens``, ``s3answers``, ``terminaltext``, ``plurals``, ``displaynames``, ``searchwords``,
-``photolibrary``, ``vaultlayout``.
+``photolibrary``, ``vaultlayout``, ``byproducts``, ``numberednames``.
 
 ``loading`` imports the code of a program.
 ``translation`` marks the texts of pages and mails.

@@ -45,10 +45,11 @@ from msgspec.structs import replace
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.history.comparing import same_attributes, same_contents, same_state
 from cloudverge_client.history.deletedlogs import DeletedLogs
+from cloudverge_client.history.deletedtrees import LOADED_AT_ONCE, DeletedTrees
 from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
 from cloudverge_client.history.ownversions import OwnVersions
 from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, logs_last, may_be_database
-from cloudverge_client.history.restorejob import Job, Leftovers, Spared
+from cloudverge_client.history.restorejob import Job, Leftovers
 from cloudverge_client.history.restorenotices import Notices
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of, logs_of
@@ -76,17 +77,14 @@ from cloudverge_client.pacing import Pace, paced
 from cloudverge_client.progress import Progress, begin_work
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_client.servers.soleuse import SoleUse
-from cloudverge_host.caps import cap
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import DentryId, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.messages.past import START, Cursor
-from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.moments import DELETED, moment_of, present
 from cloudverge_protocol.operations import RESTORE_NAME, Create, Operation, Setattr
 from cloudverge_protocol.plurals import count_in_words
 
 TURN: Final = 50  # files restored before other tasks can run
-LOADED_AT_ONCE: Final = cap(500, tiny=3)
 
 
 class LacksFiles(Refused):
@@ -156,7 +154,6 @@ class Restoring:
         self._deletion = new_deletion()  # for all that this restore removes
         self.count = 0
         self.stayed = ScratchList[str]()
-        self.spared = ScratchList[Spared]()
         self.made = ScratchMap[int, Inode]()  # the source of each new inode
         in_call = not manner.is_announced
         self.databases = OpenDatabases(
@@ -168,10 +165,8 @@ class Restoring:
         # The copy of each source, to which its other names are linked.
         self._copies = ScratchMap[int, InodeId]()
         self._reused = ScratchMap[int, None]()  # the values of ``_copies`` that existed before the restore
-        # By deleted folder: its names that were hard links of files which still exist elsewhere.
-        self._links = ScratchMap[int, dict[bytes, InodeId]]()
-        # By deleted folder: the inode and the time of each name that was deleted apart from the folder.
-        self._apart = ScratchMap[int, dict[bytes, tuple[InodeId, float]]]()
+        self._trees = DeletedTrees(runner, view, loader, self._copies)
+        self.spared = self._trees.spared
         # The sources of the databases that needed no change, but whose logs are still to be restored.
         self._unchanged: dict[Place, Inode] = {}
         # The databases for which the upload of the file itself, or of a log, never ended.
@@ -265,26 +260,12 @@ class Restoring:
         if row.upload and logs and (not is_log(job) or job in logs):
             self._cut.add(database_of((job.parent, job.name)))
         if row.is_dir and moment_of(job.source) == DELETED:
-            return await self._load_links(job.source)
+            names, missing = await self._trees.load(job.source)
+            self._total += names if self._total else 0
+            return LacksFiles(missing) if missing else None
         if row.is_dir:
             self._total = 0  # the total is unknown, because nothing counts the files of a snapshot
         return None
-
-    async def _load_links(self, source: int) -> Refused | None:
-        missing = 0
-        after: Cursor | None = START
-        while after is not None:
-            reply = await self._loader.virtual.links_below(source, after)
-            for parent, links in itertools.groupby(reply.links, lambda link: at_moment(link[0], DELETED)):
-                found = {name: ino for _, name, ino in links}
-                self._links[parent] = self._links.get(parent, {}) | found
-                self._copies.update((ino, ino) for ino in found.values())
-            for parent, names in itertools.groupby(reply.apart, lambda each: at_moment(each[0], DELETED)):
-                apart = {name: (ino, at_s) for _, name, ino, at_s in names}
-                self._apart[parent] = self._apart.get(parent, {}) | apart
-            missing, after = missing + reply.missing, reply.last
-            self._total += reply.names if self._total else 0
-        return LacksFiles(missing) if missing else None
 
     async def _pass(self, waiting: list[Iterator[Job]], left: Leftovers) -> None:
         pace, refused = Pace(), dict[Place, CloudVergeError]()
@@ -387,17 +368,17 @@ class Restoring:
     async def _do_folder(self, job: Job, row: Inode, there: Inode | None) -> Iterator[Job]:
         source, parent, name, _ = job
         below, cut, pace = ScratchList[tuple[bytes, int]](), set[bytes](), Pace()
-        links = self._links.get(source, {})
+        links = self._trees.links.get(source, {})
         async for each, inode in self._listing.children(source):
             if is_placeholder(inode):
-                continue  # it stands for a file that was deleted early; ``_load_links`` has counted it
+                continue  # it stands for a file that was deleted early; ``_look_ahead`` has counted it
             if each not in links and self._is_wanted(source, each, inode.ino):
                 below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
             await pace.give_way()
         below.extend(link for link in links.items() if self._is_wanted(source, *link))
-        async for each, inode in paced(await self._wanted_apart(job)):
+        async for each, inode in paced(await self._trees.wanted_apart(job, self._is_wanted_apart)):
             below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
@@ -422,32 +403,13 @@ class Restoring:
         self._cut.update(database_of((folder, each)) for each in restored)
         return logs_last(jobs, logs)
 
-    async def _wanted_apart(self, job: Job) -> ScratchList[tuple[bytes, Inode]]:
-        """The names that other deletions have removed from a folder, as far as they come back. Notes the others."""
-        wanted, found = dict[bytes, InodeId](), ScratchList[tuple[bytes, Inode]]()
-        async for name, (ino, at_s) in paced(self._apart.get(job.source, {}).items()):
-            if self._is_wanted(job.source, name, ino) if self._manner.only else at_s >= self._manner.since_s:
-                wanted[name] = ino
-            elif moment_of(ino) and not name.endswith(LOGS):
-                self.spared.append(Spared(job.path_below(name), at_s))
-        for part in itertools.batched(wanted.items(), LOADED_AT_ONCE, strict=False):
-            await self._loader.ahead_of_copying([ino for _, ino in part])
-            async for name, ino in paced(part):
-                row = await self._runner.retry(self._view.row, ino)
-                if row.is_dir:
-                    await self._load_links(ino)
-                elif not moment_of(ino):
-                    self._copies[ino] = ino  # it was a hard link of a file that exists
-                found.append((name, row))
-        return found
+    def _is_wanted_apart(self, folder: int, name: bytes, ino: int, at_s: float) -> bool:
+        return self._is_wanted(folder, name, ino) if self._manner.only else at_s >= self._manner.since_s
 
     async def _logs_apart(self, folder: int, jobs: ScratchList[Job]) -> list[Job]:
         """The jobs for logs that were deleted apart from their databases, which may be damaged without them."""
-        logs = (
-            () if self._manner.only else (name for name in self._apart.get(folder, {}) if name.endswith(LOGS))
-        )
-        databases, found = {database_of((folder, name))[1] for name in logs}, list[Job]()
-        async for job in paced(jobs if databases else ()):
+        databases, found = self._trees.databases_with_logs_apart(folder), list[Job]()
+        async for job in paced(jobs if databases and not self._manner.only else ()):
             if job.name in databases:
                 found += await self.logs.jobs_for(job, job.name)
         return found

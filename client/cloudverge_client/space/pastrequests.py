@@ -14,8 +14,8 @@ A restore runs in these steps:
 1. ``_holding`` waits for an earlier restore or undo, pauses the servers' thinning, and drops the cached past.
 2. ``_keep_present`` records the present in a snapshot, so that the restore can be undone (I11).
 3. ``_source`` finds what the user means: a listed item, a named snapshot, a time, or else what was lost last.
-4. ``_jobs`` chooses the place of each source, brings back missing folders above it, and adds the logs of sqlite
-   databases.
+4. ``restoreplaces`` chooses the place of each source, brings back missing folders above it, and adds the logs of
+   sqlite databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
    file itself. If the command has ended before the first change, nothing changes (``abandonment``).
 6. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
@@ -52,7 +52,6 @@ from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_client.metadata.momentnames import exact_time, just_before, micros
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
-from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.pacing import paced
@@ -80,6 +79,7 @@ from cloudverge_client.space.requests import (
     UndoRequest,
     handler,
 )
+from cloudverge_client.space.restoreplaces import RestorePlaces
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -96,7 +96,7 @@ from cloudverge_protocol.messages import (
     Trash,
 )
 from cloudverge_protocol.messages.past import START, Cursor
-from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
+from cloudverge_protocol.moments import moment_of, present
 from cloudverge_protocol.rules.checks import check_name
 
 SHOWN_MAX: Final = 1_000  # paths in the answer of a restore
@@ -146,6 +146,7 @@ class PastRequests:
         self._turn = trio.Lock()  # a restore that is run again after Ctrl-C would collide with the first one
         self._space = vfs.ledger.rights.space
         self._files = PastFiles(vfs.ledger, vfs.runner, vfs.view, vfs.names, meta)
+        self._places = RestorePlaces(vfs, self._files)
         self.handlers: dict[str, Handler] = {
             "history": handler(HistoryRequest, self.history),
             "restore": handler(RestoreRequest, self.restore),
@@ -322,7 +323,7 @@ class PastRequests:
             Manner(is_timed or is_version, to is None, bool(request.item), since_s=since_s)
         )
         try:
-            left = await restoring.run(await self._jobs(restoring, sources, path, to))
+            left = await restoring.run(await self._places.jobs(restoring, sources, path, to))
         finally:
             restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
@@ -379,7 +380,7 @@ class PastRequests:
         try:
             async for path, item in paced(items):
                 if names := _names(path):
-                    job = Job(item, await self._folder(restoring, names[:-1]), names[-1], shown(names))
+                    job = Job(item, await self._places.folder(restoring, names[:-1]), names[-1], shown(names))
                     job = await free.placed(job) if free else job
                     jobs.extend([job, *await restoring.logs.jobs_for(job, names[-1])])
                     if len(folders) < SHOWN_MAX and await self._files.is_folder(item):
@@ -421,51 +422,6 @@ class PastRequests:
             return None
         return ScratchList([source if moment_of(source.inode.ino) else await self._files.recorded(source)])
 
-    async def _jobs(
-        self,
-        restoring: Restoring,
-        sources: ScratchList[Source],
-        path: tuple[bytes, ...],
-        to: tuple[bytes, ...] | None,
-    ) -> ScratchList[Job]:
-        first, jobs = next(iter(sources)), ScratchList[Job]()
-        is_whole = not first.path
-        is_needed = not is_whole and (len(sources) > 1 or not path)
-        is_folder = to is not None and await self._is_folder(restoring, to, is_needed)
-        if is_whole and is_folder:
-            sources = ScratchList[Source]()
-            async for name, inode in self._vfs.listing.children(first.inode.ino):
-                sources.append(Source((name,), inode))
-        async for source in paced(sources):
-            place = source.path if to is None else to
-            if is_folder:  # what was deleted from subfolders goes to subfolders
-                *between, name = source.path[len(path) :] or source.path[-1:]
-                for each in between:
-                    await self._is_folder(restoring, place := (*place, each), is_needed=True)
-                place = (*place, name)
-            moment = moment_of(source.inode.ino) if to is None else 0
-            folder = await self._folder(restoring, place[:-1], moment)
-            job = Job(source.inode.ino, folder, place[-1] if place else b"", shown(place))
-            jobs.extend([job, *await self._logs(restoring, source, job)] if place else [job])
-        return jobs
-
-    async def _logs(self, restoring: Restoring, source: Source, job: Job) -> list[Job]:
-        """The jobs for the logs that a database had at the same time.
-
-        A log can have the newest rows of the database's tables.
-        """
-        if not may_be_database(source.inode):
-            return []
-        name = source.name or source.path[-1]
-        if moment_of(source.inode.ino) == DELETED:
-            return await restoring.logs.jobs_for(job, name)
-        jobs = []
-        for end in LOGS:
-            with suppress(Refused):  # no such name, or one that is too long
-                log = await self._vfs.names.lookup(source.inode.parent, name + end)
-                jobs.append(Job(log.ino, job.parent, job.name + end, job.path + end.decode()))
-        return jobs
-
     async def _commit(
         self,
         restoring: Restoring,
@@ -485,38 +441,6 @@ class PastRequests:
                 ) from None
         if left is not None and left.last is not None:
             raise _incomplete(what, left.last, left.jobs, restoring.whole)
-
-    async def _is_folder(self, restoring: Restoring, path: tuple[bytes, ...], is_needed: bool) -> bool:
-        """Whether there is a folder at this path. With ``is_needed``, a missing one is created."""
-        there = await self._files.now(path)
-        if there is None and is_needed:
-            parent = await self._folder(restoring, path[:-1])
-            row = await self._vfs.runner.retry(self._vfs.view.row, parent)
-            restoring.note(parent, path[-1])
-            there = await self._vfs.names.mkdir(parent, path[-1], 0o755, Caller(row.uid, row.gid, 0, 0))
-        return there is not None and there.is_dir
-
-    async def _folder(self, restoring: Restoring, path: tuple[bytes, ...], moment: int = 0) -> int:
-        """The folder at this path. If it was deleted, it comes back without its contents."""
-        at, past = int(ROOT_INODE), None
-        for depth, name in enumerate(path, 1):
-            there = await self._files.now((name,), at)
-            if there is not None and not there.is_dir:
-                raise Refused(
-                    Code.NOT_DIR, f"{shown(path[:depth])} is not a folder now: restore it first, or use --to"
-                )
-            if there is not None:
-                at, past = there.ino, None
-                continue
-            if past is not None:
-                past = await self._files.now((name,), past.ino)
-            elif 0 < moment < DELETED and not self._vfs.ledger.rights.confined:
-                past = await self._files.now(path[:depth], at_moment(ROOT_INODE, moment))
-            past = past or await self._files.last(path[:depth])
-            if past is None or not past.is_dir:
-                raise Refused(Code.NOT_FOUND, f"there is no folder {shown(path[:depth])}")
-            at = await restoring.make_folder(past.ino, at, name)
-        return at
 
     # --- undo --------------------------------------------------------------------------------------------
 

@@ -118,9 +118,9 @@ _IS_BY_PRODUCT: Final = f"""d.kind <> {FOLDER} and (
         where space = $1 and seq = -d.item and int8send(d.parent) || d.name = any(vacated_by_others) offset 0
     )
 )"""
-# Whether ``d`` was deleted before there were items. It cannot be told from a save, so it counts as a by-product, and
-# only while its name is free.
-_MAY_BE_SAVE: Final = f"d.kind <> {FOLDER} and d.generation <= 0 and d.deletion is null"
+# Whether ``d`` was deleted before there were items. It cannot be told from a save, or from the source of a restore. So
+# only the last one of a name is an entry, and a file only while its name is free.
+_MAY_BE_SAVE: Final = "d.generation <= 0 and d.deletion is null"
 # The entries among the candidates, as they were at the seq $6. ``used.kind`` is the type of the file that had the name
 # then. A deleted folder is no entry if a folder has its name, because it is a source of that folder.
 _ENTRIES: Final = f"""
@@ -143,7 +143,7 @@ _ENTRIES: Final = f"""
         ) used on true
         where case
             when d.kind = {FOLDER} and used.kind = {FOLDER} or not ({_IS_GONE}) then false
-            when {_MAY_BE_SAVE} and used.kind is not null then false
+            when {_MAY_BE_SAVE} and d.kind <> {FOLDER} and used.kind is not null then false
             when {_MAY_BE_SAVE} or {_IS_BY_PRODUCT} then not exists (
                 select from unnest(array[k.folder, k.parent]) s(parent) cross join lateral (
                     select from meta.past_dentries
