@@ -70,7 +70,7 @@ class _Level:
 class Removal:
     """Deletes one file or folder tree.
 
-    The trash normally ignores files that are less than a minute old; with ``trashed``, it keeps these, too.
+    Files that are less than a minute old are normally short-lived; with ``trashed``, the trash lists them, too.
     Each deleted name is recorded in ``deletion``, for an undo.
     """
 
