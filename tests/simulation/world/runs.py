@@ -40,6 +40,7 @@ from tests.simulation.world import (
     idlecases,
     leasecheck,
     pincases,
+    refusalcases,
     reusecases,
     wakecases,
 )
@@ -58,6 +59,7 @@ CASES = (
     | deletioncases.CASES
     | holdcases.CASES
     | pincases.CASES
+    | refusalcases.CASES
     | reusecases.CASES
     | wakecases.CASES
     | idlecases.CASES
