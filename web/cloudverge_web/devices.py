@@ -28,6 +28,7 @@ from cloudverge_client.account.credentials import CredentialFile, Credentials, S
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
+from cloudverge_client.operations.deleters import Deleter
 from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.typed import user_of
@@ -80,6 +81,7 @@ class Device:
         self.given: Sequence[Grant] = ()  # the grants and links in these spaces
         self.listed_s = float("-inf")
         self.deleted_shares = DeletedShares(people)
+        self.deleter = Deleter()  # many WebDAV apps delete a folder with one request for each file
         self.is_auth_away = False
         self._who: Who | None = None
         self._confirmed_s = float("-inf")

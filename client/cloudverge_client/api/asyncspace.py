@@ -171,7 +171,8 @@ class Space:
 
             removed = found.inode
             found.check_no_folder()
-            with self._files.fs.names.deleters.of(0) as deletion:
+            fs = self._files.fs
+            with fs.names.deleters.of(0).deleting(removed.btime_ns, fs.ledger.clock_ns()) as deletion:
                 await self._files.delete(found.path, check, number=deletion)
             await self._files.store(removed)
 

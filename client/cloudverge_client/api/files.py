@@ -338,7 +338,7 @@ class Files:
         """Move a file, or a folder with all that is in it, to the trash.
 
         Calls with the same ``deletion`` are restored together. For a folder, it records what was deleted, so that an
-        undo can bring back exactly that. Without it, a file joins the deletion with this ``number``, if there is one.
+        undo can bring back exactly that. Without it, this joins the deletion with this ``number``, if there is one.
         """
         if not path:
             raise Refused(Code.INVALID, "a space cannot be deleted here")
@@ -356,12 +356,15 @@ class Files:
 
         if (folder := await self.fs.runner.change(delete_file)) is None:
             return
+        if deletion is None:
+            deletion = Deletion()
+            deletion.number = number or deletion.number
         # A member deletes a folder by renaming it into the virtual trash folder ``FILES``. A guest has no such folder,
         # so it deletes the contents one by one.
         if self.space.session.confined:
             removal = Removal(self.fs.names, self.fs.listing, trashed=True, deletion=deletion)
             return await removal.run(parent.ino, path[-1])
-        with self.fs.trash_returns.recording(folder.ino, deletion or Deletion()):
+        with self.fs.trash_returns.recording(folder.ino, deletion):
             await self.fs.rename(parent.ino, path[-1], FILES, path[-1], 0)
 
     async def remove(self, parent: Inode, name: bytes, *, trashed: bool = False) -> None:

@@ -3,24 +3,29 @@
 The kernel sends ``rm -r plans`` as one call for each name. Each call gets the number of its deletion, which goes with
 the operation through the journal to the trash. So it does not matter how long the command runs, or when it is sent.
 
-A deletion is what one process deletes, with two corrections:
+A deletion is what one process or one WebDAV app deletes, with these corrections:
 - ``find -exec rm`` and ``xargs rm`` start many processes for one command. These count as their parent.
 - A file manager or a Samba server runs for weeks, and deletes for many reasons. So a pause of ``PAUSE_S`` ends its
-  deletion. No pause ends that of a command such as ``rm``, which may be waiting for an answer, or be stopped.
+  deletion, and so do shorter ones that add up to ``PAUSES_MAX_S``. No pause ends that of a command such as ``rm``,
+  which may be waiting for an answer, or be stopped.
+- A busy program never pauses, because it makes and deletes temporary files. So files that were made after a deletion
+  began do not keep it going. It ends among them only at one that is newer than the last call, so that a new tree stays
+  in one piece.
 
 Where this is wrong, as for a loop in a shell, it divides too much. A restore then names the rest, and reveals nothing.
 """
 
 import secrets
 from collections.abc import Callable
-from dataclasses import dataclass
+from dataclasses import dataclass, field
 from pathlib import Path
-from typing import Final, NamedTuple
+from typing import Final, NamedTuple, Self
 
 import trio
 from cachetools import LRUCache
 
 PAUSE_S: Final = 10.0
+PAUSES_MAX_S: Final = 3600.0
 KNOWN_MAX: Final = 1_000  # processes, and threads
 RUNNERS: Final = (b"find", b"xargs")
 COMMANDS: Final = (b"rm", *RUNNERS)
@@ -56,11 +61,30 @@ def process_of(thread: int) -> Process:
 
 @dataclass(slots=True)
 class Deleter:
-    """A process with its present deletion. Use it as a context manager around each call, which gives the number."""
+    """A process or an app with its present deletion. Enter ``deleting`` around each call, which gives the number."""
 
-    process: Process
-    number: int
-    active_at: float
+    process: Process = field(default_factory=Process)
+    number: int = field(default_factory=new_deletion)
+    active_at: float = field(default_factory=trio.current_time)
+    _began_ns: int = 0  # the date of the deletion's first call
+    _called_ns: int = 0  # the date of its last call
+    _paused_s: float = 0.0  # the sum of its pauses
+    _stale_s: float = 0.0  # the sum of the pauses since it last removed a file that is older than itself
+
+    def deleting(self, born_ns: int, now_ns: int) -> Self:
+        """Note that the next call deletes a file or folder that was made at ``born_ns``. That may begin a deletion."""
+        pause_s = trio.current_time() - self.active_at
+        self._paused_s += pause_s
+        self._stale_s += pause_s
+        self._began_ns = self._began_ns or now_ns
+        is_in_new_tree = self._began_ns < born_ns < self._called_ns and pause_s < PAUSE_S
+        has_ended = self._paused_s >= PAUSES_MAX_S or (self._stale_s >= PAUSE_S and not is_in_new_tree)
+        if has_ended and self.process.name not in COMMANDS:
+            self.number, self._began_ns, self._paused_s = new_deletion(), now_ns, 0.0
+        if not self._began_ns < born_ns <= now_ns:  # a later date is from another device's wrong clock
+            self._stale_s = 0.0
+        self._called_ns = now_ns
+        return self
 
     def __enter__(self) -> int:
         self.active_at = trio.current_time()
@@ -96,5 +120,5 @@ class Deleters:
         if known is None or not (
             known.is_active() or (known.process == process and process.name in COMMANDS)
         ):
-            known = self._by_pid[process.pid] = Deleter(process, new_deletion(), trio.current_time())
+            known = self._by_pid[process.pid] = Deleter(process)
         return known

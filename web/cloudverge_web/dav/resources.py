@@ -423,8 +423,11 @@ class Resource(_DAVResource):  # type: ignore[misc]
 
         async def remove() -> None:
             is_target = self._names == plain_names(self.environ["PATH_INFO"])
-            with self.files.noticing_refusals():
-                await self.files.delete(self.inner, self._check if is_target else unconditional)
+            deleter, now_ns = self._tree.visit.device.deleter, self.files.fs.ledger.clock_ns()
+            with self.files.noticing_refusals(), deleter.deleting(self.inode.btime_ns, now_ns) as number:
+                await self.files.delete(
+                    self.inner, self._check if is_target else unconditional, number=number
+                )
                 await self.files.store(await self.files.find(self.inner[:-1]))
 
         call(remove)
