@@ -2,13 +2,14 @@
 
 These are hard links of files that still exist elsewhere, and the names that were deleted *apart*: by another deletion
 than their folder. The latter come back only on request. Otherwise they stay in the trash, and the user is told.
+Short-lived ones always stay, because most are temporary files, and a lock that returns would stop its program.
 """
 
 import itertools
 from collections.abc import Callable
 from typing import Final
 
-from cloudverge_client.history.restorejob import Job, Spared
+from cloudverge_client.history.restorejob import PATH_MAX, Job, Spared
 from cloudverge_client.journal.merging.programfiles import LOGS, database_of
 from cloudverge_client.metadata.loader import Loader
 from cloudverge_client.operations.inodeview import InodeView
@@ -16,6 +17,7 @@ from cloudverge_client.operations.runner import Runner
 from cloudverge_client.pacing import paced
 from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_host.caps import cap
+from cloudverge_protocol.byproducts import is_by_product
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages.past import START, Cursor
@@ -25,7 +27,7 @@ LOADED_AT_ONCE: Final = cap(500, tiny=3)
 
 
 class DeletedTrees:
-    """``links`` has the hard links by deleted folder, and ``spared`` what stays in the trash.
+    """``links`` has the hard links by deleted folder, and ``spared`` and ``short_lived`` what stays in the trash.
 
     ``copies`` maps each source to the inode to which its names are linked. An existing file is entered as its own copy.
     """
@@ -35,9 +37,9 @@ class DeletedTrees:
     ) -> None:
         self._runner, self._view, self._loader, self._copies = runner, view, loader, copies
         self.links = ScratchMap[int, dict[bytes, InodeId]]()
-        self.spared = ScratchList[Spared]()
-        # By deleted folder: the inode and the time of each name that was deleted apart.
-        self._apart = ScratchMap[int, dict[bytes, tuple[InodeId, float]]]()
+        self.spared, self.short_lived = ScratchList[Spared](), ScratchList[Spared]()
+        # By deleted folder: the inode and the time of each name that was deleted apart, and whether it is short-lived.
+        self._apart = ScratchMap[int, dict[bytes, tuple[InodeId, float, bool]]]()
 
     async def load(self, top: int) -> tuple[int, int]:
         """Read these names below a deleted folder. Returns the numbers of its names and of its lost files."""
@@ -50,7 +52,7 @@ class DeletedTrees:
                 self.links[parent] = self.links.get(parent, {}) | found
                 self._copies.update((ino, ino) for ino in found.values())
             for parent, rows in itertools.groupby(reply.apart, lambda each: at_moment(each[0], DELETED)):
-                apart = {name: (ino, at_s) for _, name, ino, at_s in rows}
+                apart = {name: (ino, at_s, is_short) for _, name, ino, at_s, is_short in rows}
                 self._apart[parent] = self._apart.get(parent, {}) | apart
             names, missing, after = names + reply.names, missing + reply.missing, reply.last
         return names, missing
@@ -63,11 +65,16 @@ class DeletedTrees:
         ``is_wanted`` gets the folder, the name, its inode and the time of its deletion.
         """
         wanted, found = dict[bytes, InodeId](), ScratchList[tuple[bytes, Inode]]()
-        async for name, (ino, at_s) in paced(self._apart.get(job.source, {}).items()):
-            if is_wanted(job.source, name, ino, at_s):
+        async for name, (ino, at_s, is_short_lived) in paced(self._apart.get(job.source, {}).items()):
+            path = job.path_below(name)
+            if is_short_lived:
+                if not is_by_product(name):
+                    self.short_lived.append(Spared(path, at_s))
+            elif is_wanted(job.source, name, ino, at_s):
                 wanted[name] = ino
-            elif moment_of(ino) and not name.endswith(LOGS):
-                self.spared.append(Spared(job.path_below(name), at_s))
+            elif not name.endswith(LOGS):
+                is_item = moment_of(ino) and len(path) <= PATH_MAX  # a longer path lacks its middle
+                self.spared.append(Spared(path, at_s, ino if is_item else 0))
         for part in itertools.batched(wanted.items(), LOADED_AT_ONCE, strict=False):
             await self._loader.ahead_of_copying([ino for _, ino in part])
             async for name, ino in paced(part):
@@ -81,4 +88,5 @@ class DeletedTrees:
 
     def databases_with_logs_apart(self, folder: int) -> set[bytes]:
         """The names of the databases whose logs were deleted apart from this folder."""
-        return {database_of((folder, name))[1] for name in self._apart.get(folder, {}) if name.endswith(LOGS)}
+        names = (name for name, (_, _, is_short) in self._apart.get(folder, {}).items() if not is_short)
+        return {database_of((folder, name))[1] for name in names if name.endswith(LOGS)}

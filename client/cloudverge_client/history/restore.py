@@ -119,6 +119,7 @@ class Restoring:
     """One restore. ``count`` is the number of restored files and folders, and ``stayed`` has the paths not replaced.
 
     ``spared`` has what other deletions have removed from the restored folders, and what therefore stays in the trash.
+    ``short_lived`` has the same for the files that the trash hides.
     ``on_begin`` is called just before the first change, and can prevent it by raising an error.
     """
 
@@ -168,7 +169,7 @@ class Restoring:
         self._copies = ScratchMap[int, InodeId]()
         self._reused = ScratchMap[int, None]()  # the values of ``_copies`` that existed before the restore
         self._trees = DeletedTrees(runner, view, loader, self._copies)
-        self.spared = self._trees.spared
+        self.spared, self.short_lived = self._trees.spared, self._trees.short_lived
         # The sources of the databases that needed no change, but whose logs are still to be restored.
         self._unchanged: dict[Place, Inode] = {}
         # The databases for which the upload of the file itself, or of a log, never ended.

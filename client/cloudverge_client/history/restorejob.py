@@ -31,10 +31,14 @@ class Job(NamedTuple):
 
 
 class Spared(NamedTuple):
-    """A file or folder that a restore leaves in the trash, because another deletion removed it at the time ``at_s``."""
+    """A file or folder that a restore leaves in the trash, because another deletion removed it at the time ``at_s``.
+
+    ``item`` is its inode in the trash. It is 0 if the name cannot be restored by itself, like a hard link.
+    """
 
     path: str
     at_s: float
+    item: int = 0
 
 
 class Leftovers:

@@ -28,7 +28,6 @@ _FOLDERS: Final = f"""
         ) d
     ) select ino from below order by ino
 """  # noqa: S608
-# Short-lived names are mostly temporary files, which a restore of their folder need not mention.
 _IS_SHORT_LIVED: Final = """exists (
     select from meta.past_dentries
     where space = $1 and parent = d.parent and name = d.name and until = d.until and is_short_lived offset 0
@@ -36,7 +35,8 @@ _IS_SHORT_LIVED: Final = """exists (
 # The next names in the folders $2, after the name $4 in the folder $3. PostgreSQL takes the folders in their order.
 _NAMES: Final = f"""
     select parent, name, ino, kind <> {FOLDER} and {LIVES_ELSEWHERE} as is_link, {WENT_EARLY} as is_missing,
-        is_together, not is_together and not {HAS_SUCCESSOR.format("d")} and not {_IS_SHORT_LIVED} as is_apart,
+        is_together, not is_together and not {HAS_SUCCESSOR.format("d")} as is_apart,
+        not is_together and {_IS_SHORT_LIVED} as is_short_lived,
         extract(epoch from meta.date_of(ended_at))::float8 as ended_s
     from (
         select d.* from unnest($2::bigint[]) k(parent) cross join lateral (
@@ -65,6 +65,7 @@ async def links_below(connection: Connection, space: SpaceId, top: InodeId, afte
                 row["name"],
                 at_moment(row["ino"], 0 if row["is_link"] else DELETED),
                 row["ended_s"],
+                row["is_short_lived"],
             )
             for row in apart
         ),

@@ -32,7 +32,7 @@ from cloudverge_metaserver.database.filetypes import FOLDER
 from cloudverge_metaserver.database.past import SUCCESSOR, WAS_LAST
 from cloudverge_metaserver.database.rows import INODE, Connection
 from cloudverge_protocol.byproducts import BY_PRODUCT_NAMES
-from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, InodeId, SpaceId
 
 TRASH_MAX: Final = cap(10_000, tiny=3)  # entries in one page
 EXAMINED_MAX: Final = cap(50_000, tiny=5)  # deleted names read for one page; most may be saves
@@ -68,6 +68,15 @@ _FOLDERS: Final = f"""
         from folders f where f.ino is not null
     ) select ino from folders f where {_EXISTED.format("f.ino", "f.ino")}
 """  # noqa: S608  # our own texts
+_SUBFOLDERS: Final = f"""
+    with recursive below(ino) as (
+        select $2::bigint
+        union
+        select d.ino from below b cross join lateral (
+            select ino from meta.dentries where space * 1 = $1 and parent - 0 = b.ino and kind = {FOLDER} offset 0
+        ) d
+    ) select ino from below
+"""  # noqa: S608
 _NAMESAKE: Final = f"""cross join lateral (
     select ino from meta.dentries
     where space = $1 and parent = {{}} and name = d.name and kind = {FOLDER} and version <= $2 offset 0
@@ -188,10 +197,12 @@ async def trash_page(
     until: int = 0,
     *,
     short_lived: bool = False,
+    below: InodeId = ROOT_INODE,
 ) -> Page:
     """One page of the space's trash, or of one ``folder`` without its sources.
 
     ``before`` is the ``next`` of the previous page, and ``until`` the seq at which the list is wanted (0: now).
+    ``below`` limits the page to a present folder and its subfolders.
     """
     until = min(until or NOW, NOW)
     pairs = [] if folder else [tuple(row) for row in await connection.fetch(_SOURCES, space, until)]
@@ -200,6 +211,9 @@ async def trash_page(
     else:
         folders = {row[0] for row in await connection.fetch(_FOLDERS, space, until)}
     pairs += ((each, each) for each in folders.union(present for present, _ in pairs))
+    if below != ROOT_INODE:
+        wanted = {row[0] for row in await connection.fetch(_SUBFOLDERS, space, below)}
+        pairs = [pair for pair in pairs if pair[0] in wanted]
     where = [present for present, _ in pairs], [source for _, source in pairs]
     rows, end = list[asyncpg.Record](), min(before or ID_MAX, until + 1)
     candidates = await connection.fetch(_CANDIDATES, space, *where, end, EXAMINED_MAX, short_lived)

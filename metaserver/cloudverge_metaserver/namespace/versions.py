@@ -51,7 +51,7 @@ from cloudverge_metaserver.namespace.deletedtrees import LINKS_MAX, links_below
 from cloudverge_metaserver.namespace.listings import seq_of
 from cloudverge_metaserver.namespace.past import inode_then
 from cloudverge_metaserver.namespace.trashentries import HAS_SUCCESSOR, WHO, entry_called, trash_page
-from cloudverge_protocol.ids import ID_MAX, InodeId, SpaceId
+from cloudverge_protocol.ids import ID_MAX, ROOT_INODE, InodeId, SpaceId
 from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import Deleted, Trash, TrashReply, Version, Versions, VersionsReply
@@ -220,6 +220,8 @@ class PastFiles:
                     message.before,
                     message.until,
                     short_lived=message.short_lived,
+                    # The answer would tell a guest which folders lie above the shared one.
+                    below=ROOT_INODE if identity.is_confined else message.below,
                 )
             authors = await authors_of(connection, message.space, identity.name)
             own = await connection.fetchval(_POLICY, message.space)
@@ -281,13 +283,13 @@ async def _links_below(connection: Connection, identity: Identity, message: Tras
     if not await deleted_inside(connection, identity, [folder]):
         return TrashReply()
     # Read all pages here, because their cursors could tell the guest a name from before the grant.
-    missing, apart = 0, list[tuple[InodeId, bytes, InodeId, float]]()
+    missing, apart = 0, list[tuple[InodeId, bytes, InodeId, float, bool]]()
     last: Cursor | None = message.after
     while last is not None:
         reply = await links_below(connection, message.space, folder, last)
         missing, last = missing + reply.missing, reply.last
         if len(apart) < LINKS_MAX:
-            seen = await deleted_inside(connection, identity, (ino for _, _, ino, _ in reply.apart))
+            seen = await deleted_inside(connection, identity, (each[2] for each in reply.apart))
             apart += (each for each in reply.apart if (present(each[2]), each[0]) in seen)
     return TrashReply(
         missing=missing if message.after == START else 0,

@@ -8,7 +8,7 @@ from typing import Annotated
 
 from msgspec import Meta
 
-from cloudverge_protocol.ids import InodeId, Seq, SessionId, SpaceId
+from cloudverge_protocol.ids import ROOT_INODE, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.inodes import Inode
 from cloudverge_protocol.messages.base import Message
 
@@ -130,6 +130,7 @@ class Trash(Message, frozen=True):
     - ``after``: for ``links``, the ``last`` of the previous page, or ``START`` for the first one.
     - ``until``: list the entries that the trash had at this seq and still has; 0: list the present entries.
     - ``short_lived``: include the files that their own device has deleted in their first minute, which lists hide.
+    - ``below``: the caller needs only the entries in this folder and its subfolders. A guest still gets all.
     """
 
     space: SpaceId
@@ -140,6 +141,7 @@ class Trash(Message, frozen=True):
     after: Cursor = START
     until: int = 0
     short_lived: bool = False
+    below: InodeId = ROOT_INODE
 
 
 class Deleted(Message, frozen=True):
@@ -175,8 +177,8 @@ class TrashReply(Message, frozen=True):
       a name and an inode, with inode numbers of the present. A TREE request for the deleted folder does not list them.
     - ``missing``: how many files of that folder were deleted early from the trash.
     - ``apart``: the names at any depth in that folder that other deletions have removed, and that a TREE request does
-      not list either. Each has its parent, its name, its inode and the time of its deletion. The inode is one of the
-      trash, or of the present for a hard link of a file that exists.
+      not list either. Each has its parent, its name, its inode, the time of its deletion, and whether it is
+      short-lived. The inode is one of the trash, or of the present for a hard link of a file that exists.
     - ``names``: how many names this page has examined to find ``links`` and ``missing``.
     - ``last``: the ``after`` for the next page of links; None: there is none.
     """
@@ -189,7 +191,7 @@ class TrashReply(Message, frozen=True):
     seq: int = 0
     last: Cursor | None = None
     names: int = 0
-    apart: tuple[tuple[InodeId, bytes, InodeId, float], ...] = ()
+    apart: tuple[tuple[InodeId, bytes, InodeId, float, bool], ...] = ()
 
 
 class ChangedBy(Message, frozen=True):

@@ -58,7 +58,7 @@ async def apart(past, who, folder):
     found, after = [], START
     while after is not None:
         reply = await past.trash(who, Trash(1, folder.ino, links=True, after=after))
-        found, after = found + [name for _, name, _, _ in reply.apart], reply.last
+        found, after = found + [name for _, name, *_ in reply.apart], reply.last
     return found
 
 
@@ -145,6 +145,16 @@ async def test_the_trash_lists_each_deleted_file_of_a_name_that_is_in_use(busy, 
     await make(busy, 1, b"report.txt", size=3)
     assert await listed(past, busy.who) == [(b"report.txt", 2), (b"report.txt", 1)]
     assert await listed(past, busy.who, folder=1, name=b"report.txt") == []
+
+
+async def test_the_trash_below_a_folder_has_its_subfolders_and_their_sources_but_nothing_else(busy, past):
+    top = await make(busy, 1, b"top", FOLDER)
+    sub = await make(busy, top.ino, b"sub", FOLDER)
+    for parent, name in ((1, b"outside"), (top.ino, b"near"), (sub.ino, b"far")):
+        await commit(busy, removal(await make(busy, parent, name), 1))
+    await commit(busy, removal(sub, 1))
+    await commit(busy, copy_of(busy, sub))
+    assert await listed(past, busy.who, below=top.ino) == [(b"far", 0), (b"near", 0)]
 
 
 async def test_a_file_that_returns_under_a_numbered_name_leaves_the_trash(busy, past):
