@@ -216,7 +216,7 @@ class HeldFiles:
             start, start + extent.length
         ):
             run = await self.cache.range(extent.chunk, low, high)
-            # Unlike ``cache.pieces``, ``cache.range`` also reads blocks in which cleaning has freed pages.
+            # ``cache.range`` does not block on the disk, but it stops at the first missing byte.
             if run is not None:
                 used = Ranges(run.unused).gaps(low, run.end)
                 found += [(at, run.data[at - low : end - low]) for at, end in used]

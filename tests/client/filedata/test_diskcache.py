@@ -13,9 +13,13 @@ from cloudverge_client.filedata.download.diskcache import DiskCache
 from cloudverge_client.filedata.download.memorycache import Run
 from cloudverge_client.filedata.download.segments import SEGMENT_BYTES
 from cloudverge_client.filedata.limits import Budgets
+from cloudverge_client.filedata.ranges import Ranges
 from cloudverge_client.waiting import RetryPolicy
+from cloudverge_protocol.checksum import crc32c
 from cloudverge_protocol.errors import ChunkFault
-from cloudverge_protocol.ids import BLOCK_BYTES
+from cloudverge_protocol.ids import BLOCK_BYTES, PAGE_BYTES
+from cloudverge_protocol.messages import ReadReply
+from cloudverge_protocol.ranges import merged, without
 from tests.fixtures.waiting import until
 
 pytestmark = pytest.mark.trio
@@ -294,6 +298,69 @@ async def test_in_a_restored_chunk_only_the_removed_file_of_a_page_cannot_be_rea
                 mount.content._cache.clear()
             with pytest.raises(ChunkFault, match="removed"):
                 await mount.names.read(gone)
+        for server in writer.cluster.chunkservers.values():
+            server.unused = {old.chunk: ((0, BLOCK_BYTES),)}  # from now on, only the cache has the bytes
+        async with open_mount(kept, tmp_path / "2", cluster=writer.cluster, names=writer.names) as mount:
+            for ino in (1, 4):
+                assert await mount.names.read(ino) == files[ino]
+
+
+async def scanned(folder):
+    cache = DiskCache(folder, 4 * SEGMENT_BYTES)
+    await cache.scan()
+    return cache
+
+
+def assert_pieces(cache, kept, gone):
+    """The cache gives exactly the bytes of ``kept`` that are not ``gone``."""
+    pieces = list(cache.pieces(kept.chunk, 1, kept.end))
+    assert all(data == kept.data[at : at + len(data)] for at, data in pieces)
+    assert merged((at, at + len(data)) for at, data in pieces) == without([(1, kept.end)], merged(gone))
+
+
+async def test_the_neighbours_of_purged_bytes_can_be_salvaged_and_outlast_an_eviction(tmp_path):
+    scattered = [(at, at + 3) for at in range(2 * BLOCK_BYTES, 3 * BLOCK_BYTES, 50)]
+    gone = ((100, 140), (BLOCK_BYTES - 5, BLOCK_BYTES + 5), *scattered, (MIB - 1, MIB + 1))
+    kept = Run(7, 0, run(7, 18).data, ReadReply(0, (), gone))
+    cache = await scanned(tmp_path)
+    cache.offer(kept)
+    cache.offer(other := run(8))
+    assert_pieces(cache, kept, gone)
+    cache.close()
+    cache = await scanned(tmp_path)
+    assert_pieces(cache, kept, gone)
+    assert merged((await cache.range(7, 0, kept.end)).unused) == list(gone)
+    await cache.evict({8: Ranges([(0, 10)])})
+    assert_pieces(cache, kept, gone)
+    await cache.evict({7: Ranges([(0, 50)])})
+    assert_pieces(cache, kept, [(0, 50), *gone])
+    assert_pieces(cache, other, [(0, 10)])
+    cache.close()
+
+
+async def test_a_block_whose_list_of_freed_bytes_is_damaged_is_not_used(tmp_path):
+    cache = await scanned(tmp_path)
+    cache.offer(Run(7, 0, run(7, 1).data, ReadReply(0, (), ((100, 140),))))
+    cache.close()
+    ((_, path),) = cache._segments.paths()
+    data = bytearray(path.read_bytes())
+    data[blockrecords.HEADER_BYTES] += 1
+    path.write_bytes(data)
+    cache = await scanned(tmp_path)
+    assert not cache.has(7, 0)
+    cache.close()
+
+
+async def test_the_freed_pages_in_the_cache_of_an_earlier_release_are_not_taken_for_contents(tmp_path):
+    cache, kept = await scanned(tmp_path), run(7, 2)
+    cache.offer(kept)
+    cache.close()
+    ((_, path),) = cache._segments.paths()
+    fields = blockrecords._HEADER.pack(0x43564245, 7, 0, kept.end, 0, 0b110, *[0] * 14)
+    path.write_bytes(fields + crc32c(fields).to_bytes(4, "little") + path.read_bytes())
+    cache = await scanned(tmp_path)
+    assert_pieces(cache, kept, [(BLOCK_BYTES + PAGE_BYTES, BLOCK_BYTES + 3 * PAGE_BYTES)])
+    cache.close()
 
 
 async def test_a_short_range_does_not_keep_its_block_in_memory(cache):

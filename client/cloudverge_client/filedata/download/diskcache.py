@@ -23,7 +23,7 @@ import contextlib
 import math
 import os
 from array import array
-from collections.abc import Callable, Iterable, Iterator
+from collections.abc import Callable, Iterable, Iterator, Sequence
 from pathlib import Path
 
 import structlog
@@ -31,15 +31,7 @@ import trio
 
 from cloudverge_client.filedata.buffers import after, before, body_crcs
 from cloudverge_client.filedata.download.blockparts import BlockParts
-from cloudverge_client.filedata.download.diskformat import (
-    HEADER_BYTES,
-    RECORD_BYTES,
-    Block,
-    Record,
-    header_of,
-    records_in,
-    unused_pages,
-)
+from cloudverge_client.filedata.download.diskformat import RECORD_BYTES, Block, Record, header_of, records_in
 from cloudverge_client.filedata.download.evicting import SCRATCH, Unwanted, rewrite
 from cloudverge_client.filedata.download.filereads import FileReads
 from cloudverge_client.filedata.download.growingblocks import GrowingBlocks, Stretch
@@ -54,6 +46,7 @@ from cloudverge_protocol.checksum import Buffer, crc32c
 from cloudverge_protocol.ids import BLOCK_BYTES
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import ReadReply
+from cloudverge_protocol.ranges import Range, common, merged, without
 
 log = structlog.get_logger(__name__)
 
@@ -211,7 +204,7 @@ class DiskCache:
     async def part(self, chunk: int, offset: int, end: int) -> memoryview | None:
         """Read and verify the bytes from ``offset`` to ``end``, or to the end of the block.
 
-        Returns None if the block is not cached, or if the chunkserver had freed some of its pages.
+        Returns None if the block is not cached, or if the chunkserver had freed some of its bytes.
         """
         key, low = key_of(chunk, offset), offset % BLOCK_BYTES
         block = self._index.get(key)
@@ -240,9 +233,11 @@ class DiskCache:
         the disk.
         """
         for first in range(start - start % BLOCK_BYTES, end, BLOCK_BYTES):
-            at = max(first, start)
-            if data := max(self._copies(chunk, first), key=len, default=b"")[at - first : end - first]:
-                yield at, data
+            lacking = [(max(first, start), end)]
+            for data, unused in sorted(self._copies(chunk, first), key=lambda copy: -len(copy[0])):
+                found = common(lacking, without([(first, first + len(data))], unused))
+                yield from ((low, data[low - first : high - first]) for low, high in found)
+                lacking = without(lacking, found)
             for low, data in self._part_copies(chunk, first):
                 if inside := data[max(0, start - low) : max(0, end - low)]:
                     yield max(low, start), inside
@@ -261,18 +256,22 @@ class DiskCache:
                 if _matches(memoryview(data), [part]):
                     yield first + part.low, data
 
-    def _copies(self, chunk: int, first: int) -> Iterator[bytes]:
-        """Yield every copy of the block at ``first``, from memory and disk. The copies can differ in length."""
+    def _copies(self, chunk: int, first: int) -> Iterator[tuple[bytes, Sequence[Range]]]:
+        """Yield every copy of the block at ``first``, from memory and disk, with the ranges that were freed in it.
+
+        The copies can differ in both.
+        """
         if (grown := self._growing.get(chunk, first)) is not None:
-            yield bytes(grown.data)
+            yield bytes(grown.data), ()
         for each in (*self.queue, *self.uncommitted):
-            if each.chunk == chunk and each.start <= first < each.start + each.length and not each.unused:
-                yield b"".join(before(list(after(each.buffers, first - each.start)), BLOCK_BYTES))
-        if (block := self._index.get(key_of(chunk, first))) is not None and not block.unused:
+            if each.chunk == chunk and each.start <= first < each.start + each.length:
+                buffers = before(list(after(each.buffers, first - each.start)), BLOCK_BYTES)
+                yield b"".join(buffers), merged(each.unused)
+        if (block := self._index.get(key_of(chunk, first))) is not None:
             with contextlib.suppress(OSError):
                 data = os.pread(self._segments.reading(block.segment), block.length, block.position)
                 if _matches(memoryview(data), [block]):
-                    yield data
+                    yield data, block.unused_ranges
 
     async def _read(self, segment: int, position: int, length: int) -> memoryview:
         """Read a part of a segment file. Returns fewer bytes after an error."""
@@ -416,10 +415,11 @@ class DiskCache:
                 for start in range(first, first + length, RECORD_BYTES):
                     part, rest = list(before(rest, RECORD_BYTES)), list(after(rest, RECORD_BYTES))
                     size, crcs = sum(map(len, part)), tuple(body_crcs(part, start))
-                    pages = unused_pages(unused, start, size)
-                    at = position + HEADER_BYTES * (2 if pages else 1)
-                    record = Record(segment, at, chunk, start, size, crcs, pages)
-                    os.pwritev(fd, [header_of(record), *part], position)
+                    freed = common(merged(unused), [(start, start + size)]) if unused else ()
+                    record = Record(segment, position, chunk, start, size, crcs, freed)
+                    header = header_of(record)
+                    os.pwritev(fd, [header, *part], position)
+                    record = record._replace(position=position + len(header))
                     position = record.position + record.length
                     records.append(record)
         finally:
@@ -538,10 +538,8 @@ def _page_crcs(data: memoryview) -> array[int]:
 
 
 def _run_of(chunk: int, start: int, data: memoryview, blocks: list[Block]) -> Run:
-    unused = [
-        each for index, block in enumerate(blocks) for each in block.unused_from(start + index * BLOCK_BYTES)
-    ]
-    return Run(chunk, start, data, ReadReply(start, (), tuple(unused)))
+    unused = tuple(each for block in blocks if block.unused for each in block.unused_ranges)
+    return Run(chunk, start, data, ReadReply(start, (), unused))
 
 
 def _matches(data: memoryview, blocks: list[Block]) -> bool:

@@ -65,7 +65,7 @@ def _remains(record: Record, source: BinaryIO, unwanted: Unwanted) -> Iterator[t
         return
     for index, (_, block) in enumerate(record.blocks()):
         first = record.start + index * BLOCK_BYTES
-        unused = Ranges(block.unused_from(first))
+        unused = Ranges(block.unused_ranges)
         gaps = unwanted[record.chunk].gaps(first, first + block.length)
         data = os.pread(source.fileno(), block.length, block.position) if gaps else b""
         if crc32c(data) != block.crc:

@@ -259,8 +259,7 @@ class Reader:
     async def _asked_again(self, wanted: Wanted) -> Run:
         """Fetch a block again from a replica that has the wanted byte, because our copy lists that byte as freed.
 
-        That can succeed, because the disk cache records unused bytes only by whole pages, and because after a restore
-        some replicas can have bytes that others have freed.
+        That can succeed, because after a restore some replicas can have bytes that others have freed.
         """
         at = wanted.start
         start, end = self._access.rounded(at, min(wanted.end, _next_block(at)))
