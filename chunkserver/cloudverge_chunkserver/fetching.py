@@ -39,6 +39,7 @@ from cloudverge_protocol.checksum import crc32c, piece_crcs
 from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied
 from cloudverge_protocol.ids import BLOCK_BYTES, CHUNK_BYTES, PAGE_BYTES, ChunkId, Epoch
 from cloudverge_protocol.messages import FrameType, Place, Read, ReadReply, ReplicaFetch
+from cloudverge_protocol.ranges import common
 from cloudverge_protocol.sidecar import (
     LOST_CRC,
     PARTIAL_LIMIT,
@@ -78,8 +79,7 @@ def completed(own: Piece, other: Piece, span: Span) -> Piece:
     data = bytearray(own.data)
     for start, end in own.unused:
         data[start - span.start : end - span.start] = other.data[start - span.start : end - span.start]
-    both = [(max(a, c), min(b, d)) for a, b in own.unused for c, d in other.unused if a < d and c < b]
-    return Piece(memoryview(data), piece_crcs(data, span.start), both)
+    return Piece(memoryview(data), piece_crcs(data, span.start), common(own.unused, other.unused))
 
 
 async def ask_source(links: Links, source: Place, wanted: ReplicaFetch, span: Span) -> Piece:

@@ -48,7 +48,11 @@ def test_purged_bytes_leave_the_disks_and_later_backups_however_few_they_are(mak
     wait_until(lambda: not is_on_disks(cluster), 180, "the bytes have left the disks", 0.5)
     mount = cluster.remount_cold(mount)
     (mount / "later").unlink()
-    for _ in range(2):  # the second time from the cache
+    program("cv", "pin", mount / "before")
+    assert (mount / "after").read_bytes() == b"a" * 100
+    mount.umount()
+    mount = cluster.mount_again(mount)
+    with cluster.silent():
         assert [(mount / name).read_bytes() for name in ("before", "after")] == [b"b" * 100, b"a" * 100]
     assert_consistent(lambda: try_program("cv", "fsck", "--read-data", "--dir", cluster.home))
 

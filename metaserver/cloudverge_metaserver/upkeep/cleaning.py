@@ -20,8 +20,8 @@ some time later, because reads that are under way may still use older extents. A
 error, never zeroes. A backup that was taken before a page was found unused may need it, so the page is kept for as long
 as the backup keeps contents.
 
-A server that is away frees the pages after its return. The pages of a chunk in a bucket are freed only after
-``returning`` has brought the chunk back to the disks.
+A server that is away frees the pages after its return. If a server fails to free purged bytes, all are asked again. The
+pages of a chunk in a bucket are freed only after ``returning`` has brought the chunk back to the disks.
 """
 
 import asyncio
@@ -99,18 +99,19 @@ _STORE: Final = """
 _DUE: Final = f"""
     select u.chunk, u.found_at, u.pages, u.purged, u.waits_for, c.sealed_length from meta.unused_pages u
     join meta.chunks c on c.chunk = u.chunk and c.state = {ChunkState.SEALED}
-    where u.found_at < clock_timestamp() - $1::float8 * interval '1 s' and not {needed_since("u.found_at")}
+    where coalesce(u.failed_at, u.found_at) < clock_timestamp() - $1::float8 * interval '1 s'
+        and not {needed_since("u.found_at")}
         and (u.waits_for is null or u.waits_for && $3::bigint[])
         and not exists (select from meta.objects o where o.chunk = u.chunk and o.state <> {ObjectState.SENDING})
         and not {HAS_DIFFERING_COPY}
-    order by u.waits_for is not null, u.found_at limit $2
+    order by u.waits_for is not null, coalesce(u.failed_at, u.found_at) limit $2
 """  # noqa: S608
 _FREED: Final = "delete from meta.unused_pages where chunk = $1 and found_at <= $2"
 _CLEANED: Final = """
     update meta.chunks set needs_digest = true, freed_bytes = greatest(freed_bytes, $2) where chunk = $1
 """
 _FAILED: Final = """
-    update meta.unused_pages set found_at = clock_timestamp() where chunk = $1 and found_at = $2
+    update meta.unused_pages set failed_at = clock_timestamp() where chunk = $1 and found_at = $2
 """
 _WAITS: Final = """
     with older as (delete from meta.unused_pages where chunk = $1 and found_at < $2)
@@ -227,12 +228,11 @@ class Cleaning:
         pages = {ChunkId(row["chunk"]): Pages(row["sealed_length"]) for row in rows}
         async with self._database.snapshot() as connection:
             found_at = await connection.fetchval("select clock_timestamp()")
-            purged = await PurgedSearch.begin(connection, pages)
+            purged = await PurgedSearch.begin(connection, space, pages)
             for of_past in (False, True):
                 async for regions in all_extents(connection, space, pause_factor, of_past=of_past):
-                    extents = [row["packed"] for row in regions]
-                    await asyncio.to_thread(note_used, pages, extents)
-                    await asyncio.to_thread(purged.note_used, extents)
+                    await asyncio.to_thread(note_used, pages, [row["packed"] for row in regions])
+                    await asyncio.to_thread(purged.note_used, regions, of_past=of_past)
         packed = await asyncio.to_thread(lambda: [each.pack() for each in pages.values()])
         unused = [row["unused"] for row in rows]
         sizes = [each.unused_bytes for each in pages.values()]
@@ -252,11 +252,15 @@ class Cleaning:
             began_s = time.monotonic()
             found = Pages(length, pages)
             unused = tuple(merged([*found.unused(), *ranges_in(purged)]))
-            is_done, away = await self._clean(ChunkId(chunk), unused, waits_for)
+            answers, away = await self._clean(ChunkId(chunk), unused, waits_for)
+            must_repeat = bool(purged) and not all(answers)
+            is_done = any(answers) and not must_repeat
             async with self._database.connection() as connection:
                 if is_done:
                     await connection.execute(_CLEANED, chunk, found.unused_bytes)
-                if away:
+                if must_repeat:
+                    await connection.execute(_FAILED, chunk, found_at)
+                elif away:
                     await connection.execute(_WAITS, chunk, found_at, away)
                 else:
                     await connection.execute(_FREED if is_done or waits_for else _FAILED, chunk, found_at)
@@ -268,17 +272,22 @@ class Cleaning:
 
     async def _clean(
         self, chunk: ChunkId, unused: Ranges, only: list[ServerId] | None
-    ) -> tuple[bool, list[ServerId]]:
+    ) -> tuple[list[bool], list[ServerId]]:
         """Free these ranges on all servers with a replica, or on those in ``only``.
 
-        Returns whether at least one server has freed them, and the servers that are away.
+        Returns whether each server that has answered has freed them, and the servers that are away.
         """
         async with self._database.connection() as connection:
             rows = await connection.fetch(_PLACES, chunk, only)
         places = [Place(ServerId(row["server"]), row["host"], row["frame_port"]) for row in rows]
         answering = [place for place in places if place.server in self._answering]
         done = await asyncio.gather(*(self._clean_on(place, chunk, unused) for place in answering))
-        return any(done), [place.server for place in places if place.server not in self._answering]
+        answers = [
+            is_done
+            for place, is_done in zip(answering, done, strict=True)
+            if is_done or place.server in self._answering
+        ]
+        return answers, [place.server for place in places if place.server not in self._answering]
 
     async def _clean_on(self, place: Place, chunk: ChunkId, unused: Ranges) -> bool:
         ticket = self._desk.control(place.server, time.time())

@@ -11,11 +11,11 @@ from cloudverge_metaserver.upkeep import allextents, cleaning
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import remove
-from cloudverge_protocol.errors import Code, Unavailable
+from cloudverge_protocol.errors import ChunkFault, Code, Unavailable
 from cloudverge_protocol.ids import CHUNK_BYTES, PAGE_BYTES
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import Empty, Purge, Snapshot
-from cloudverge_protocol.operations import ChunkDone, CloneRange, Unlink, Write
+from cloudverge_protocol.operations import ChunkDone, CloneRange, Reap, Unlink, Write
 from cloudverge_protocol.retention import POLICY
 from tests.fixtures.wiring import ignore
 from tests.metaserver.conftest import NOW_NS, keep_history
@@ -26,12 +26,14 @@ pytestmark = pytest.mark.anyio
 class Chunkservers:
     """The connections to them. ``cleaned``: the ranges by chunk and server."""
 
-    def __init__(self, *away: int) -> None:
-        self.cleaned, self.away = {}, away
+    def __init__(self, *away: int, failing=()) -> None:
+        self.cleaned, self.away, self.failing = {}, away, failing
 
     async def call(self, place, _kind, message, _reply, timeout_s=0.0):
         if place.server in self.away:
             raise Unavailable(Code.UNREACHABLE, "it is away")
+        if place.server in self.failing:
+            raise ChunkFault(Code.DAMAGED, "its disk has failed")
         self.cleaned[message.chunk, place.server] = message.unused
         return Empty()
 
@@ -42,8 +44,8 @@ def clean(world, monkeypatch):
     monkeypatch.setattr(cleaning, "NORMAL", cleaning.Worth(1, 0.1, 0.125))
     monkeypatch.setattr(allextents, "REGIONS_AT_ONCE", 7)
 
-    async def run(*away: int) -> Chunkservers:
-        links = Chunkservers(*away)
+    async def run(*away: int, failing=()) -> Chunkservers:
+        links = Chunkservers(*away, failing=failing)
         job = Cleaning(
             world.database, world.servers, links, TicketDesk(world.chunks._desk.key, "c" * 32), 0.0
         )
@@ -98,9 +100,9 @@ async def test_exactly_the_pages_without_a_used_byte_are_freed(world, mount, cle
         assert ranges[-1][1] <= sum(sizes)
 
 
-async def purge(mount, name, ino):
-    await mount.do(Unlink(1, name, ino, False, NOW_NS))
-    await Purging(mount.world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (ino,), True))
+async def purge(mount, name, ino, *, is_open=False, full=True):
+    await mount.do(Unlink(1, name, ino, is_open, NOW_NS))
+    await Purging(mount.world.database, ignore).step(mount.who, Purge(1, mount.opened.session, (ino,), full))
 
 
 async def let_purged_bytes_wait(world):
@@ -121,23 +123,89 @@ async def test_exactly_the_purged_bytes_are_freed_however_few_they_are(world, mo
     assert not (await clean()).cleaned
 
 
-@pytest.mark.parametrize("holder", ["copy", "snapshot"])
+async def test_emptying_the_trash_leaves_its_bytes_to_the_ordinary_cleaning(world, mount, clean):
+    await keep_history(world)
+    _, files = await filled(mount, [100, 40, 1 << 20])
+    await purge(mount, b"1", files[1].ino, full=False)
+    await let_purged_bytes_wait(world)
+    assert await world.value("select sum(past_bytes) from meta.chunks") == 0
+    assert not (await clean()).cleaned
+    assert not await world.sql("select from meta.purged_bytes"), "backups would send the neighbours again"
+
+
+async def copy_of(mount, ino, size):
+    copy = mount.create(1, b"copy")
+    await mount.do(copy, CloneRange(ino, 0, size, copy.ino, 0, NOW_NS))
+    return copy.ino
+
+
+@pytest.mark.parametrize("holder", ["deleted copy", "snapshot", "program"])
 async def test_purged_bytes_stay_as_long_as_something_needs_them_and_no_longer(world, mount, clean, holder):
     await keep_history(world)
     _, files = await filled(mount, [100, 40, 1 << 20])
-    if holder == "copy":
-        copy = mount.create(1, b"copy")
-        await mount.do(copy, CloneRange(files[1].ino, 0, 40, copy.ino, 0, NOW_NS))
-    else:
+    if holder == "deleted copy":
+        await mount.do(Unlink(1, b"copy", await copy_of(mount, files[1].ino, 40), False, NOW_NS))
+    elif holder == "snapshot":
         await Snapshots(world.database, POLICY).change(mount.who, Snapshot(1, 1, b"s"))
-    await purge(mount, b"1", files[1].ino)
+    await purge(mount, b"1", files[1].ino, is_open=holder == "program")
     await let_purged_bytes_wait(world)
     assert not any((await clean()).cleaned.values())
-    if holder == "copy":
-        await mount.do(Unlink(1, b"copy", copy.ino, False, NOW_NS))
+    if holder == "program":
+        await mount.do(Reap(files[1].ino))
     await remove(world.database, "extents", "space = $1", 1)  # as when the trash or the snapshot has ended
     await let_purged_bytes_wait(world)
     assert list((await clean()).cleaned.values()) == [((100, 140),)] * 2
+
+
+async def test_the_bytes_of_a_present_file_do_not_count_as_purged(world, mount, clean):
+    await keep_history(world)
+    _, files = await filled(mount, [100, 40, 1 << 20])
+    copy = await copy_of(mount, files[1].ino, 30)
+    await purge(mount, b"1", files[1].ino)
+    await let_purged_bytes_wait(world)
+    assert list((await clean()).cleaned.values()) == [((130, 140),)] * 2
+    assert await world.value("select ranges::text || pending::text from meta.purged_bytes") == "{[130,140)}{}"
+    await mount.do(Unlink(1, b"copy", copy, False, NOW_NS))
+    await remove(world.database, "extents", "space = $1", 1)
+    await let_purged_bytes_wait(world)
+    assert not (await clean()).cleaned
+
+
+async def test_a_file_that_is_purged_while_a_pass_sees_it_as_present_is_erased(
+    world, mount, clean, monkeypatch
+):
+    await keep_history(world)
+    _, files = await filled(mount, [100, 40, 1 << 20])
+    copies = [await copy_of(mount, files[1].ino, 40)]
+    await purge(mount, b"1", files[1].ino)
+
+    async def after_a_purge(*arguments, **options):
+        if copies:
+            await purge(mount, b"copy", copies.pop())
+        async for regions in allextents.all_extents(*arguments, **options):
+            yield regions
+
+    monkeypatch.setattr(cleaning, "all_extents", after_a_purge)
+    await let_purged_bytes_wait(world)
+    assert not any((await clean()).cleaned.values())
+    await let_purged_bytes_wait(world)
+    assert list((await clean()).cleaned.values()) == [((100, 140),)] * 2
+
+
+@pytest.mark.parametrize("case", ["one fails", "both fail", "one fails after its return"])
+async def test_a_replica_that_fails_to_free_purged_bytes_is_asked_again(world, mount, clean, case):
+    await keep_history(world)
+    chunk, files = await filled(mount, [100, 40, 1 << 20])
+    one, other = [row["server"] for row in await world.sql("select server from meta.servers order by server")]
+    await purge(mount, b"1", files[1].ino)
+    await let_purged_bytes_wait(world)
+    await (clean(one) if case == "one fails after its return" else clean(failing=(one, other)))
+    await world.sql("update meta.unused_pages set found_at = found_at - interval '1 hour'")
+    await world.sql("""insert into meta.backups (name, keeps_until)
+        values ('without the file', clock_timestamp() + interval '1 day') returning 1""")
+    await clean(failing=(one, other) if case == "both fail" else (one,))
+    assert (await clean()).cleaned[chunk, one] == ((100, 140),)
+    assert not (await clean()).cleaned
 
 
 async def test_a_cleaned_chunk_is_cleaned_again_when_more_is_unused(mount, clean):

@@ -13,7 +13,8 @@ A large purge goes in steps, one request each. A step:
    snapshot keeps only leave the trash;
 5. writes PURGED into the oplog, so that mounts and web servers drop what they have cached of the history.
 
-The bytes are only noted (``purgedbytes``). ``deadchunks`` and ``cleaning`` free them when no file or backup needs them.
+``deadchunks`` and ``cleaning`` free the bytes later, when no file or backup needs them. A full purge notes them, so
+that they go however few they are (``purgedbytes``).
 
 A step takes many short transactions, so that other work in the space goes on. But a restore must not run in between.
 For example, Ann empties the trash while Bob restores report.odt from it. If his restore were committed after the step
@@ -42,7 +43,7 @@ from cloudverge_metaserver.upkeep.history.purgereach import Reach, Reaching, use
 from cloudverge_metaserver.upkeep.history.purgesnapshots import snapshots_with, staying
 from cloudverge_metaserver.upkeep.history.purgewait import check_all_confirmed
 from cloudverge_metaserver.upkeep.history.thinning import TABLES, remove, take_out
-from cloudverge_metaserver.upkeep.purgedbytes import note_purged
+from cloudverge_metaserver.upkeep.purgedbytes import note_purged, note_still_open
 from cloudverge_protocol.errors import Code, Denied, Refused
 from cloudverge_protocol.ids import ID_MAX, InodeId, Seq, SessionId, SpaceId
 from cloudverge_protocol.keys import Name
@@ -176,10 +177,11 @@ class Purging:
         for part in _parts(reach.whole.union(reach.partly, reach.roots)):
             async with self._database.transaction() as connection:
                 await forget_earlier_facts(connection, space, part)
+            if message.full:
+                await note_still_open(self._database, space, part)
         for table, which, *keys in _confirmed_steps(reach, message):
-            if (
-                table == "extents"
-            ):  # also those that a snapshot keeps, so that their bytes go after the snapshot
+            # This includes the extents that a snapshot keeps, so that their bytes go after the snapshot.
+            if message.full and table == "extents":
                 await note_purged(self._database, which, space, *keys)
             stays = staying(table, message)
             await take_out(self._database, table, f"{which} and {stays}", space, *keys)

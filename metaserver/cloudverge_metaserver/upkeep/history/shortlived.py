@@ -17,7 +17,7 @@ snapshots when it goes early. Named snapshots never change.
 """
 
 from collections import Counter
-from collections.abc import Awaitable, Callable, Iterable
+from collections.abc import Awaitable, Callable, Iterable, Mapping
 from itertools import batched
 from typing import Final, NamedTuple
 
@@ -54,10 +54,11 @@ _MARK: Final = f"""
     update meta.past_dentries set is_short_lived = true
     where ctid = any(array(select ctid {_SUPERSEDED} limit {AT_ONCE}))
 """  # noqa: S608
+IS_BRIEF: Final = f"d.is_brief is true and d.kind <> {FOLDER}"  # SQL about a past name ``d``
 _STATES: Final = f"""
     select d.ino, d.parent, d.name, coalesce(i.size - i.hole_bytes, 0),
         extract(epoch from now() - d.ended_at)::float8, coalesce(d.deletion, -d.until),
-        d.is_brief is true and d.kind <> {FOLDER},
+        {IS_BRIEF},
         exists (select from meta.past_inodes p where space = $1 and ino = d.ino and {IN_MOMENT} offset 0)
     from (
         select * from meta.past_dentries where space + 0 = $1 and is_short_lived and deleted
@@ -80,6 +81,7 @@ _NAMES: Final = "space + 0 = $1 and ino + 0 = any($2::bigint[])"
 _TELLS_OF_LOSS: Final = """p.deleted and exists (
     select from meta.past_inodes f where f.space = $1 and f.ino = p.parent and f.deleted offset 0
 )"""
+_UNLESS_TELLING: Final = f"{_NAMES} and not ({_TELLS_OF_LOSS})"
 # Takes names out of the automatic snapshots before their inodes go, so that no snapshot has a name without an inode.
 _OUT_OF_MOMENTS: Final = f"""
     update meta.past_dentries p set version = until where {_NAMES} and {IN_MOMENT} and not {IN_SNAPSHOT}
@@ -172,14 +174,15 @@ class ShortLived:
                         return
             self._restores.stop_waiting(space)
             await self._end(space, gone.ended, _NAMES, IN_MOMENT)
-            await self._end_early(space, gone.too_many, _NAMES)
-            await self._end_early(space, gone.too_large, f"{_NAMES} and not ({_TELLS_OF_LOSS})")
+            for early, names in ((gone.too_many, _NAMES), (gone.too_large, _UNLESS_TELLING)):
+                await self.end_early(space, {state.ino: state.is_brief for state in early}, names)
             if len(states) < READ_AT_ONCE or not any(gone):
                 self._checked[space] = newest, disks_are_full
 
-    async def _end_early(self, space: SpaceId, states: list[State], names: str) -> None:
-        await self._end(space, {state.ino for state in states if not state.is_brief}, names, IN_MOMENT)
-        brief = {state.ino for state in states if state.is_brief}
+    async def end_early(self, space: SpaceId, is_brief: Mapping[InodeId, bool], names: str = _NAMES) -> None:
+        """Remove the states in ``is_brief`` before their day has ended. ``names``: SQL for the names that go."""
+        brief = {ino for ino in is_brief if is_brief[ino]}
+        await self._end(space, is_brief.keys() - brief, names, IN_MOMENT)
         for part in batched(sorted(brief), AT_ONCE):
             async with self._database.on_space(space) as connection:
                 await connection.execute(_OUT_OF_MOMENTS, space, part)

@@ -13,6 +13,7 @@ Nothing goes before its time, however full the disks or a quota are (I33), excep
 """
 
 import asyncio
+from functools import partial
 from typing import Final, NamedTuple
 
 import asyncpg
@@ -114,7 +115,7 @@ class Thinning:
 
     def __init__(self, database: Database, servers: Servers, policy: str = "") -> None:
         self._database, self._servers, self._policy = database, servers, policy
-        self._short_lived = ShortLived(database, self._end_trash)
+        self._short_lived = ShortLived(database, partial(end_trash, database))
         self._holds, self._restores = BackupHolds(database, servers), RunningRestores()
         self._done: dict[SpaceId, _Pass] = {}
 
@@ -193,13 +194,7 @@ class Thinning:
     async def empty_trash(self, space: SpaceId, before_s: float) -> None:
         """Remove what was deleted before this time, except rows that a moment needs."""
         for table in TABLES:
-            await self._end_trash(table, _OLD, space, before_s)
-
-    async def _end_trash(
-        self, table: str, which: str, space: SpaceId, argument: object, staying: str = IN_MOMENT
-    ) -> None:
-        await take_out(self._database, table, f"{which} and {staying}", space, argument)
-        await remove(self._database, table, f"{which} and not {staying}", space, argument)
+            await end_trash(self._database, table, _OLD, space, before_s)
 
 
 async def _forget_moments(
@@ -212,6 +207,14 @@ async def _forget_moments(
         seq = await connection.fetchval(_LAST, space)
         low, high = zip(*gaps(moments, gone, seq), strict=True)
         await connection.execute(_NOTE, space, low, high)
+
+
+async def end_trash(
+    database: Database, table: str, which: str, space: SpaceId, argument: object, staying: str = IN_MOMENT
+) -> None:
+    """Take the rows that match ``which`` out of the trash, and delete those that do not match ``staying``."""
+    await take_out(database, table, f"{which} and {staying}", space, argument)
+    await remove(database, table, f"{which} and not {staying}", space, argument)
 
 
 async def take_out(database: Database, table: str, which: str, space: SpaceId, *arguments: object) -> None:
