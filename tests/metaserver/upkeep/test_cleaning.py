@@ -130,7 +130,7 @@ async def test_emptying_the_trash_leaves_its_bytes_to_the_ordinary_cleaning(worl
     await let_purged_bytes_wait(world)
     assert await world.value("select sum(past_bytes) from meta.chunks") == 0
     assert not (await clean()).cleaned
-    assert not await world.sql("select from meta.purged_bytes"), "backups would send the neighbours again"
+    assert not await world.sql("select 1 from meta.purged_bytes"), "backups would send the neighbours again"
 
 
 async def copy_of(mount, ino, size):
