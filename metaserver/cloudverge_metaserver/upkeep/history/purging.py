@@ -280,7 +280,8 @@ def _confirmed_steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *
     """``_steps``, limited to the rows that ended up to ``Purge.until``."""
     for table, which, *keys in _steps(reach, message):
         # The "- 0" keeps PostgreSQL from choosing an index on ``until`` for this condition.
-        yield table, f"{which} and p.until - 0 <= ${len(keys) + 2}", *keys, message.until or ID_MAX
+        keys.append(message.until or ID_MAX)
+        yield table, f"{which} and p.until - 0 <= ${len(keys) + 1}", *keys
 
 
 def _steps(reach: Reach, message: Purge) -> Iterator[tuple[str, str, *tuple[object, ...]]]:
