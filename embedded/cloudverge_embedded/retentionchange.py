@@ -27,7 +27,7 @@ class _Change(msgspec.Struct, frozen=True):
 
 
 def with_stored_rules(root: Path, wish: Wish) -> Wish:
-    """Store the wish's retention, and return the rest of the wish. Raises typer.Abort if the user declines.
+    """Store the wish's retention, and return the wish with all rules. Raises typer.Abort if the user declines.
 
     An existing cluster is started for this. A new one gets its rules as a start option of its metaserver.
     """
@@ -43,12 +43,12 @@ def with_stored_rules(root: Path, wish: Wish) -> Wish:
     try:
         cluster = RunningCluster(root)
         _confirm(cluster.metaserver("PUT", _PATH, _Change, {"rules": rules, "dry_run": True}, COUNT_WITHIN_S))
-        cluster.metaserver("PUT", _PATH, _Change, {"rules": rules}, COUNT_WITHIN_S)
+        stored = cluster.metaserver("PUT", _PATH, _Change, {"rules": rules}, COUNT_WITHIN_S)
     except typer.Abort, CloudVergeError:
         bring_up(root, rest)
         raise
-    # The start option is outdated now, and must not reach a database that is restored later.
-    return replace(rest, retention=DEFAULT)
+    # As a start option, the rules also reach a database that is restored from an older backup.
+    return replace(rest, retention=stored.policy)
 
 
 def _confirm(change: _Change) -> None:

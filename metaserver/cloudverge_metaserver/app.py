@@ -119,6 +119,7 @@ _log = structlog.get_logger("cloudverge.metaserver")
 
 LAST_MARK_WITHIN_S: Final = 2.0
 KEYS_TRIES: Final = 10
+THINNING_PAUSE_S: Final = 3600.0
 CANCEL_AGAIN_S: Final = 2.0
 HISTORY_EVERY_S: Final = 2.0
 REACHED_WITHIN_S: Final = 10.0
@@ -502,6 +503,11 @@ def _jobs(
             repairer.spreading.begin()
         return await repairer.run()
 
+    async def thin() -> bool:
+        return time.monotonic() >= thins_from_s and await thinning.run()
+
+    # The pause ends by itself, because the command that has asked for it can be killed.
+    thins_from_s = time.monotonic() + (THINNING_PAUSE_S if settings.pause_thinning else 0.0)
     deletion = Deletion(database, servers, links, desk, settings.delete_grace_s)
     thinning = Thinning(database, servers)
     cleaning = Cleaning(database, servers, links, desk, settings.delete_grace_s)
@@ -516,7 +522,7 @@ def _jobs(
         Job("reap", Reaper(database).run, 10.0, kicked=wake.reap),
         Job("delete", deletion.run, 3.0, database, wake.delete),
         Job("clean", cleaning.run, CLEAN_EVERY_S, database, wake.clean),
-        *(() if settings.pause_thinning else (Job("thin", thinning.run, 10.0, database, wake.thin),)),
+        Job("thin", thin, 10.0, database, wake.thin),
         Job("repair", repair, 5.0, database, wake.repair),
         Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
         Job("digests", compare.run, comparing.EVERY_S, database, keeps_pace=compare.is_within_round),

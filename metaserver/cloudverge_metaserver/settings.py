@@ -67,7 +67,7 @@ class MetaSettings(DatabaseSettings):
         "stored in the database when it changes, and stays without this option; a time for the trash that was set on "
         "the page wins",
     )
-    pause_thinning: bool = Field(False, description="delete no history whose retention has ended")
+    pause_thinning: bool = Field(False, description="delete no history for an hour after the start")
     links_port: int = Field(
         0,
         ge=0,

@@ -84,3 +84,17 @@ def test_a_full_history_refuses_new_files_until_the_trash_is_emptied(cluster):
     mount.sync()
     program("cv", "trash", "--empty", "--yes", mount.path)
     assert not is_refused()
+
+
+@pytest.mark.slow
+def test_a_restored_backup_follows_the_last_rules_of_the_operator():
+    with closing(Cluster(1, 1)) as cluster:
+        cluster.up()
+        folder = "--dir", cluster.home
+        program("cv", "up", *folder, "--retention", "trash=2d", within_s=UP_WITHIN_S)
+        cluster.sql("update meta.cluster_trash set chosen_hours = 24")
+        backup = program("cv", "backup", *folder, within_s=UP_WITHIN_S).split()[-1]
+        program("cv", "up", *folder, "--retention", "trash=90d", within_s=UP_WITHIN_S)
+        program("cv", "restore-backup", backup, "--yes", *folder, within_s=3 * UP_WITHIN_S)
+        ((policy, hours),) = cluster.sql("select policy, chosen_hours from meta.cluster_trash")
+        assert (policy, hours) == ("all=1d,hourly=7d,daily=31d,weekly=365d,trash=90d", None)

@@ -49,6 +49,10 @@ _MOUNTS: Final = (
     "Mounts first save their pinned and wholly cached files that the backup lacks in their recovery folder. "
     "cv status on each device tells how to put them back."
 )
+_RETENTION: Final = (
+    "The last rules of cv up --retention stay. If the trash or versions were given more time on the page or with "
+    "cv retention after the backup, set that again at once."
+)
 _NEW_HISTORY: Final = """
     update public.cluster set history = md5(history || pg_catalog.clock_timestamp()::text)
 """
@@ -157,6 +161,7 @@ def replace_cluster(
     check_backup(cluster, saved)
     typer.echo(_MOUNTS, err=True)
     typer.echo(_SYNC_CLIENTS, err=True)
+    typer.echo(_RETENTION, err=True)
     if not yes:
         typer.confirm(
             f"All changes since {taken} will be lost for all users. Restore this backup?", abort=True

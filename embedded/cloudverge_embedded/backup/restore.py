@@ -11,10 +11,11 @@ import asyncio
 import shutil
 import time
 from collections.abc import Callable, Iterator
-from contextlib import contextmanager
+from contextlib import contextmanager, suppress
 from pathlib import Path
 from typing import Final
 
+import asyncpg
 from msgspec.structs import replace
 
 from cloudverge_embedded.backup.dumps import check_dump, reader_of
@@ -34,6 +35,7 @@ from cloudverge_host import strictpath
 from cloudverge_host.clusterfolder import Folder
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol.errors import Code, Refused, Unavailable
+from cloudverge_protocol.retention import retention_of
 
 _POLL_S: Final = 0.05
 _STOP_GRACE_S: Final = 60.0
@@ -47,6 +49,12 @@ _FINISH_OWN_ROW: Final = """
         select name from meta.backups where finished_at is null and not automatic
         order by name = $1 desc, taken_at desc limit 1
     )
+"""
+# The metaserver stores the rules of ``cv up --retention`` at its start, if they have changed since the backup. A shorter
+# time for the trash, which was chosen on the page before that change, would win over them.
+_END_OLD_CHOICE: Final = """
+    update meta.cluster_trash c set chosen_hours = null
+    where chosen_hours < $2 and to_jsonb(c) ->> 'start_option' is distinct from $1
 """
 
 
@@ -93,22 +101,34 @@ def restore_database(
 
     ``adjust`` may change the restored database before the cluster uses it.
     """
+
+    def adjust_all(dsn: str) -> None:
+        if (known := Settings.load(folder)) and known.retention:
+            asyncio.run(_end_old_choice(dsn, known.retention))
+        adjust(dsn)
+
     if not strictpath.exists(folder.settings_file):
         write_atomically(folder.unfinished_restore, bytes(backup))
     if given := external_dsn():
         _restore_external(folder, given, backup)
-        adjust(given)
+        adjust_all(given)
     restore_files(folder, backup)
     settings = settled(folder, wish)
     old = None
     if not settings.external_database:
         binaries = _reader(folder, backup, is_external=False)
-        old = replace_data(folder, settings, backup / DUMP, binaries, adjust=adjust)
+        old = replace_data(folder, settings, backup / DUMP, binaries, adjust=adjust_all)
     elif not given:
         _restore_external(folder, read_dsn(folder, "owner"), backup)
-        adjust(read_dsn(folder, "owner"))
+        adjust_all(read_dsn(folder, "owner"))
     folder.unfinished_restore.unlink(missing_ok=True)
     return old
+
+
+async def _end_old_choice(dsn: str, policy: str) -> None:
+    async with connected(dsn) as connection:
+        with suppress(asyncpg.UndefinedTableError):  # early schemas have no such choice
+            await connection.execute(_END_OLD_CHOICE, policy, retention_of(policy).trash_s // 3600)
 
 
 def restore_metadata(
