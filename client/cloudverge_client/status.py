@@ -96,6 +96,7 @@ class MountStatus(TypedDict, total=False):
     rss_bytes: int
     used_bytes: int
     quota_bytes: int
+    is_history_full: bool
     pinned: PinStatus
     limits: dict[str, int]
     fuse: dict[str, Any]

@@ -4,6 +4,7 @@ from typing import Any, Final, NamedTuple
 
 from cloudverge_cli.commands.verdict import ALMOST_FULL
 from cloudverge_client.words.pendingwork import size_in_words
+from cloudverge_protocol.fulldisk import HISTORY_FULL
 
 
 class Health(NamedTuple):
@@ -25,6 +26,8 @@ def health_of(status: dict[str, Any]) -> Health:
     """The use of the volume, and its most important problem."""
     used, quota = status.get("used_bytes", 0), status.get("quota_bytes", 0)
     problems = list(status["degraded"])
+    if status.get("is_history_full"):
+        problems.insert(0, HISTORY_FULL)
     if quota and used >= quota * ALMOST_FULL:
         problems.insert(
             0,

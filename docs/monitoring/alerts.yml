@@ -44,6 +44,19 @@ groups:
         annotations:
           summary: "the disks are almost full, and the trash, versions and snapshots hold {{ $value | humanize1024 }}B: free space with cv trash --empty, cv purge or cv up --retention"
 
+      - alert: HistoryNearLimit
+        expr: 1.2 < cloudverge_history_quota_ratio <= 1.5
+        for: 1m
+        labels: {severity: warn}
+        annotations:
+          summary: "the history of space {{ $labels.space }} holds {{ $value | humanize }} times its quota, and above 1.5 it refuses new contents"
+
+      - alert: HistoryRefusesContents
+        expr: cloudverge_history_quota_ratio > 1.5
+        labels: {severity: page}
+        annotations:
+          summary: "space {{ $labels.space }} refuses new contents because of its history: free space with cv trash --empty, cv purge or cv retention, or raise the quota"
+
       - alert: DamagedChunks
         expr: cloudverge_chunkserver_damaged_chunks > 0
         for: 10m

@@ -87,6 +87,7 @@ from cloudverge_metaserver.upkeep.checks.inventory import Inventory
 from cloudverge_metaserver.upkeep.cleaning import Cleaning
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_metaserver.upkeep.deletedspaces import Purger
+from cloudverge_metaserver.upkeep.history import measuring
 from cloudverge_metaserver.upkeep.history.purging import Purging
 from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_metaserver.upkeep.jobs import Abandoned, Job
@@ -523,6 +524,7 @@ def _jobs(
         Job("delete", deletion.run, 3.0, database, wake.delete),
         Job("clean", cleaning.run, CLEAN_EVERY_S, database, wake.clean),
         Job("thin", thin, 10.0, database, wake.thin),
+        Job("measure", measuring.Measuring(database).run, measuring.EVERY_S, database),
         Job("repair", repair, 5.0, database, wake.repair),
         Job("copies", copies.run, copycount.EVERY_S, kicked=wake.copies),
         Job("digests", compare.run, comparing.EVERY_S, database, keeps_pace=compare.is_within_round),

@@ -6,8 +6,10 @@ from contextlib import closing
 
 import pytest
 
+from cloudverge_csi.health import health_of
 from cloudverge_embedded.settings import Settings
 from cloudverge_host.clusterfolder import Folder
+from cloudverge_protocol.fulldisk import HISTORY_FULL
 from tests.fixtures.cluster import UP_WITHIN_S, Cluster, program, try_program, wait_until
 from tests.fixtures.sharing import Sharer
 from tests.history.conftest import record_always
@@ -78,6 +80,7 @@ def test_a_full_history_refuses_new_files_until_the_trash_is_emptied(cluster):
 
     wait_until(is_refused, 30, "the mount has heard of the limit")
     wait_until(lambda: "cv trash --empty" in str(mount.status().get("problems")), 30, "the status says why")
+    assert health_of(mount.status()).problem == HISTORY_FULL
     program("cv", "restore", mount / "0")
     assert (mount / "0").read_bytes() == contents[0]
     (mount / "0").unlink()

@@ -50,8 +50,8 @@ _FINISH_OWN_ROW: Final = """
         order by name = $1 desc, taken_at desc limit 1
     )
 """
-# The metaserver stores the rules of ``cv up --retention`` at its start, if they have changed since the backup. A shorter
-# time for the trash, which was chosen on the page before that change, would win over them.
+# The metaserver stores the rules of ``cv up --retention`` at its start, if they have changed since the backup. A
+# shorter time for the trash, which was chosen on the page before that change, would win over them.
 _END_OLD_CHOICE: Final = """
     update meta.cluster_trash c set chosen_hours = null
     where chosen_hours < $2 and to_jsonb(c) ->> 'start_option' is distinct from $1

@@ -16,7 +16,8 @@ def quota_notice(use: HistoryUse, viewer: Identity) -> str:
     if use.is_shared:
         return N_(
             "the history of this owner's spaces (trash, versions and snapshots) holds %(size)s MiB. Above "
-            "%(limit)s MiB, they refuse new contents. To free space, run cv trash --empty or cv purge PATH in them",
+            "%(limit)s MiB, they refuse new contents. To free space, that owner can run cv trash --empty or "
+            "cv purge PATH in them",
             **sizes,
         )
     return N_(
@@ -36,12 +37,14 @@ def quota_problem(use: HistoryUse, viewer: Identity) -> str:
     if use.is_shared:
         return N_(
             "new contents are refused, because the history of this owner's spaces (trash, versions and snapshots) "
-            "holds %(size)s MiB, and the quota allows %(limit)s MiB. Run cv trash --empty or cv purge PATH in them",
+            "holds %(size)s MiB, and the quota allows %(limit)s MiB. That owner can run cv trash --empty or "
+            "cv purge PATH in them. Otherwise ask an administrator for a larger quota",
             **sizes,
         )
     return N_(
         "new contents are refused, because the history of this space (trash, versions and snapshots) holds "
-        "%(size)s MiB, and the quota allows %(limit)s MiB. An owner can run cv trash --empty or cv purge PATH",
+        "%(size)s MiB, and the quota allows %(limit)s MiB. An owner can run cv trash --empty or cv purge PATH. "
+        "Otherwise ask an administrator for a larger quota",
         **sizes,
     )
 

@@ -19,7 +19,7 @@ from cloudverge_metaserver.chunks.counts import count_chunks
 from cloudverge_metaserver.chunks.servers import HEARTBEAT_S, Servers
 from cloudverge_metaserver.database.continuity import Continuity
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.historysize import history_bytes
+from cloudverge_metaserver.database.historysize import estimated_bytes, fullest_histories
 from cloudverge_metaserver.database.roster import Member
 from cloudverge_metaserver.database.sharedquery import SharedQuery
 from cloudverge_metaserver.upkeep.backups import complete_backups, newest_backup_s
@@ -30,6 +30,7 @@ from cloudverge_wire.databasedisk import DatabaseDisk
 from cloudverge_wire.metrics import RequestMeter
 
 HURRIED_HEARTBEAT_S: Final = 0.5  # the interval of heartbeats while a signing key is about to end
+FULLEST_MAX: Final = 100  # spaces in the metric about the limit of the history
 _HOSTS: Final = "select server, host, removed_at is not null as is_removed from meta.servers order by server"
 
 
@@ -182,8 +183,16 @@ async def _measure_history(registry: CollectorRegistry, database: Database, serv
     low = Gauge(
         "cloudverge_disks_low", "1 if too few disks have ample space for new contents", registry=registry
     )
+    ratio = Gauge(
+        "cloudverge_history_quota_ratio",
+        "The history as a multiple of the quota, for the fullest spaces; 0 if it is far from the limit",
+        ["space"],
+        registry=registry,
+    )
     async with database.connection() as connection:
-        size.set(await history_bytes(connection))
+        size.set(await estimated_bytes(connection))
+        for space, quotas in await fullest_histories(connection, FULLEST_MAX):
+            ratio.labels(str(space)).set(quotas)
     low.set(await servers.shortage() is not None)
 
 

@@ -4,3 +4,10 @@ alter table meta.cluster_trash add column policy text, add column start_option t
 update meta.cluster_trash set (policy, start_option) = (
     select settings::json ->> 'retention', settings::json ->> 'retention' from meta.shared_settings
 );
+
+create table meta.history_sizes (
+    space bigint primary key,
+    size_bytes bigint not null,
+    estimated_bytes bigint not null,
+    past_bytes bigint not null
+);

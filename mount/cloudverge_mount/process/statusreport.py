@@ -79,6 +79,7 @@ def describe(config: MountConfig, space: OpenSpace, partial_chunks: Collection[i
         "rss_bytes": resident_bytes(),
         "used_bytes": session.used_bytes,
         "quota_bytes": session.quota_bytes,
+        "is_history_full": session.is_history_full,
         **space.vfs.status(),
     }
     damage = (

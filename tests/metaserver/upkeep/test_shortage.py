@@ -8,7 +8,7 @@ from cloudverge_metaserver.chunks.placement import ServerState
 from cloudverge_metaserver.chunks.servers import Heartbeat
 from cloudverge_metaserver.chunks.shortage import Disk, Shortage, shortage_of
 from cloudverge_metaserver.commit.snapshots import Snapshots
-from cloudverge_metaserver.database.historysize import history_bytes
+from cloudverge_metaserver.database.historysize import estimated_bytes
 from cloudverge_metaserver.upkeep.backupholds import PAUSE_S, BackupHolds
 from cloudverge_metaserver.upkeep.deadchunks import Deletion
 from cloudverge_metaserver.upkeep.history.purging import Purging
@@ -110,9 +110,9 @@ async def test_a_deleted_clone_of_a_present_file_holds_nothing(world, mount):
     await mount.do(clone, CloneRange(file.ino, 0, LARGE, clone.ino, 0, NOW_NS))
     async with world.database.connection() as connection:
         await delete(mount, clone)
-        assert await history_bytes(connection, 1) == 0
+        assert await estimated_bytes(connection, 1) == 0
         await delete(mount, file)
-        assert await history_bytes(connection, 1) == LARGE
+        assert await estimated_bytes(connection, 1) == LARGE
 
 
 @pytest.mark.parametrize("way", ["purge", "retention", "snapshot"])

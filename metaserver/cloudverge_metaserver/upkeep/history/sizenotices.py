@@ -6,7 +6,7 @@ No history is deleted to make space, so people must learn in time that they have
 from cloudverge_auth.tokens import Identity
 from cloudverge_metaserver.chunks.servers import Servers
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.database.historysize import history_bytes
+from cloudverge_metaserver.database.historysize import estimated_bytes
 from cloudverge_protocol.ids import SpaceId
 from cloudverge_protocol.translation import N_
 
@@ -19,7 +19,7 @@ async def low_disks_problem(database: Database, servers: Servers, viewer: Identi
     if (viewer is not None and not viewer.sees_past) or (shortage := await servers.shortage()) is None:
         return ""
     async with database.connection() as connection:
-        size_bytes = await history_bytes(connection, None if viewer is None else SpaceId(viewer.space))
+        size_bytes = await estimated_bytes(connection, None if viewer is None else SpaceId(viewer.space))
     if size_bytes < shortage.noticeable_bytes:
         return ""
     size = size_bytes >> 20
