@@ -7,7 +7,8 @@
 -- Which tables belong together:
 --
 --   present files   spaces, inodes, dentries, extents, xattrs, orphans, attribute_use, oplog
---   history, trash  moments, snapshots, past_inodes, past_dentries, past_extents, past_xattrs, past_gaps, cluster_trash
+--   history, trash  moments, snapshots, past_inodes, past_dentries, past_extents, past_xattrs, past_gaps, cluster_trash,
+--                   history_sizes
 --   contents        chunks, replicas, digests, differing_copies, partial_chunks, unused_pages
 --   storage         servers, removed_nodes, buckets, objects
 --   mounts          sessions, incarnations, leases, id_ranges, idle_sessions
@@ -1341,6 +1342,18 @@ create table meta.purged_bytes (
     primary key (chunk)
 );
 create index purged_bytes_pending on meta.purged_bytes (checked_at) where not isempty(pending);
+
+-- The last measurement of the history of each space that may be near its limit under a quota
+-- (upkeep/history/measuring.py).
+create table meta.history_sizes (
+    space bigint not null,
+    -- The size of the pages that the history uses, and no present file does.
+    size_bytes bigint not null,
+    -- The estimate (database/historysize.py) and the sum of chunks.past_bytes at that time.
+    estimated_bytes bigint not null,
+    past_bytes bigint not null,
+    primary key (space)
+);
 
 -- The user and the device that made the operations of each incarnation. is_former tells that the session has got
 -- another device or device name since.
