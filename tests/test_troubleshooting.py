@@ -20,8 +20,8 @@ OF_THE_COMMAND = """
 FEEDS = {
     "*self._troubles.notes": "client/filedata/upload/spill:",
     "self._spill_trouble.reason": "client/filedata/upload/spill:",
+    "*self.shelf.dropped.problems()": "client/filedata/upload/droppedlist:problems",
     "*self.aside.open_reasons()": "client/journal/refused:open_reasons,_reason,reasons,reason,lost",
-    "*self.deleted_saves.dropped.problems()": "client/operations/droppedlist:problems",
     "shipping": "client/journal/sender:trouble",
     "self.writer.trouble": "client/metadata/databasewriter:trouble",
     "self.ledger.journal.trouble.reason": "client/journal/segments:",

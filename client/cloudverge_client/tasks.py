@@ -48,6 +48,7 @@ class Task(Enum):
     TICKETS = "tickets", OnFailure.RESTART
     DISK_CACHE = "disk cache", OnFailure.RESTART
     SPILL = "freeing the spill", OnFailure.RESTART
+    SHELF = "tidying the saves of deleted files", OnFailure.RESTART
     CACHE_GAPS = "filling gaps", OnFailure.RESTART
     IDLE_CACHE = "shrinking the disk cache", OnFailure.RESTART
     LANE = "upload lane", OnFailure.RESTART

@@ -86,8 +86,6 @@ class Unlink(Op, frozen=True, tag="unlink"):
 
     ``deletion`` is the same number for all that one process or request deletes, which a restore brings back together.
     It is 0 in the journals of earlier releases.
-
-    ``keeps_save``: the mount commits the file's last save first, in an earlier batch. Only the mount reads this.
     """
 
     parent: InodeId
@@ -98,7 +96,6 @@ class Unlink(Op, frozen=True, tag="unlink"):
     trashed: bool = False
     by_user: bool = False
     deletion: DeletionNumber = 0
-    keeps_save: bool = False
 
 
 class Rmdir(Op, frozen=True, tag="rmdir"):
@@ -123,7 +120,7 @@ class Rename(Op, frozen=True, tag="rename"):
     ``just_written``: ``ino`` or ``target``, if it was open for writing from its creation until the last minute.
     Such a file is new, however long the writing took.
 
-    ``by_user``: this is no step of a save, but of an undo, for example. ``keeps_save`` as in Unlink, for ``target``.
+    ``by_user``: this is no step of a save, but of an undo, for example.
     """
 
     parent: InodeId
@@ -140,7 +137,6 @@ class Rename(Op, frozen=True, tag="rename"):
     trashed: bool = False
     just_written: InodeId = InodeId(0)
     by_user: bool = False
-    keeps_save: bool = False
 
 
 class Setattr(Op, frozen=True, tag="setattr"):
@@ -277,13 +273,6 @@ def preserved_by(op: Operation) -> InodeId:
     if type(op) is Setattr or type(op) is Truncate:
         return op.ino if op.preserve else _NO_INODE
     return op.target if type(op) is Rename and op.trashed else _NO_INODE
-
-
-def saved_before(op: Operation) -> InodeId:
-    """The file that ``op`` deletes or replaces, if its last save must be committed first; 0: none."""
-    if type(op) is Unlink and op.keeps_save:
-        return op.ino
-    return op.target if type(op) is Rename and op.keeps_save else _NO_INODE
 
 
 class Entry(msgspec.Struct, frozen=True, array_like=True):

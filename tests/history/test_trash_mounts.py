@@ -128,7 +128,7 @@ def test_a_folder_that_cannot_be_deleted_offline_shows_its_files_again(cluster):
 
 @pytest.mark.faults
 @pytest.mark.parametrize("starts_offline", [False, True])
-def test_offline_the_trash_also_gets_what_is_not_uploaded(cluster, starts_offline):
+def test_offline_only_what_the_servers_have_goes_to_the_trash(cluster, starts_offline):
     mount = cluster.mount()
     for name in ("sent", "changed"):
         fill(mount / name, 3)
@@ -140,11 +140,12 @@ def test_offline_the_trash_also_gets_what_is_not_uploaded(cluster, starts_offlin
         detach(mount.path)
         mount = cluster.mount_again(mount)
     assert is_trashed(mount / "sent")
-    assert is_trashed(mount / "changed")
-    assert not os.listdir(mount.path)
+    assert not is_trashed(mount / "changed")
+    with pytest.raises(OSError, match=os.strerror(errno.EBUSY)):
+        (mount / "changed/1.txt").rename(mount / TRASH / "files/1.txt")
+    assert (os.listdir(mount.path), len(os.listdir(mount / "changed"))) == (["changed"], 3)
     come_back(cluster, mount)
-    mount.sync()
-    wait_until(lambda: "changed" in os.listdir(mount / TRASH / "files"), what="the trash lists the folder")
+    gio_trash(mount / "changed", mount / TRASH)
     assert (mount / TRASH / "files/sent/2.txt").read_text() == "sent 2"
     assert (mount / TRASH / "files/changed/1.txt").read_text() == "the only copy"
 

@@ -131,8 +131,7 @@ def all_my_work_is_set_aside(base, mine, theirs, result, copies):
         ):
             assert copies.get(path, "no copy") == node.data, path
     for path, data in copies.items():
-        if path[0] != b"deleted files":
-            assert mine[path].data == data, path
+        assert mine[path].data == data, path
 
 
 SAFETY = (

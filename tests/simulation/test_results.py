@@ -18,6 +18,7 @@ import pytest
 
 from cloudverge_client.journal import recovery
 from cloudverge_client.journal.merging.plan import Plan
+from cloudverge_client.operations import keeping
 from cloudverge_client.operations.filesystem import SetattrRequest
 from cloudverge_protocol import operations as op
 from cloudverge_protocol.errors import Code, Refused
@@ -262,7 +263,9 @@ async def absence(world, dice, has_plan=True, is_long=False):
     await assert_same(world.vfs, world.server, world.disk)
 
 
-async def play(seed, has_plan=True, is_long=False):
+async def play(seed, monkeypatch, has_plan=True, is_long=False):
+    # The laptop is offline only in that its sender does not run. A deletion must not send in its place.
+    monkeypatch.setattr(keeping, "WAITS_MAX", 0)
     dice = random.Random(seed)
     with tempfile.TemporaryDirectory(dir=MEMORY) as folder:
         world = World(Path(folder), [])
@@ -277,14 +280,14 @@ async def play(seed, has_plan=True, is_long=False):
 
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS, *RARE}))
-async def test_reconciling_compares_results(seed) -> None:
-    await play(seed)
+async def test_reconciling_compares_results(seed, monkeypatch) -> None:
+    await play(seed, monkeypatch)
 
 
 @pytest.mark.parametrize("seed", sorted({*SEEDS[: len(SEEDS) // 2], *RARE, 897}))
 async def test_all_unsent_work_is_set_aside_if_the_rules_refuse_each_plan(seed, monkeypatch) -> None:
     refuse_each_plan(monkeypatch)
-    await play(seed, has_plan=False)
+    await play(seed, monkeypatch, has_plan=False)
 
 
 # In 579, others have deleted a folder whose row a stopped mount must load again.
@@ -293,13 +296,13 @@ async def test_no_work_is_lost_or_misplaced_after_very_many_changes_of_others(se
     feed = FakeServer.feed
     monkeypatch.setattr(FakeServer, "feed", lambda self, asked: feed(self, Feed(asked.space, asked.since, 1)))
     monkeypatch.setattr(recovery, "FOREIGN_MAX", 0)
-    await play(seed, is_long=True)
+    await play(seed, monkeypatch, is_long=True)
 
 
 @pytest.mark.soak
 @pytest.mark.timeout(3000)
-async def test_reconciling_compares_results_in_many_more_histories(capfd) -> None:
+async def test_reconciling_compares_results_in_many_more_histories(monkeypatch, capfd) -> None:
     for seed in range(200, 5000):
         capfd.readouterr()
         print(f"{seed=}")
-        await play(seed)
+        await play(seed, monkeypatch)

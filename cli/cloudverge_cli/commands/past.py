@@ -194,9 +194,9 @@ def restore(
         say(f"{each} stays in the trash: this log seems to be older than its database, and would damage it")
     if answer["outdated_log_count"] > SHOWN:
         say(f"and {answer['outdated_log_count'] - SHOWN} more logs")
-    for each in answer["older"][:SHOWN]:
+    for each in answer.get("older", ())[:SHOWN]:
         say(f"{each}: its last save was dropped before the upload, so this gives at most an older one")
-    if answer["older_count"] > SHOWN:
+    if answer.get("older_count", 0) > SHOWN:
         say(f"and {answer['older_count'] - SHOWN} more: see cv status")
     _name_spared(answer["spared"], answer["spared_count"])
     if stayed and not answer["restored"]:
@@ -254,10 +254,10 @@ def trash(
         _empty_trash(place, yes=yes)
 
 
-def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) -> tuple[int, int]:
-    """Returns the number of entries, and the seq at which the list began."""
+def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) -> tuple[int, dict[str, int]]:
+    """Returns the number of entries, and the arguments by which ``empty-trash`` spares later ones."""
     first = answer = ask_about(place, "trash")
-    deleted = answer["deleted"]
+    deleted = answer["deleted"] + answer.get("on_device", [])
     while answer["next"]:
         answer = ask_about(place, "trash", before=answer["next"])
         deleted += answer["deleted"]
@@ -273,13 +273,13 @@ def _show_trash(place: Path, *, as_json: bool = False, most: int | None = None) 
         _say_if_missing(place)
     if most and len(deleted) > most:
         typer.echo(f"and {len(deleted) - most} more")
-    return len(deleted), first["seq"]
+    return len(deleted), {"until": first["seq"], "on_device_until": first.get("on_device_until", 0)}
 
 
 def _empty_trash(place: Path, *, yes: bool) -> None:
     """What is deleted while the question waits stays in the trash."""
     mount, below = located(place)
-    space, until = clean(mount.mountpoint), 0
+    space, until = clean(mount.mountpoint), dict[str, int]()
     if Path(below).parts:  # the user would expect that only this folder is meant
         raise Refused(
             Code.INVALID, f"--empty deletes the whole trash of a space: name its top folder, {space}"
@@ -292,7 +292,7 @@ def _empty_trash(place: Path, *, yes: bool) -> None:
         typer.confirm(
             f"Delete {items_in_words(count)} in the trash of {space} for good, for all users?", abort=True
         )
-    answer = _ask_to_change(place, "empty-trash", until=until)
+    answer = _ask_to_change(place, "empty-trash", **until)
     rest = "" if answer["is_empty"] else ", except for what has changed meanwhile: cv trash lists that"
     typer.echo(f"the trash of {space} is emptied{rest}")
     if snapshots := answer["snapshots"]:

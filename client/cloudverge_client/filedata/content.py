@@ -52,6 +52,7 @@ from cloudverge_client.filedata.upload.packer import Priority
 from cloudverge_client.filedata.upload.reclaimer import Reclaimer
 from cloudverge_client.filedata.upload.reuse.chunkpins import ChunkPins
 from cloudverge_client.filedata.upload.reuse.reuser import Reuser
+from cloudverge_client.filedata.upload.shelf import Shelf
 from cloudverge_client.filedata.upload.spill import SPARE_BYTES, Spill
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.localdisk import ROOM_BYTES, DiskTrouble
@@ -105,6 +106,7 @@ class Content:
         self._folders = cache_dir, blocks or cache_dir / "blocks"
         first_number = time.time_ns() // 1000
         self._spill = Spill(cache_dir / "spill", self._budgets.spill_bytes, first_number, self.give_way)
+        self.shelf = Shelf(cache_dir / "spill", self._spill)
         self._local = LocalChunks(data_folders, rights)
         self._disk = self._make_disk_cache(must_keep_cache, is_tagged=blocks is not None)
         self._tickets = TicketBook(meta, rights)
@@ -236,6 +238,17 @@ class Content:
         file = self._files.get(ino)
         return [] if file is None else [(piece.start, piece.end) for piece in file.overlapping(start, end)]
 
+    def spilled_ranges(self, ino: InodeId) -> tuple[tuple[int, int, Spilled], ...] | None:
+        """See ``FileData``."""
+        if not self.is_spilled(ino):
+            return None
+        found: list[tuple[int, int, Spilled]] = []
+        for piece in self._files.get(ino, ()):
+            assert piece.record is not None
+            is_next = found and found[-1][1:] == (piece.start, piece.record)
+            found.append((found.pop()[0] if is_next else piece.start, piece.end, piece.record))
+        return tuple(found)
+
     def dirty_inodes(self) -> list[InodeId]:
         """The files with dirty bytes."""
         return list(self._files)
@@ -260,12 +273,6 @@ class Content:
         """See ``FileData``."""
         stall = self._uploader.stall
         return isinstance(stall, NoRoom) and not stall.retry_after_s and not self._rights.contact.is_away
-
-    def stuck_files(self) -> set[InodeId]:
-        """See ``FileData``."""
-        if not self._keeper.has_lost_bytes:
-            return set()
-        return {ino for ino, file in self._files.items() if file.is_stuck()}
 
     @property
     def reused_bytes(self) -> int:
@@ -300,6 +307,7 @@ class Content:
     def problems(self) -> list[Problem]:
         """Current problems for ``cv status``, except for bad replicas, which are in ``damage``."""
         found = problems(ProblemKind.OTHER, *self._troubles.notes)
+        found += problems(ProblemKind.OTHER, *self.shelf.dropped.problems())
         found += problems(ProblemKind.LOCAL_DISK, self._spill_trouble.reason)
         # While the servers are away, uploads fail for that reason alone, so their problems are left out.
         return found if self._rights.contact.is_away else found + self._uploader.troubles

@@ -9,8 +9,9 @@ After a crash, the journal is replayed in order. Each spill record goes to ``con
 ``content.finish_restore`` ends the replay.
 """
 
-from collections.abc import Callable, Iterable, Iterator, Sequence
-from pathlib import Path
+from collections.abc import Callable, Collection, Iterable, Iterator, Mapping, Sequence
+from contextlib import AbstractContextManager
+from pathlib import Path, PurePosixPath
 from typing import Protocol
 
 import msgspec
@@ -71,10 +72,78 @@ def covered(records: Iterable[Spilled]) -> list[Spilled]:
     return found
 
 
+class Save(msgspec.Struct, frozen=True):
+    """The contents that the file ``ino`` had when it lost its name in the folder ``parent``, at the time ``at_ns``.
+
+    They are its uploaded ``extents``, overlaid with the ``pieces``: ranges of the file, each with the record that has
+    its bytes. ``deletion`` is as in ``Unlink``, or 0 for a rename. Lists and the status leave out a save that
+    ``is_short_lived``. ``is_in_trash``: the servers will put an earlier state of this inode into their trash.
+    """
+
+    ino: int
+    parent: int
+    path: str
+    at_ns: int
+    deletion: int
+    size: int
+    mode: int
+    uid: int
+    gid: int
+    mtime_ns: int
+    extents: Extents = ()
+    is_short_lived: bool = False
+    is_in_trash: bool = False
+    pieces: tuple[tuple[int, int, Spilled], ...] = ()
+    number: int = 0  # rises with each save
+
+    @property
+    def records(self) -> set[Spilled]:
+        """The records of the spill file that this save needs."""
+        return {record for _, _, record in self.pieces}
+
+
+class Dropped(msgspec.Struct, frozen=True):
+    """A deleted file, and when and why its last save was dropped."""
+
+    ino: int
+    path: str
+    at_ns: int
+    reason: str
+
+    def places(self) -> list[int | str]:
+        """All by which a restore can reach this file: its inode, its path, and the paths of its folders."""
+        return [self.ino, self.path, *map(str, PurePosixPath(self.path).parents)]
+
+    def is_lacking_in(self, inodes: Collection[int], since: Mapping[str, int]) -> bool:
+        """Whether a restore of these inodes lacks this save.
+
+        ``since`` has their paths, each with the time at which the file was saved, or the folder was created. What is
+        newer than the dropped save only has the same path.
+        """
+        paths = (place for place in self.places() if isinstance(place, str))
+        return self.ino in inodes or any(path in since and since[path] <= self.at_ns for path in paths)
+
+
+class Saves(Protocol):
+    """The unsent last saves of deleted files. ``upload.shelf.Shelf`` implements and explains this."""
+
+    def saves(self) -> list[Save]: ...
+    def files(self) -> list[Path]: ...
+    def put(self, save: Save) -> Save: ...
+    def read(self, save: Save) -> Iterator[tuple[int, bytes]]: ...
+    def restoring(self) -> AbstractContextManager[None]: ...
+    def remove(self, saves: Iterable[Save]) -> None: ...
+    def purge(self, saves: Iterable[Save]) -> None: ...
+    def drop(self, saves: Collection[Save]) -> None: ...
+    def losses(self) -> list[Dropped]: ...
+    def tidy(self) -> None: ...
+    def expire(self, now_ns: int) -> None: ...
+
+
 class FileData(Protocol):
     """The contents of files, as other packages use them. ``content.Content`` and its parts implement it.
 
-    Only ``write``, ``views``, ``upload``, ``upload_all`` and ``discard`` suspend.
+    Only ``write``, ``views``, ``read_extent``, ``upload``, ``upload_all`` and ``discard`` suspend.
     """
 
     # reading and writing
@@ -82,6 +151,7 @@ class FileData(Protocol):
         self, ino: InodeId, offset: int, data: bytes, check: Callable[[], None] | None = None
     ) -> None: ...
     async def views(self, ino: InodeId, offset: int, length: int) -> list[Buffer]: ...
+    async def read_extent(self, ino: InodeId, extent: Extent) -> bytes: ...
     def cut(self, ino: InodeId, start: int, end: int = FILE_BYTES_MAX) -> None: ...
     def drop(self, ino: InodeId) -> None: ...
 
@@ -125,9 +195,6 @@ class FileData(Protocol):
     def are_servers_full(self) -> bool:
         """Whether uploads fail for lack of space, and the servers are not freeing any."""
 
-    def stuck_files(self) -> set[InodeId]:
-        """The files with dirty bytes that can never be uploaded, because the spill file has lost them."""
-
     async def upload_all(self) -> None: ...
     @property
     def upload_bytes_per_s(self) -> float: ...
@@ -139,6 +206,13 @@ class FileData(Protocol):
     def is_spilled(self, ino: InodeId) -> bool: ...
     def spilled_pieces(self, records: Iterable[Spilled]) -> Iterator[tuple[int, bytes]]:
         """The bytes of those records that can be read, each with its offset in the file."""
+
+    def spilled_ranges(self, ino: InodeId) -> tuple[tuple[int, int, Spilled], ...] | None:
+        """The dirty ranges of a file, each with the record that has its bytes. None if some are not spilled."""
+
+    @property
+    def shelf(self) -> Saves:
+        """The unsent last saves of deleted files."""
 
     def spill_files(self) -> list[Path]: ...
     def free(self, record: Spilled) -> None: ...

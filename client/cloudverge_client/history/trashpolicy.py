@@ -57,8 +57,14 @@ class TrashPolicy:
     """
 
     def __init__(
-        self, rights: Rights, meta: TrashSource, folder: Path, forget_past: Callable[[], Awaitable[None]]
+        self,
+        rights: Rights,
+        meta: TrashSource,
+        folder: Path,
+        forget_past: Callable[[], Awaitable[None]],
+        on_purged: Callable[[Deleted], None] = lambda _: None,
     ) -> None:
+        self._on_purged = on_purged
         self._forget_past, self._purged, self.steps = forget_past, trio.Event(), 0
         self._rights, self._meta, self._note = rights, meta, folder / NOTE
         self._has_trash = not strictpath.exists(self._note)
@@ -128,6 +134,7 @@ class TrashPolicy:
             return
         try:
             await PurgeSteps(self._meta, self._count_step).send(replace(request, only_own=True))
+            self._on_purged(entry)
         except Refused as error:
             if error.code != Code.STALE:  # another device has restored it since the check
                 raise

@@ -105,8 +105,6 @@ class Ledger:
         )
         met = self._met(op) if sources or holding.held else ()
         overlap = holding.overlap_of(op, met) if met else EXCLUSIVE
-        if sources and self._makes_room(op):
-            overlap = overlap._replace(after=None)
         if sources or (met and holding.blocks(op, met, overlap) and not self._makes_room(op)):
             held = self._hold_back(op, met, overlap, sources, item)
             local.commit()
@@ -134,7 +132,7 @@ class Ledger:
     def _hold_back(
         self, op: Operation, met: tuple[int, ...], overlap: Overlap, sources: tuple[int, ...], item: Item
     ) -> Held:
-        if self.rights.contact.is_away and self.holding.load_with(op) > HELD_MAX:
+        if len(self.holding) >= HELD_MAX and self.rights.contact.is_away:
             raise self.rights.contact.out_of("renames and links of files that are not uploaded")
         if isinstance(op, Truncate | PunchHole) and self.holding.waits_for(op.ino):
             self._check_cut(op)

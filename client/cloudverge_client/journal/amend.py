@@ -11,7 +11,7 @@ from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.reconcile import Others
 from cloudverge_client.journal.records import ASIDE, AsideRecord, HeldRecord, encode
 from cloudverge_protocol.ids import EntryNumber, Incarnation
-from cloudverge_protocol.operations import Entry, Link, Operation, Rename, saved_before
+from cloudverge_protocol.operations import Entry, Link, Operation, Rename
 from cloudverge_protocol.touched import inodes_met
 
 NumberedEntry = tuple[int, int]  # incarnation and number
@@ -45,10 +45,9 @@ def revise(
 
 
 def _waiting(ledger: Ledger, hold: int, added: Added) -> HeldRecord:
-    """The record of an added operation. It waits for dirty bytes by the rules of ``order``."""
+    """The record of an added operation. A link or rename of a dirty file waits for the file's bytes (I9)."""
     op, writes = added.op, ledger.writes
-    awaited = (op.ino, saved_before(op)) if isinstance(op, Link | Rename) else (saved_before(op),)
-    dirty = tuple(filter(writes.content.is_dirty, awaited))
+    dirty = (op.ino,) if isinstance(op, Link | Rename) and writes.content.is_dirty(op.ino) else ()
     for ino in dirty:
         if not writes.content.is_spilled(ino):
             writes.content.save_locally(ino)

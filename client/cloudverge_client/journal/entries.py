@@ -46,7 +46,7 @@ from cloudverge_client.servers.sessioninfo import Rights
 from cloudverge_protocol.errors import CloudVergeError
 from cloudverge_protocol.ids import ChunkId, EntryNumber, Incarnation, InodeId
 from cloudverge_protocol.inodes import Inode
-from cloudverge_protocol.operations import ChunkDone, Entry, Operation, Setattr, Write, saved_before
+from cloudverge_protocol.operations import ChunkDone, Entry, Operation, Setattr, Write
 from cloudverge_protocol.touched import inodes_met
 
 _log = structlog.get_logger()
@@ -141,7 +141,6 @@ class Entries:
             raw=raw,
             segment=segment,
             ino=getattr(op, "ino", 0),
-            saved_before=saved_before(op) if hasattr(op, "keeps_save") else 0,
         )
         self.keep(item)
         self.outbox.push(item, position)

@@ -17,7 +17,6 @@ from typing import Final
 
 import structlog
 import trio
-from cachetools import LRUCache
 
 from cloudverge_client.filedata.interface import FileData, Spilled
 from cloudverge_client.journal.entries import Entries
@@ -44,12 +43,10 @@ from cloudverge_protocol.errors import CloudVergeError, Code, Unavailable
 from cloudverge_protocol.extents import bytes_in
 from cloudverge_protocol.ids import InodeId
 from cloudverge_protocol.inodes import Extent, Extents, Inode
-from cloudverge_protocol.operations import Unlink, Write
+from cloudverge_protocol.operations import Write
 from cloudverge_protocol.rules import apply
 
 WORTH_FREEING_BYTES: Final = 16 * 1024 * 1024
-STORED_MAX: Final = 10_000
-MANY_DELETIONS: Final = 16
 
 _log = structlog.get_logger()
 
@@ -69,21 +66,11 @@ class Writes:
         self._journal = journal
         self.spills = SpillBook(entries.needs)
         self.pendings: dict[int, Pending] = {}
-        self._stored: LRUCache[int, None] = LRUCache(STORED_MAX)
         self._freeing = trio.Lock()
         self._undone: UndoneRecord | None = None  # set until the journal has this record
         # True from a replay that has found a torn save until the journal has that record. Meanwhile it must not be
         # trimmed: without the torn record, the next start would restore the rest of that save.
         self.has_torn = False
-
-    def changing(self, row: Inode) -> None:
-        """Note that a program begins to change a file that has no dirty bytes."""
-        if row.size > row.hole_bytes:
-            self._stored[row.ino] = None
-
-    def was_stored(self, ino: int) -> bool:
-        """Whether this file was uploaded whole before one of its recent changes."""
-        return ino in self._stored
 
     def undo_torn(self, torn: Mapping[InodeId, int]) -> None:
         """Note that this start has undone these saves. Call it when the operations that need them are set aside."""
@@ -239,10 +226,6 @@ class Writes:
         return bool(records)
 
     def _freed(self, ino: int, ready: Iterable[Held]) -> None:
-        if self._holding.removals > MANY_DELETIONS:
-            # A deletion cannot share a batch with its file's Write. Entered in turns, the files of an ``rm -r`` would
-            # each need a batch, so ``retry`` enters the deletions together.
-            ready = [held for held in ready if type(held.op) is not Unlink]
         self._entries.release_all(ready)
         if not self._holding.waits_for(ino):
             self.on_freed(ino)
@@ -253,7 +236,7 @@ class Writes:
         self._quota.dirty_bytes += growth
 
     def retry(self) -> None:
-        """Journal all that is due, as after a start or a failure of the journal. Raises if the journal fails."""
+        """Journal all that is due, after a start or a failure of the journal. Raises if the journal fails."""
         self.log_undone()
         for ino in [*self.pendings, *self._holding.waiting_for()]:
             if not self.content.is_dirty(InodeId(ino)):

@@ -8,12 +8,10 @@ So an operation is *held* if it must wait, *ready* when nothing is left to wait 
 operations become entries at once. The exceptions:
 
 - A rename or link of a dirty file waits for the bytes that the file has at that time (I9).
-- So does the deletion of a dirty file, or a rename over it, if the trash must get its last save (``keeps_save``, I11).
 - An operation that touches a row of a held operation waits for that operation (I1). Operations that change different
   names of one folder only *share* the folder, and do not wait for each other (I29).
 - But a file is deleted, replaced or moved out of its folder only after the operations there that were accepted since
-  its creation. It may be the old version of a file whose new version still waits for its rename. A deletion that
-  waits for its own file's bytes brings no new version, nor does that of a folder, so these delay no other file.
+  its creation. It may be the old version of a file whose new version still waits for its rename.
 - A Write is made late, when its bytes are durable. It overtakes the operations that wait for these bytes, and all
   operations behind them. It stays behind a held operation on its file that was accepted before the first of these.
 
@@ -31,7 +29,6 @@ its pin of a chunk, waits for the held Writes that name its chunk.
 """
 
 from collections.abc import Collection, Iterable, Iterator, Mapping
-from itertools import takewhile
 from typing import Final, NamedTuple
 
 from cloudverge_client.journal.outbox import PLAIN, Item
@@ -40,19 +37,15 @@ from cloudverge_protocol.operations import (
     Create,
     Link,
     Operation,
-    Reap,
     Rename,
     Rmdir,
     Setattr,
     Unlink,
     Write,
-    saved_before,
 )
 from cloudverge_protocol.touched import inodes_met, names_met
 
 HELD_MAX: Final = 20_000  # waiting operations at a time
-# This many deletions may wait beside them, so that ``rm -r`` works with the most dirty files that a mount allows.
-REMOVALS_MAX: Final = 200_000
 # New files whose creation is remembered; the others count as older than all held operations.
 BIRTHS_MAX: Final = 20_000
 
@@ -125,9 +118,6 @@ class Holding:
         # Inode or name -> the last held operation that has it among its ``keys``.
         self._last: dict[Key, Held] = {}
         self._inside: dict[int, dict[Held, None]] = {}  # folder -> the operations that share it, in order
-        # Folder -> those of its operations that the deletion of an older file must follow.
-        self._ahead: dict[int, dict[Held, None]] = {}
-        self.removals = 0  # the number of waiting Unlinks, Rmdirs and Reaps
         # New file -> the number of the last held operation in its folder when it was created.
         self._births: dict[int, int] = {}
         self._waiting: dict[int, list[Held]] = {}  # inode -> operations that wait for its bytes, in order
@@ -140,15 +130,6 @@ class Holding:
         return len(self.held)
 
     # --- questions ------------------------------------------------------------------------------------------
-
-    @property
-    def load(self) -> int:
-        """The number of waiting operations that count for ``HELD_MAX``."""
-        return len(self.held) - min(self.removals, REMOVALS_MAX)
-
-    def load_with(self, op: Operation) -> int:
-        """What ``load`` would be if ``op`` waited, too."""
-        return self.load + (self.removals >= REMOVALS_MAX or not isinstance(op, Unlink | Rmdir | Reap))
 
     def overlap_of(self, op: Operation, met: tuple[int, ...]) -> Overlap:
         """Which folders a new operation only shares, and which of the held operations in them it must still follow."""
@@ -172,13 +153,15 @@ class Holding:
         yield from filter(None, map(self._last.get, (*keys, *overlap.folders)))
         for key in keys:
             if type(key) is int and key in self._inside:
-                yield from _newer(self._inside[key], self._last[key].hold if key in self._last else 0)
+                yield from self._inside_after(key, self._last[key].hold if key in self._last else 0)
         if overlap.after is not None:
-            for folder in self._ahead.keys() & _losing(op):
-                yield from self._ahead_after(folder, overlap.after)
+            for folder in self._inside.keys() & _losing(op):
+                yield from self._inside_after(folder, overlap.after)
 
-    def _ahead_after(self, folder: int, hold: int) -> Iterator[Held]:
-        for held in _newer(self._ahead[folder], hold):
+    def _inside_after(self, folder: int, hold: int) -> Iterator[Held]:
+        for held in reversed(self._inside[folder]):
+            if held.hold <= hold:
+                return
             yield held
             if held.overlap.after is not None and held.overlap.after <= hold and folder in _losing(held.op):
                 return  # this operation already waits for the remaining ones
@@ -211,14 +194,6 @@ class Holding:
         """The inodes with bytes that operations wait for."""
         return list(self._waiting)
 
-    def deleting(self) -> dict[int, list[Held]]:
-        """The files for whose bytes only their own deletions wait, each with these operations."""
-        return {
-            ino: waiters
-            for ino, waiters in self._waiting.items()
-            if all(saved_before(held.op) == ino for held in waiters)
-        }
-
     def meets(self, ino: int) -> bool:
         """Whether a waiting operation touches this inode."""
         return ino in self._last or ino in self._inside
@@ -249,11 +224,11 @@ class Holding:
     def waiting_since(self, ino: int, number: int) -> list[Held]:
         """The operations that wait for bytes of this file with the spill number ``number`` or higher.
 
-        Operations that wait for bytes without a spill number are always included. The file's own deletion never is,
-        because it is right without these bytes, too.
+        Operations that wait for bytes without a spill number are always included.
         """
-        waiters = (held for held in self._waiting.get(ino, ()) if saved_before(held.op) != ino)
-        return [held for held in waiters if not 0 < held.sources[ino] < number]
+        return [
+            held for held in self.held.values() if ino in held.sources and not 0 < held.sources[ino] < number
+        ]
 
     def after(self, met: Collection[int]) -> list[Held]:
         """The waiting operations that touch these inodes, directly or through others, in order."""
@@ -277,16 +252,8 @@ class Holding:
         for before in self._earlier(held.op, held.keys, held.overlap):
             self._link(before, held)
         self._last.update(dict.fromkeys(held.keys, held))
-        # If a rename waits for the same bytes, the deletion delays nothing more than that rename does. It stays ahead
-        # then, or each of many such deletions would need an edge from each of the renames.
-        is_apart = type(held.op) is Rmdir or (
-            type(held.op) is Unlink and self._waiting.get(held.op.ino) == [held]
-        )
         for folder in held.overlap.folders:
             self._inside.setdefault(folder, {})[held] = None
-            if not is_apart:
-                self._ahead.setdefault(folder, {})[held] = None
-        self.removals += isinstance(held.op, Unlink | Rmdir | Reap)
         if type(held.op) is Setattr:
             self._setattrs[held.op.ino] = self._setattrs.get(held.op.ino, 0) + 1
         # After a start, a held Write comes here instead of to ``add_write`` if the operations before it are no longer
@@ -386,7 +353,6 @@ class Holding:
         order.
         """
         del self.held[held.hold]
-        self.removals -= isinstance(held.op, Unlink | Rmdir | Reap)
         self._unregister(held)
         ready = []
         for follower in held.followers:
@@ -451,11 +417,10 @@ class Holding:
                     del self._writes[chunk]
 
     def _leave_folders(self, held: Held) -> None:
-        for folders in (self._inside, self._ahead):
-            for folder in folders.keys() & held.overlap.folders:
-                folders[folder].pop(held, None)
-                if not folders[folder]:
-                    del folders[folder]
+        for folder in self._inside.keys() & held.overlap.folders:
+            self._inside[folder].pop(held, None)
+            if not self._inside[folder]:
+                del self._inside[folder]
         if not self._inside:
             self._births.clear()
 
@@ -479,11 +444,6 @@ def with_earlier(held: Iterable[Held]) -> list[Held]:
 def has_same_rows(new: Operation, old: Operation) -> bool:
     """Whether one operation can take the place of another in the order."""
     return (type(new), *inodes_met(new), *names_met(new)) == (type(old), *inodes_met(old), *names_met(old))
-
-
-def _newer(in_order: dict[Held, None], hold: int) -> Iterator[Held]:
-    """The operations with numbers above ``hold``, the newest first."""
-    return takewhile(lambda held: held.hold > hold, reversed(in_order))
 
 
 def _losing(op: Operation) -> tuple[int, ...]:

@@ -19,16 +19,7 @@ import msgspec
 from cloudverge_client.journal.records import ENTRY, RELEASED, WRITE, Receipts, ReleasedRecord, WriteRecord
 from cloudverge_client.journal.segments import Found, segment_of
 from cloudverge_protocol.codec import decode
-from cloudverge_protocol.operations import (
-    CloneRange,
-    Create,
-    Entry,
-    Op,
-    PunchHole,
-    Truncate,
-    Write,
-    saved_before,
-)
+from cloudverge_protocol.operations import Entry, Op, Write
 
 ITEMS_MAX: Final = 20_000
 BYTES_MAX: Final = 4 * 1024 * 1024
@@ -52,7 +43,6 @@ class Item(msgspec.Struct, frozen=True, gc=False):
     growth_bytes: int = 0
     growth_inodes: int = 0
     ino: int = 0  # the inode of the operation, or 0 if it has none
-    saved_before: int = 0  # see ``operations.saved_before``
 
 
 PLAIN: Final = Item()
@@ -82,7 +72,6 @@ def item_of(found: Found) -> Item | None:
             bytes(found.payload),
             segment_of(found.position),
             ino=getattr(entry.op, "ino", 0),
-            saved_before=saved_before(entry.op),
         )
     if found.kind == WRITE:
         written = decode(WriteRecord, found.payload)
@@ -104,30 +93,12 @@ def _item(raw: msgspec.Raw, receipts: Receipts, through: int, found: Found) -> I
         receipts,
         settles,
         ino=getattr(entry.op, "ino", 0),
-        saved_before=saved_before(entry.op),
     )
 
 
 def _subject(op: Op) -> int:
     assert isinstance(op, Write)
     return op.ino
-
-
-def _before_deletion_of_save(items: list[Item]) -> list[Item]:
-    """The entries before the first one that deletes a save which is among them, and which must be kept.
-
-    The history has only states between two batches, so a save that shared a batch with its deletion would be lost.
-    """
-    deleted = {item.saved_before for item in items}
-    written = set[int]()
-    for count, item in enumerate(items):
-        if item.saved_before in written:
-            return items[:count]
-        if not item.saved_before and (not item.ino or item.ino in deleted):
-            op = entry_of(item).op
-            if isinstance(op, Create | Write | Truncate | PunchHole | CloneRange):
-                written.add(op.dst if isinstance(op, CloneRange) else op.ino)
-    return items
 
 
 class Outbox:
@@ -183,14 +154,12 @@ class Outbox:
         """The next entries to send, at least one if there are any."""
         self._refill()
         taken: list[Item] = []
-        has_deletion = False
         for item in self._items:
             size_bytes -= len(item.raw)
             if len(taken) >= count or (taken and size_bytes < 0):
                 break
             taken.append(item)
-            has_deletion |= item.saved_before > 0
-        return _before_deletion_of_save(taken) if has_deletion else taken
+        return taken
 
     def after(self, count: int) -> Iterator[Item]:
         """The entries in memory after the first ``count``."""

@@ -84,8 +84,7 @@ class UploadMarks:
     def restate(self, ino: int) -> None:
         """Add an entry that changes nothing, so that a batch sets or clears the upload mark of this file."""
         row = self._ledger.entries.row(ino)
-        # The servers still show a file whose deletion waits for its bytes.
-        if row is not None and (row.nlink or self._ledger.holding.waits_for(ino)):
+        if row is not None and row.nlink:
             self._ledger.entries.enter(Setattr(row.ino, row.ctime_ns))
         else:
             self.forget(ino)

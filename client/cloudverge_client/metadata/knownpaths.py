@@ -42,6 +42,18 @@ class KnownPaths:
         above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))
         return f"/{above / os.fsdecode(name)}"
 
+    def folder(self, ino: int) -> str:
+        """The path of a folder in the space, with '/' at both ends."""
+        return "/" if ino == ROOT_INODE else f"/{self.of(InodeId(ino))}/"
+
+    def has_path(self, ino: int) -> bool:
+        """Whether all names from the root to ``ino`` are stored."""
+        for _ in range(DEPTH_MAX):
+            if ino == ROOT_INODE or ino not in self._names:
+                break
+            ino = self._names[ino].parent
+        return ino == ROOT_INODE
+
     def in_folder(self, folder: int, name: bytes, ino: int) -> Path:
         """The relative path of the name ``name`` that ``ino`` has in ``folder``. It never contains '..'."""
         above = Path() if folder == ROOT_INODE else self.of(InodeId(folder))

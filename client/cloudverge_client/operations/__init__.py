@@ -12,6 +12,5 @@ Reading order:
 - defragment: rewrites files that consist of very many extents;
 - access control lists: acl, aclupdates;
 - file locks: locktable, locking;
-- for files that replace others: inheritance, keeping, newfiles;
-- for the unsent saves of deleted files: deletedsaves, droppedlist.
+- for files that replace others: inheritance, keeping, deletedsaves, newfiles.
 """

@@ -183,8 +183,6 @@ class Attributes:
         shown_size = row.size if pending is None else pending.size
         if size < shown_size and self._ledger.wants_stored(ino):
             raise NotStored(ino)
-        if pending is None and row.size:
-            self._ledger.writes.changing(row)
         if pending is None or size < row.size:
             self._ledger.accept(Truncate(InodeId(ino), size, self._ledger.clock_ns(), mode))
         if pending is not None:

@@ -1,138 +1,84 @@
-"""Drops the unsent last saves of deleted files when space runs out, and lists them for the user.
+"""Puts the unsent last save of a file on the shelf (``filedata/upload/shelf``), before the file loses its last name.
 
-A deletion waits for the upload of its file's last save (``keeping``). But deleting files must end a lack of space
-(I23). So such saves are dropped, the largest first, if a write does not fit, or if the chunkservers are full. The
-smallest ones stay, because they would free next to nothing. A save that the local disk has damaged is dropped, too.
-
-Example: offline, Ann deletes a video and her thesis, and copies another video until the spill is full. The first
-video's bytes are dropped, and ``cv status`` names it. The thesis reaches the trash when she is online again.
+``keeping`` decides which files are worth it. All of this is synchronous, copies only bytes that are still in memory,
+and never fails.
 """
 
-from collections.abc import Mapping, Sequence
-from contextlib import suppress
-from pathlib import Path
-from typing import Final
+import os
+from collections.abc import Iterator
+from contextlib import contextmanager
+from itertools import batched, chain
+from typing import Final, NamedTuple
 
+from cachetools import LRUCache
 from msgspec.structs import replace
 
-from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.filedata.interface import FileData, Save
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.amend import amend
-from cloudverge_client.journal.merging.outcome import YOUNG_NS, effects
-from cloudverge_client.journal.order import Held
-from cloudverge_client.journal.rebuild import Gate
 from cloudverge_client.metadata.knownpaths import KnownPaths
-from cloudverge_client.operations.droppedlist import Dropped, DroppedList
-from cloudverge_client.operations.openfiles import Handles
-from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_client.metadata.workingset import LocalSet, NotLoaded
+from cloudverge_protocol.extents import clip
 from cloudverge_protocol.ids import InodeId
-from cloudverge_protocol.operations import Operation, Rename, Rmdir, Unlink
+from cloudverge_protocol.inodes import Extents, Inode
 
-SPARED_BYTES: Final = 8 << 20
-SPARED_FILES: Final = 1000
-STEP_BYTES: Final = 16 << 20  # dropped at least for one write, because each step syncs the local disk
+FOLDERS_MAX: Final = 1000
 
 
-def expendable(sizes: Mapping[int, int]) -> list[int]:
-    """The files that may be dropped, the largest first. ``sizes`` has the size of each. Pure."""
-    files, total = sorted(sizes, key=sizes.__getitem__, reverse=True), 0
-    while (
-        files
-        and len(sizes) - len(files) < SPARED_FILES
-        and (total := total + sizes[files[-1]]) <= SPARED_BYTES
-    ):
-        files.pop()
-    return files
+class LastSave(NamedTuple):
+    """A dirty file as programs see it. The flags are those of ``Save``."""
+
+    file: Inode
+    is_short_lived: bool
+    is_in_trash: bool = False
 
 
 class DeletedSaves:
-    """The saves for which only the deletion of their file waits. ``folder`` is the mount's cache folder."""
+    """Makes the saves for the shelf."""
 
-    def __init__(self, ledger: Ledger, content: FileData, handles: Handles, gate: Gate, folder: Path) -> None:
-        self._ledger, self._content, self._handles, self._gate = ledger, content, handles, gate
-        self.dropped = DroppedList(folder)
+    def __init__(self, ledger: Ledger, content: FileData) -> None:
+        self._ledger, self._content = ledger, content
+        # The paths of folders, each with the time of its lookup, which is too slow for each file of an ``rm -r``.
+        self._folders: LRUCache[int, tuple[int, str]] = LRUCache(FOLDERS_MAX)
 
-    def give_way(self) -> bool:
-        """Drop some saves, because a write does not fit. Returns whether there were any."""
-        saves, chosen, freed = self._saves(), list[int](), 0
-        for ino in self._expendable(saves):
-            if freed >= STEP_BYTES:
-                break
-            chosen.append(ino)
-            freed += self._content.dirty_size(InodeId(ino))[0]
-        self._drop({ino: saves[ino] for ino in chosen}, "its space was needed")
-        return bool(chosen)
-
-    def drop_if_servers_full(self) -> None:
-        """Drop the saves that would keep their deletions from freeing space on the servers."""
-        if self._content.are_servers_full:
-            saves = self._saves()
-            self._drop(
-                {ino: saves[ino] for ino in self._expendable(saves)}, "the servers had no space for it"
-            )
-
-    def tend(self) -> None:
-        """Drop the saves that cannot be uploaded. Call this regularly while operations are held."""
-        self.drop_if_servers_full()
-        if stuck := self._content.stuck_files():
-            damaged = {ino: waiters for ino, waiters in self._saves().items() if ino in stuck}
-            self._drop(damaged, "the local disk had damaged it")
-
-    def _saves(self) -> dict[int, list[Held]]:
-        """The dirty files that no program can reach any more, each with the deletions that wait for it."""
-        ledger = self._ledger
-        if self._gate.closed is not None or ledger.unbuilt is not None:
-            return {}
-        opened = self._handles.open_files()
-        return {
-            ino: waiters
-            for ino, waiters in ledger.holding.deleting().items()
-            if ino in ledger.pendings and ino in ledger.rows.orphans and ino not in opened
-        }
-
-    def _expendable(self, saves: Mapping[int, object]) -> list[int]:
-        return expendable({ino: self._ledger.pendings[ino].size for ino in saves})
-
-    def _drop(self, saves: Mapping[int, Sequence[Held]], reason: str) -> None:
-        if not saves:
+    @contextmanager
+    def shelving(self, last: LastSave | None, parent: int, name: bytes, deletion: int = 0) -> Iterator[None]:
+        """The block removes this name. The save is on the shelf first, so that a kill cannot lose it."""
+        if last is None:
+            yield
             return
-        ledger = self._ledger
-        # The list comes first, so that a kill cannot hide a loss.
-        self.dropped.add(self._described({ino: waiters[-1].op for ino, waiters in saves.items()}, reason))
-        with suppress(
-            CloudVergeError
-        ):  # the journal is full; the deletions are right without this change, too
-            amend(ledger, {}, {held.hold: _without_save(held.op) for each in saves.values() for held in each})
-        for ino in saves:
-            with suppress(CloudVergeError):  # the bytes are dropped even if the journal cannot record that
-                ledger.writes.ended(InodeId(ino))
-        ledger.entries.release_all(ledger.holding.all_ready())
+        file, shelf, now_ns = last.file, self._content.shelf, self._ledger.clock_ns()
+        path = self._path(parent, now_ns) + os.fsdecode(name)
+        attributes = file.size, file.mode, file.uid, file.gid, file.mtime_ns
+        save = Save(file.ino, parent, path, now_ns, deletion, *attributes, (), *last[1:])
+        self._content.save_locally(file.ino)
+        pieces, extents = self._content.spilled_ranges(file.ino), self.uploaded_parts(file)
+        if pieces is None or extents is None:
+            yield
+            shelf.drop([save])
+            return
+        save = shelf.put(replace(save, pieces=pieces, extents=extents))
+        try:
+            yield
+        except BaseException:
+            shelf.remove([save])
+            raise
 
-    def _described(self, deletions: Mapping[int, Operation], reason: str) -> list[Dropped]:
-        """The lines for the list. Short-lived files get none, because their states may go early anyway."""
-        ledger = self._ledger
-        places = {ino: effects(op)[-1][0] for ino, op in deletions.items() if self._is_promised(ino, op)}
-        ops = (held.op for held in ledger.holding.held.values())
-        removed: dict[int, tuple[int, bytes]] = {
-            op.ino: (op.parent, op.name) for op in ops if type(op) is Rmdir
-        }
-        for ino, (folder, path) in places.items():
-            while folder in removed:
-                folder, path = removed[folder][0], removed[folder][1] + b"/" + path
-            places[ino] = folder, path
-        paths = KnownPaths(ledger.rows, {InodeId(folder) for folder, _ in places.values()})
-        return [Dropped(ino, paths.path(*place), ledger.clock_ns(), reason) for ino, place in places.items()]
+    def uploaded_parts(self, file: Inode) -> Extents | None:
+        """The extents of a file that its dirty bytes do not cover; None if they are not known."""
+        local = LocalSet(self._ledger.rows)
+        edges = [0, *chain.from_iterable(self._content.dirty_ranges(file.ino, 0, file.size)), file.size]
+        clean = [(start, end) for start, end in batched(edges, 2, strict=True) if start < end]
+        try:
+            regions = sorted(local.regions(file.ino)) if clean else ()
+            stored = tuple(each for at in regions for each in local.extents(file.ino, at))
+        except NotLoaded:
+            return None
+        return tuple(each for gap in clean for each in clip(stored, *gap))
 
-    def _is_promised(self, ino: int, op: Operation) -> bool:
-        assert isinstance(op, Unlink | Rename)
-        row = self._ledger.entries.row(ino)
-        return op.trashed or row is None or op.now_ns - row.btime_ns >= YOUNG_NS
-
-
-def _without_save(op: Operation) -> Operation:
-    """The same deletion, which may share a batch with the start of the dropped save, such as its truncation.
-
-    The trash then gets the contents from before that save, and not an empty file.
-    """
-    assert isinstance(op, Unlink | Rename)
-    return replace(op, keeps_save=False, trashed=op.trashed and (op.by_user or isinstance(op, Rename)))
+    def _path(self, folder: int, now_ns: int) -> str:
+        """The path of a folder, with a slash at its end."""
+        at_ns, path = self._folders.get(folder, (0, ""))
+        if not 0 <= now_ns - at_ns < 10**9:
+            path = KnownPaths(self._ledger.rows, [InodeId(folder)]).folder(folder)
+            self._folders[folder] = now_ns, path
+        return path

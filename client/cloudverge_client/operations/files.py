@@ -2,7 +2,7 @@
 
 import os
 import stat
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Callable, Sequence
 from contextlib import suppress
 from functools import partial
 from typing import Final
@@ -25,7 +25,6 @@ from cloudverge_client.operations.barriers import Barriers
 from cloudverge_client.operations.contentport import Fragments
 from cloudverge_client.operations.context import NotHeld, past_is_fixed
 from cloudverge_client.operations.defragment import Defragment
-from cloudverge_client.operations.deletedsaves import DeletedSaves
 from cloudverge_client.operations.filesystem import Caller, Opened
 from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
@@ -78,9 +77,8 @@ class Files:
         defragment: Defragment,
         incomplete: IncompleteFiles,
         shipper: Shipper,
-        deleted: DeletedSaves,
     ) -> None:
-        self._incomplete, self._shipper, self._deleted = incomplete, shipper, deleted
+        self._incomplete, self._shipper = incomplete, shipper
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._barriers, self._content, self._handles, self._leases = barriers, content, handles, leases
         self._loader, self._aside, self._disk, self._appends = loader, aside, disk, appends
@@ -169,6 +167,10 @@ class Files:
             self._guard.check_permitted()
             if ino >= PRESENT_END:
                 raise past_is_fixed()
+            if row.size and not (
+                row.version or ino in self._ledger.pendings or ino in self._ledger.writes.spills
+            ):
+                self._handles.new_files.reopened[ino] = None
             if not flags & os.O_TRUNC and 0 < row.size <= REGION_BYTES:
                 await self._prepare_writes(ino)
         fh = self._handle(row, flags, ctx)
@@ -341,8 +343,10 @@ class Files:
             await self._defragment.before_write(InodeId(handle.ino), offset)
         try:
             at = await self._put(handle, offset, data, appends)
-        except NoRoom as refusal:
-            at = await self._put_after_freeing(refusal, partial(self._put, handle, offset, data, appends))
+        except NoRoom:
+            if not await self._ledger.writes.free_covered(self._disk.sync, least=1):
+                raise
+            at = await self._put(handle, offset, data, appends)
             self._ledger.rights.contact.shortage = ""
         ino = InodeId(handle.ino)
         if ino not in self._ledger.pendings:
@@ -352,19 +356,6 @@ class Files:
         if handle.direct:
             self._handles.bypass(ino)
         return at
-
-    async def _put_after_freeing(self, refusal: NoRoom, put: Callable[[], Awaitable[int]]) -> int:
-        """Repeat a refused write: first without the overwritten bytes, and then without the saves of deleted files."""
-        free_covered = partial(self._ledger.writes.free_covered, self._disk.sync, least=1)
-        has_freed = await free_covered()
-        while has_freed or self._deleted.give_way():
-            if not has_freed:
-                await free_covered()
-            try:
-                return await put()
-            except NoRoom as again:
-                refusal, has_freed = again, False
-        raise refusal
 
     async def _put(self, handle: FileHandle, offset: int, data: bytes, appends: bool) -> int:
         """Make these bytes dirty. Returns their offset.

@@ -1,190 +1,161 @@
 """Makes the history keep a state that is about to be replaced or deleted, however young it is (I11).
 
-The history has only committed bytes. So the deletion of a file, or a rename over it, is sent only after the file's last
-save (``keeps_save``; see ``journal/order``). The system call does not wait for that. The exception is a temporary file,
-whose unsent bytes are dropped: it is younger than a minute (``YOUNG_NS``), and was never uploaded whole.
+The trash normally ignores files that are younger than a minute (``YOUNG_NS``), because most are temporary. But editors
+save by putting a new file in the place of the old one, so an old document can be a young inode. And the trash can only
+keep bytes that were uploaded before the deletion.
 
-But editors save by putting a new file in the place of the old one, so an old document can be a young inode.
-
-Example: offline, Ann saves report.odt, which she began last year, and deletes it five seconds later. The mount
-remembers that an old file had this name. When she is online again, it uploads the save, and then sends the deletion.
+Example: Ann saves report.odt, which she began last year, and deletes it five seconds later. The mount remembers that an
+old file had this name. So it uploads the save first, and flags the deletion for the trash. If she is offline, or the
+upload takes too long, the save stays on her device instead (``deletedsaves``).
 
 Here a file is *old* if it is not young, or if a rename has lately moved or replaced an old file of its name. A *log* is
-a file like data.db-wal, beside a database. All methods run inside attempts (see ``runner``).
+a file like data.db-wal, beside a database. ``keep_state`` and ``check_stored`` run inside attempts (see ``runner``).
 """
 
-from typing import Final, NamedTuple
+from contextlib import suppress
+from typing import Final
 
+import trio
 from cachetools import LRUCache
 
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS, YOUNG_NS
 from cloudverge_client.journal.merging.programfiles import INDEX, JOURNAL, LOGS, PAGE_BYTES_MIN, database_of
+from cloudverge_client.journal.outbox import entry_of
+from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.operations.context import NotStored
+from cloudverge_client.operations.deletedsaves import LastSave
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.openfiles import Handles
-from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import BATCH_ENTRIES_MAX, InodeId
 from cloudverge_protocol.inodes import Dentry, Inode
-from cloudverge_protocol.operations import Setattr
+from cloudverge_protocol.operations import Setattr, Write
 
-# The most young files in a row that are uploaded because an old file had their name. A program that makes and deletes a
-# lock file in a loop must not upload each one.
-SUCCESSORS_MAX: Final = 2
+# The most deletions of one name in a row that wait for the servers. A program that makes and deletes a lock file in a
+# loop must not wait each time.
+WAITS_MAX: Final = 2
+UPLOAD_WITHIN_S: Final = 5.0
+SKIP_FOR_S: Final = 60.0
 NAMES_MAX: Final = 10_000
 
 
-class Keeping(NamedTuple):
-    """The flags of an ``Unlink``."""
-
-    keeps_save: bool = False
-    trashed: bool = False
-
-
-_NOTHING: Final = Keeping()
-
-
-class _Renamed(NamedTuple):
-    """When a rename has last changed a name, and when the first file in its series of saves was created.
-
-    ``kept_ns`` is the time at which a rename has last kept the save that it replaced.
-    """
-
-    at_ns: int = 0
-    born_ns: int = 0
-    kept_ns: int = 0
-
-
 class Preserver:
-    """Makes the history keep files before they are replaced, and the trash keep the last save of a deleted file.
+    """Makes the history keep files before they are replaced, and the trash keep a save just before a deletion.
 
     A database's log that the user deletes also goes to the trash, however young: the database can be damaged without
     it.
     """
 
     def __init__(
-        self, ledger: Ledger, view: InodeView, guard: LeaseGuard, content: FileData, handles: Handles
+        self,
+        ledger: Ledger,
+        view: InodeView,
+        guard: LeaseGuard,
+        content: FileData,
+        handles: Handles,
+        shipper: Shipper,
     ) -> None:
-        self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
-        self._handles = handles
-        self._started_ns = ledger.clock_ns()
+        self._handles, self._shipper = handles, shipper
         # The names of deleted old files that may have been databases.
         self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(NAMES_MAX)
-        # Names whose file a rename has replaced, or whose old file it has moved away.
-        self._renamed: LRUCache[tuple[int, bytes], _Renamed] = LRUCache(NAMES_MAX)
+        self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
+        self._skip_until, self._started_ns = float("-inf"), ledger.clock_ns()
+        # Files that a rename has put in the place of another one, as editors do when they save.
+        self._successors: LRUCache[int, None] = LRUCache(NAMES_MAX)
+        # Names whose old file a rename has moved or replaced -> the time of that rename.
+        self._old_names: LRUCache[tuple[int, bytes], int] = LRUCache(NAMES_MAX)
         # Folders in which old files were deleted.
         self._had_old_files: LRUCache[int, None] = LRUCache(NAMES_MAX)
-        # Names that a possibly old file has left -> when, and how many more young files there count as its saves.
+        # Names that a possibly old file has left -> when, and how many more deletions there may wait for the servers.
         self._vacated: LRUCache[tuple[int, bytes], tuple[int, int]] = LRUCache(NAMES_MAX)
 
-    def moving(self, parent: int, name: bytes) -> None:
-        """Note that a rename is about to move this name's file. If it is old, the next one there counts as old."""
-        if (row := self._file(parent, name)) is None:
-            return
-        now_ns = self._ledger.clock_ns()
-        if self._is_old(parent, name, row):
-            self._renamed[parent, name] = self._series(parent, name, row)._replace(at_ns=now_ns)
-            self._vacated[parent, name] = now_ns, SUCCESSORS_MAX
-        elif left := self._successors_left(parent, name, row):
-            self._vacated[parent, name] = now_ns, left
+    def renaming(self, parent: int, name: bytes) -> None:
+        """Note that a rename is about to change this name. If it has an old file, the next one there counts as old."""
+        if self._old_file(parent, name) is not None:
+            self._old_names[parent, name] = self._ledger.clock_ns()
+            self._vacated[parent, name] = self._ledger.clock_ns(), WAITS_MAX
+        elif (row := self._file(parent, name)) is not None and (waits := self._waits_for(parent, name, row)):
+            self._vacated[parent, name] = self._ledger.clock_ns(), waits
 
-    def replacing(self, parent: int, name: bytes, by: Inode) -> bool:
-        """Note that the file ``by`` is about to be renamed to this name. Returns the rename's ``keeps_save``."""
-        if (row := self._file(parent, name)) is None:
-            return False
-        now_ns, series = self._ledger.clock_ns(), self._series(parent, name, row)
-        may_be_save = self._is_old(parent, name, row) or self._successors_left(parent, name, row) > 0
-        # Of the saves of a program that saves by rename in a loop, one a minute is enough.
-        is_due = not self._is_young(by.btime_ns) or not self._is_young(series.kept_ns)
-        keeps = self._has_save(row) and (not self._is_temporary(row) or (may_be_save and is_due))
-        self.moving(parent, name)
-        self._renamed[parent, name] = _Renamed(now_ns, series.born_ns, now_ns if keeps else series.kept_ns)
-        return keeps
-
-    def deleting(self, parent: int, name: bytes) -> Keeping:
-        """Note that a program is about to delete this name, and decide what is kept of its file."""
-        if (row := self._file(parent, name)) is None:
-            return _NOTHING
+    def deleted_save(self, parent: int, name: bytes) -> LastSave | None:
+        """The unsent save that the deletion of this name would destroy, unless the file is temporary."""
+        if (row := self._unsent_file(parent, name)) is None:
+            return None
         by_program = self._is_by_program(parent, name) if name.endswith(LOGS) else None
-        if name.endswith(INDEX):  # sqlite rebuilds this file, so its database never needs it
-            by_program = by_program or None
-        if by_program and name.endswith(JOURNAL):
-            # Keep this rollback journal out of the trash: its transaction has ended, and a restore must not bring it
-            # back.
-            return _NOTHING
-        if by_program is not False and not self._is_old(parent, name, row):
-            return _NOTHING if name.endswith(LOGS) else self._deleting_young(parent, name, row)
-        self._vacated[parent, name] = self._ledger.clock_ns(), SUCCESSORS_MAX
-        self._had_old_files[parent] = None
-        if not self._has_save(row):
-            return _NOTHING
-        shown = self._view.shown(row)
-        if not shown.size % PAGE_BYTES_MIN:
-            self._databases[parent, name] = None
-        is_fresh = self._is_young(max(shown.mtime_ns, shown.btime_ns))
-        if by_program and self._content.is_dirty(row.ino):
-            return _NOTHING  # the program has moved the contents of this log into the database
-        return Keeping(not by_program, is_fresh or by_program is False)
+        if by_program or (by_program is False and name.endswith(INDEX)):
+            return None
+        if by_program is False or self._old_file(parent, name) is not None:
+            is_backup = name.endswith(b"~")  # editors delete one at each save
+            was_stored = bool(row.version) or row.ino in self._handles.new_files.reopened
+            return LastSave(row, is_backup, was_stored and not (is_backup or self._is_young(row)))
+        may_be_save = row.ino in self._successors or self._waits_for(parent, name, row)
+        return LastSave(row, True) if may_be_save or not self._is_temporary(row) else None
 
-    def _deleting_young(self, parent: int, name: bytes, row: Inode) -> Keeping:
-        """Only the metaserver knows the age of the file's item, so it decides for how long the save is kept."""
-        if left := self._successors_left(parent, name, row):
-            self._vacated[parent, name] = self._ledger.clock_ns(), left - self._content.is_dirty(row.ino)
-        elif self._is_temporary(row):
-            return _NOTHING
-        return Keeping(self._has_save(row))
+    def replaced_save(self, parent: int, name: bytes, by: Inode) -> LastSave | None:
+        """Like ``deleted_save``, for the file that ``by`` is about to replace by a rename."""
+        self._successors[by.ino] = None
+        if (row := self._unsent_file(parent, name)) is None:
+            return None
+        if self._is_young(by) and (self._is_young(row) or row.ino in self._successors):  # a further save
+            return None if self._is_temporary(row) else LastSave(row, True)
+        is_old = self._old_file(parent, name) is not None
+        is_kept = is_old or row.ino in self._successors or not self._is_temporary(row)
+        return LastSave(row, not is_old) if is_kept else None
 
-    def _has_save(self, row: Inode) -> bool:
-        """Whether this file has contents that no other name keeps."""
-        return row.nlink == 1 and (self._ledger.pendings.get(row.ino) or row).size > 0
+    def _unsent_file(self, parent: int, name: bytes) -> Inode | None:
+        """The file with this name as programs see it, if it has dirty bytes and no other name."""
+        row = self._file(parent, name) if self._ledger.pendings else None
+        is_unsent = row is not None and row.nlink == 1 and self._content.is_dirty(row.ino)
+        return self._view.shown(row) if row is not None and is_unsent else None
 
-    def _is_young(self, time_ns: int) -> bool:
-        return time_ns > self._ledger.clock_ns() - YOUNG_NS
+    def _is_young(self, row: Inode) -> bool:
+        return row.btime_ns > self._ledger.clock_ns() - YOUNG_NS
 
     def _is_temporary(self, row: Inode) -> bool:
-        """Whether this process has created the file in the last minute, and has not changed it after an upload.
-
-        Files that this mount has made have version 0. What an earlier process knew about their names is lost.
-        """
+        """Whether this process has created the file in the last minute, and has not changed it after an upload."""
         is_own = not row.version and row.btime_ns >= self._started_ns
-        return is_own and self._is_young(row.btime_ns) and not self._ledger.writes.was_stored(row.ino)
+        return is_own and self._is_young(row) and row.ino not in self._handles.new_files.reopened
 
-    def _series(self, parent: int, name: bytes, row: Inode) -> _Renamed:
-        """What is known about the saves that have led to the file ``row`` at this name."""
-        found = self._renamed.get((parent, name))
-        if found is None or not self._is_young(found.at_ns):
-            return _Renamed(born_ns=row.btime_ns)
-        return found._replace(born_ns=min(found.born_ns, row.btime_ns))
+    def has_uncommitted_write(self, ino: int) -> bool:
+        """Whether uploaded bytes of this file could be sent in one batch with its deletion, which hides them."""
+        recent = (each for each in self._ledger.outbox.last(BATCH_ENTRIES_MAX) if each.ino == ino)
+        return any(type(entry_of(each).op) is Write for each in recent)
 
-    def _is_old(self, parent: int, name: bytes, row: Inode) -> bool:
-        return not self._is_young(self._series(parent, name, row).born_ns)
+    def _waits_for(self, parent: int, name: bytes, row: Inode) -> int:
+        """How many more deletions of this name may wait for the servers.
 
-    def _successors_left(self, parent: int, name: bytes, row: Inode) -> int:
-        """How many more young files with this name, from ``row`` on, count as saves of an old one.
-
-        The result is 0 unless the file comes from another device, or it has just taken over the name of a file that may
-        be old.
+        The result is 0 unless this young file may be a save of an old one: it comes from another device, or it has just
+        taken over the name of a file that may be old.
         """
         if name.endswith(LOGS):
             return 0
-        if row.version:
-            return SUCCESSORS_MAX
-        vacated_ns, left = self._vacated.get((parent, name), (0, 0))
-        return left if -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS else 0
+        if row.version:  # the row came from the servers: files that this mount has made have version 0
+            return WAITS_MAX
+        vacated_ns, waits = self._vacated.get((parent, name), (0, 0))
+        return waits if -YOUNG_NS <= row.btime_ns - vacated_ns <= SAVE_GAP_NS else 0
 
     def keeps_folder(self, parent: int, folder: int) -> bool:
         """Whether a young folder must go to the trash, because old files deleted in it could not be found otherwise."""
         if folder not in self._had_old_files:
             return False
         self._had_old_files[parent] = None
-        return self._is_young(self._view.row(folder).btime_ns)
+        return self._view.row(folder).btime_ns > self._ledger.clock_ns() - YOUNG_NS
 
     def _file(self, parent: int, name: bytes) -> Inode | None:
         rows = self._ledger.rows
         entry = rows.name(parent, name)
         node = rows.node(entry.ino) if type(entry) is Dentry else None
         return node.row if node is not None and node.row is not None and node.row.is_file else None
+
+    def _old_file(self, parent: int, name: bytes) -> Inode | None:
+        row, young_ns = self._file(parent, name), self._ledger.clock_ns() - YOUNG_NS
+        if row is None:
+            return None
+        is_old = row.btime_ns <= young_ns or self._old_names.get((parent, name), young_ns) > young_ns
+        return row if is_old else None
 
     def _is_by_program(self, parent: int, log: bytes) -> bool | None:
         """Whether the database's own program deletes this log, which is assumed if the database is open for writing.
@@ -195,6 +166,65 @@ class Preserver:
         if (database := self._file(*place)) is not None:
             return self._handles.has_writer(database.ino)
         return False if place in self._databases else None
+
+    async def store_last_save(self, parent: int, name: bytes) -> bool:
+        """Before a deletion, upload the file's last save. Returns whether the deletion must be flagged for the trash.
+
+        Deleting must work on full disks and slow networks, so after one failed upload, deletions do not wait for
+        uploads for ``SKIP_FOR_S``.
+        """
+        is_log = name.endswith(LOGS) and not name.endswith(INDEX)
+        by_program = self._is_by_program(parent, name) if is_log else None
+        if by_program and name.endswith(JOURNAL):
+            # Keep this rollback journal out of the trash: its transaction has ended, and a restore must not bring it
+            # back.
+            return False
+        row = self._file(parent, name) if by_program is False else self._old_file(parent, name)
+        if row is None:
+            await self._commit_if_old(parent, name)
+            return False
+        self._vacated[parent, name], self._had_old_files[parent] = (self._ledger.clock_ns(), WAITS_MAX), None
+        if row.nlink != 1:
+            return False
+        if row.size and not row.size % PAGE_BYTES_MIN:
+            self._databases[parent, name] = None
+        if not self._content.is_dirty(row.ino):
+            is_saved = max(row.mtime_ns, row.btime_ns) > self._ledger.clock_ns() - YOUNG_NS
+            is_saved |= row.ino in self._ledger.writes.spills  # uploaded, but not committed
+            return (is_saved or by_program is False) and row.size > 0
+        if self._ledger.rights.contact.is_away or trio.current_time() < self._skip_until:
+            return False
+        with trio.move_on_after(UPLOAD_WITHIN_S), suppress(CloudVergeError):
+            await self._content.upload(row.ino)
+            return True
+        self._skip_until = trio.current_time() + SKIP_FOR_S
+        return False
+
+    async def _commit_if_old(self, parent: int, name: bytes) -> None:
+        """Before a young file is deleted, commit its bytes if it may be a save of an old file.
+
+        Only the metaserver knows the age of the file's item, and it can keep the last save only if that is committed.
+        """
+        if (row := self._file(parent, name)) is None or not (waits := self._waits_for(parent, name, row)):
+            return
+        may_wait = not self._ledger.rights.contact.is_away and trio.current_time() >= self._skip_until
+        if may_wait and self._view.shown(row).size and self._is_unsent(row.ino):
+            with trio.move_on_after(UPLOAD_WITHIN_S) as limit, suppress(CloudVergeError):
+                await self._content.upload(row.ino)
+                await self._shipper.barrier()
+            if limit.cancelled_caught or self._content.is_dirty(row.ino):
+                self._skip_until = trio.current_time() + SKIP_FOR_S
+            waits -= 1
+        self._vacated[parent, name] = self._ledger.clock_ns(), waits
+
+    def _is_unsent(self, ino: InodeId) -> bool:
+        """Whether changes of this file could be sent in the same batch as its deletion, or not at all.
+
+        Only the newest entries are searched: older ones go into an earlier batch anyway.
+        """
+        return self._content.is_dirty(ino) or any(
+            each.ino == ino for each in self._ledger.outbox.last(BATCH_ENTRIES_MAX)
+        )
 
     def keep_state(self, ino: int) -> None:
         """Make the history keep this file as it is now. For a folder, it keeps all that is committed in the space."""

@@ -142,8 +142,6 @@ class LeaseGuard:
             node = self._ledger.rows.node(ino)
             if row.size and node is not None and not node.known & EXTENTS:
                 raise NotLoaded(extents=ino)
-            if row.size:
-                self._ledger.writes.changing(row)
             pending = self._ledger.pendings[ino] = Pending(row.size)
         return pending
 

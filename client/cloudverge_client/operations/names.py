@@ -72,9 +72,8 @@ class Names:
         preserver: Preserver,
         behaviour: Behaviour,
         incomplete: IncompleteFiles,
-        deleted: DeletedSaves,
     ) -> None:
-        self._incomplete, self._deleted = incomplete, deleted
+        self._incomplete, self._deleted = incomplete, DeletedSaves(ledger, content)
         self._ledger, self._runner, self._view, self._guard = ledger, runner, view, guard
         self._content, self._handles, self._leases, self._shipper = content, handles, leases, shipper
         self._aside, self._gate, self._pages, self._orphans = aside, gate, pages, orphans
@@ -280,30 +279,27 @@ class Names:
         This is a part of ``deletion``, or else of the deletion that the calling ``thread`` is making (``deleters``).
         """
         with self.deleters.of(thread) as own:
-            return await self._runner.change(self._unlink, parent, name, trashed, deletion or own)
+            is_saved = not trashed and await self._preserver.store_last_save(parent, name)
+            return await self._runner.change(self._unlink, parent, name, trashed, deletion or own, is_saved)
 
-    def _unlink(self, parent: int, name: bytes, by_user: bool, deletion: int) -> None:
+    def _unlink(self, parent: int, name: bytes, trashed: bool, deletion: int, is_saved: bool = False) -> None:
         if self._leases.known.is_by_parts:
             self._guard.check_parts((parent, name))
         self._guard.check_writable(parent)
         ino = self._entry(parent, name).ino
         self._guard.check_writable(parent, ino)
-        is_file = self._view.row(ino).is_file
-        keeps_save, trashed = (is_file, True) if by_user else self._preserver.deleting(parent, name)
-        sources = self._last_save(ino) if keeps_save else ()
-        keep, now_ns = bool(sources) or self._orphans.must_outlive_name(ino), self._ledger.clock_ns()
-        op = Unlink(InodeId(parent), name, ino, keep, now_ns, trashed, by_user, deletion, keeps_save)
-        self._ledger.accept(op, sources=sources)
+        if trashed:
+            self._preserver.check_stored(ino)
+        keep = self._orphans.must_outlive_name(ino)
+        now_ns = self._ledger.clock_ns()
+        last = self._preserver.deleted_save(parent, name)
+        if last is not None and not last.is_short_lived and self._deleted.uploaded_parts(last.file):
+            is_saved = self._preserver.has_uncommitted_write(ino)  # the save needs these parts from the trash
+        with self._deleted.shelving(last, parent, name, deletion):
+            self._ledger.accept(
+                Unlink(InodeId(parent), name, ino, keep, now_ns, trashed or is_saved, trashed, deletion)
+            )
         self._orphans.pin_nameless(ino)
-        if sources:
-            self._deleted.drop_if_servers_full()
-
-    def _last_save(self, ino: InodeId) -> tuple[int, ...]:
-        """Like ``_sources``, for a file that is about to be deleted. It never raises: a deletion must always work."""
-        if not self._content.is_dirty(ino):
-            return ()
-        self._content.save_locally(ino)
-        return (ino,)
 
     async def rmdir(
         self, parent: int, name: bytes, thread: int = 0, *, trashed: bool = False, deletion: int = 0
@@ -475,15 +471,12 @@ class Names:
             return
         if trashed and target:
             self._preserver.check_stored(target)
+        last = None
+        if target and not flags and self._view.row(ino).is_file:
+            last = self._preserver.replaced_save(new_parent, new_name, self._view.row(ino))
+        self._preserver.renaming(parent, name)
+        self._preserver.renaming(new_parent, new_name)
         exchange, now_ns = bool(flags & RENAME_EXCHANGE), self._ledger.clock_ns()
-        ids = DentryId(self._runner.take_id()), DentryId(self._runner.take_id() if exchange else 0)
-        sources, keeps_save = self._sources(ino, target if exchange else 0), False
-        self._preserver.moving(parent, name)
-        if exchange:
-            self._preserver.moving(new_parent, new_name)
-        elif target and self._view.row(target).is_file:
-            keeps_save = self._preserver.replacing(new_parent, new_name, self._view.row(ino)) or trashed
-        replaced = self._last_save(target) if keeps_save else ()
         op = Rename(
             InodeId(parent),
             name,
@@ -492,15 +485,17 @@ class Names:
             ino,
             target,
             flags,
-            bool(target) and (bool(replaced) or self._orphans.must_outlive_name(target)),
-            *ids,
+            bool(target) and self._orphans.must_outlive_name(target),
+            DentryId(self._runner.take_id()),
+            DentryId(self._runner.take_id() if exchange else 0),
             now_ns,
             trashed,
             self._handles.new_files.just_written(now_ns, ino, target if exchange else 0),
             by_user,
-            keeps_save,
         )
-        self._ledger.accept(op, sources=sources + replaced)
+        sources = self._sources(ino, target if exchange else 0)
+        with self._deleted.shelving(last, new_parent, new_name):
+            self._ledger.accept(op, sources=sources)
         self._pages.drop(parent)
         self._pages.drop(new_parent)
         if target:

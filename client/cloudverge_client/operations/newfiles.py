@@ -27,6 +27,8 @@ class NewFiles:
     def __init__(self) -> None:
         self._open: dict[int, tuple[int, int]] = {}  # the times of the creation and of the last write
         self._closed: LRUCache[int, int] = LRUCache(CLOSED_MAX)
+        # New files that were stored whole, and then opened for writing again. They are no temporary files.
+        self.reopened: LRUCache[int, None] = LRUCache(CLOSED_MAX)
 
     def created(self, ino: int, now_ns: int) -> None:
         """A program has created and opened this file."""

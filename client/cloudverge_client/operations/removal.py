@@ -4,6 +4,7 @@ The work pauses regularly for other tasks (``pacing``). Immediately before each 
 the folders above it are still in place. So if somebody moves one of them away meanwhile, nothing more is deleted in it.
 """
 
+from collections.abc import Callable
 from dataclasses import dataclass, field
 from typing import Final
 
@@ -71,7 +72,8 @@ class Removal:
     """Deletes one file or folder tree.
 
     Files that are less than a minute old are normally short-lived; with ``trashed``, the trash lists them, too.
-    Each deleted name is recorded in ``deletion``, for an undo.
+    ``check`` gets the inode number of each file just before the file is deleted, and can raise to prevent that. Each
+    deleted name is recorded in ``deletion``, for an undo.
     """
 
     def __init__(
@@ -80,9 +82,10 @@ class Removal:
         listing: Listing,
         *,
         trashed: bool,
+        check: Callable[[int], None] = lambda _: None,
         deletion: Deletion | None = None,
     ) -> None:
-        self._deletion = deletion
+        self._check, self._deletion = check, deletion
         self._number = new_deletion() if deletion is None else deletion.number
         self._names, self._listing, self._trashed = names, listing, trashed
         self._levels: list[_Level] = []
@@ -122,6 +125,7 @@ class Removal:
             nonlocal removed
             self._check_way()
             removed = self._names.inode_at(parent, name)  # a save may have replaced the file since the lookup
+            self._check(removed)
 
         await self._names.remove(parent, name, check, trashed=self._trashed, deletion=self._number)
         await self._deleted(parent, name, removed, inode.ino)

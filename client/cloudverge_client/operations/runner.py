@@ -257,11 +257,11 @@ class Runner:
         await self._gate.passed()
         await self._writer.relief()
         holding, contact = self._ledger.holding, self._ledger.rights.contact
-        if holding.load < HELD_MAX or contact.is_away:  # offline, the ledger refuses further held operations
+        if len(holding) < HELD_MAX or contact.is_away:  # offline, the ledger refuses further held operations
             return
         self._shipper.hurry()
         with contact.limited(0):
-            if not await self._shipper.progress.until(lambda: holding.load < HELD_MAX, ROOM_PATIENCE_S):
+            if not await self._shipper.progress.until(lambda: len(holding) < HELD_MAX, ROOM_PATIENCE_S):
                 raise Unavailable(Code.TIMEOUT, "too many renames wait for bytes that cannot be stored")
 
     def take_id(self) -> int:

@@ -27,7 +27,7 @@ from cloudverge_client.journal.amend import Added, revise, uncommitted
 from cloudverge_client.journal.merging.outcome import Outcome
 from cloudverge_client.journal.merging.ownview import OwnView, is_stand_in
 from cloudverge_client.journal.merging.packedrefs import PackedRef, loose_refs
-from cloudverge_client.journal.merging.survey import DELETED_FORK, FORKED, MISSING
+from cloudverge_client.journal.merging.survey import FORKED, MISSING
 from cloudverge_client.journal.reconcile import Others, Place, content_changed, contents_met
 from cloudverge_client.localdisk import LocalDisk
 from cloudverge_client.metadata.database import EXTENTS
@@ -40,13 +40,13 @@ from cloudverge_client.operations.holes import next_data
 from cloudverge_client.operations.inheritance import inherit_attributes
 from cloudverge_client.operations.inodeview import InodeView
 from cloudverge_client.operations.leaseguard import LeaseGuard
-from cloudverge_client.operations.openfiles import WAITED, Handles
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.operations.runner import IDS_AT_ONCE, Runner
 from cloudverge_protocol.errors import CloudVergeError, Code, Refused, Unavailable
 from cloudverge_protocol.ids import ROOT_INODE, DentryId, InodeId, region_of
 from cloudverge_protocol.inodes import Dentry, Inode
 from cloudverge_protocol.moments import DELETED, at_moment
-from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr, Unlink, Write
+from cloudverge_protocol.operations import Create, Link, Rename, Setattr, Setxattr, Write
 
 STEP_BYTES: Final = 1024 * 1024
 PACKED_BYTES_MAX: Final = 32 * 1024 * 1024
@@ -116,19 +116,13 @@ class ConflictCopies:
         """The files that others have changed, and that have uncommitted bytes of this mount."""
         return Outcome(uncommitted(self._ledger, others), self._ledger.pendings).written & others.contents
 
-    async def fork(
-        self, inos: Collection[int], others: Others, gone: Collection[int], last_saves: Collection[int]
-    ) -> None:
-        """Replace these files by copies, and do not write to them any more.
-
-        Others have deleted those in ``gone``. This device has deleted those in ``last_saves``, whose copies go to the
-        trash.
-        """
+    async def fork(self, inos: Collection[int], others: Others, gone: Collection[int]) -> None:
+        """Replace these files by copies, and do not write to them any more. Others have deleted those in ``gone``."""
         copies = list[Copy]()
-        (names, written), writers = self._names(inos, others, last_saves), self._handles.open_files()
+        (names, written), writers = self._names(inos, others), self._handles.open_files()
         try:
             for ino in map(InodeId, sorted(inos)):
-                is_needed = names[ino] or writers.get(ino) or ino in last_saves
+                is_needed = names[ino] or writers.get(ino)
                 source = await self._source(ino, ino in gone, ino in written, others) if is_needed else None
                 if source is not None:
                     await self._copy(ino, source, ino in written, copies)
@@ -139,15 +133,13 @@ class ConflictCopies:
             # An fsync may have promised that the old file's bytes are durable. So the copies must be, before those
             # bytes are dropped.
             await self._disk.sync()
-            await self._ledger.rights.ensure_ids(IDS_AT_ONCE * (len(copies) + sum(map(len, names.values()))))
-            await self._runner.change(self._replace, copies, names, others, last_saves)
+            await self._ledger.rights.ensure_ids(IDS_AT_ONCE * sum(map(len, names.values())))
+            await self._runner.change(self._replace, copies, names, others)
         finally:
             for copy in copies:
                 await self._files.release(copy.fh)
 
-    def _names(
-        self, inos: Collection[int], others: Others, last_saves: Collection[int]
-    ) -> tuple[dict[int, list[Place]], set[int]]:
+    def _names(self, inos: Collection[int], others: Others) -> tuple[dict[int, list[Place]], set[int]]:
         """Returns the names of each of ``inos``, and the set of all files with uncommitted bytes."""
         mine = Outcome(uncommitted(self._ledger, others), self._ledger.pendings)
         view = OwnView(self._ledger.rows, self._ledger.pendings, mine, others)
@@ -156,7 +148,7 @@ class ConflictCopies:
         for ino in mine.written.intersection(inos):
             if not names[ino] and view.has_name(ino):
                 names[ino] = [(ROOT_INODE, b"file %d" % ino)]
-        return names | {ino: [] for ino in inos if ino in last_saves}, mine.written
+        return names, mine.written
 
     async def unpack(self, refs: Collection[PackedRef]) -> None:
         """Write a file for each of these git branches, which ``git gc`` has moved into the one file ``packed-refs``.
@@ -303,24 +295,12 @@ class ConflictCopies:
 
     # --- the step that replaces --------------------------------------------------------------------------
 
-    def _replace(
-        self,
-        copies: list[Copy],
-        names: Mapping[int, Sequence[Place]],
-        others: Others,
-        last_saves: Collection[int],
-    ) -> None:
+    def _replace(self, copies: list[Copy], names: Mapping[int, Sequence[Place]], others: Others) -> None:
         """Give the copies the names of the old files, and drop the operations that wrote to those. Does not suspend."""
         ledger = self._ledger
-        if any(
-            ledger.entries.is_known(copy.old.ino) and not ledger.entries.row(copy.old.ino) for copy in copies
-        ):
-            raise Unavailable(
-                Code.UNAVAILABLE, WRITTEN_MEANWHILE
-            )  # a deleted file's last save has been dropped
         states = ((self._view.shown(self._view.row(copy.old.ino)), copy.old) for copy in copies)
         is_same = all((now.size, now.ctime_ns) == (old.size, old.ctime_ns) for now, old in states)
-        if not is_same or self._names(names, others, last_saves)[0] != names:
+        if not is_same or self._names(names, others)[0] != names:
             raise Unavailable(Code.UNAVAILABLE, WRITTEN_MEANWHILE)
         rows = {copy.ino: self._view.row(copy.ino) for copy in copies}
         moves = [self._move(copy, place) for copy in copies for place in names[copy.entry.ino]]
@@ -329,13 +309,9 @@ class ConflictCopies:
             for op in moves
             for each in (Link(op.ino, op.parent, op.name, op.dentry, op.now_ns), op)
         ]
-        deleted = [copy for copy in copies if copy.entry.ino in last_saves]
-        added += [Added(op) for copy in deleted for op in self._deletion(copy)]
         ledger.entries.restate -= names.keys()
         revise(ledger, others, lambda op: op if names.keys().isdisjoint(content_changed(op)) else None, added)
         self._guard.doubt()
-        for copy in deleted:
-            self._handles.pin(copy.ino, WAITED)
         for op in moves:
             row = rows[op.ino] = replace(rows[op.ino], nlink=rows[op.ino].nlink + 1, parent=op.parent)
             self._ledger.rows.put_inode(row)
@@ -350,14 +326,6 @@ class ConflictCopies:
             self._handles.move_writers(copy.entry.ino, copy.ino)
         others.touched.inodes.update(names)
         self._view.drop_in_kernel((), [(op.parent, op.new_name) for op in moves])
-
-    def _deletion(self, copy: Copy) -> tuple[Link, Unlink]:
-        """The operations that record a copy as the last save of a deleted file. The plan replaces them."""
-        name, now_ns = DELETED_FORK + b"%d" % copy.entry.ino, self._ledger.clock_ns()
-        return (
-            Link(copy.ino, ROOT_INODE, name, copy.dentry, now_ns),
-            Unlink(ROOT_INODE, name, copy.ino, True, now_ns, keeps_save=True),
-        )
 
     def _move(self, copy: Copy, place: Place) -> Rename:
         folder, old = InodeId(place[0]), copy.entry.ino

@@ -52,7 +52,7 @@ from cloudverge_client.metadata.manyrows import load_all
 from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.leaseguard import LeaseGuard
 from cloudverge_client.operations.nameless import Orphans
-from cloudverge_client.operations.openfiles import WAITED, Handles
+from cloudverge_client.operations.openfiles import Handles
 from cloudverge_client.otherdevices.conflictcopies import WRITTEN_MEANWHILE, ConflictCopies
 from cloudverge_client.otherdevices.mergefacts import MergeFacts
 from cloudverge_protocol.errors import Code, Refused, Unavailable
@@ -188,8 +188,7 @@ class Reconciling:
                         return await self._carry_out(plan, survey, bool(tried) or must_rebuild())
             if forks:
                 tried |= forks
-                gone = set(filter(survey.is_gone, forks))
-                await self._copies.fork(forks, others, gone, survey.last_saves)
+                await self._copies.fork(forks, others, set(filter(survey.is_gone, forks)))
             elif refs:
                 unpacked |= refs
                 await self._copies.unpack(refs)
@@ -353,10 +352,6 @@ class Reconciling:
         install = partial(self._install, survey.theirs)
         await self._rebase.rebase(others.touched, insisting, (), install, stale=others.stale)
         self._ledger.entries.release_all(self._ledger.holding.all_ready())
-        for ino in self._ledger.rows.orphans.intersection(survey.last_saves):
-            self._handles.pin(
-                ino, WAITED
-            )  # so that it is reaped, although the plan may have dropped its Reap
         for ino in survey.mine.inodes:
             if not self._ledger.holding.waits_for(ino):
                 self._orphans.freed(ino)

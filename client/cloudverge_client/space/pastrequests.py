@@ -19,7 +19,8 @@ A restore runs in these steps:
    sqlite databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
    file itself. If the command has ended before the first change, nothing changes (``abandonment``).
-6. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
+6. ``shelvedsaves`` adds the last saves that were never uploaded.
+7. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
 
 Example: Ann has deleted /docs/report.odt, and runs ``cv restore docs``. She names no time, so the sources are the files
 of the last deletion in /docs. report.odt comes back, and the other files stay as they are. With ``--at`` and a time
@@ -31,8 +32,7 @@ import os
 from collections.abc import Awaitable, Callable, Collection, Iterable
 from contextlib import suppress
 from functools import wraps
-from heapq import nlargest, nsmallest
-from itertools import chain, islice
+from itertools import islice
 from typing import Any, Final, NamedTuple
 
 import trio
@@ -42,7 +42,7 @@ from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.purging import PurgePlan, PurgeSteps, Send
 from cloudverge_client.history.refuseduploads import sync_except_refused
-from cloudverge_client.history.restore import PLAIN, LacksFiles, Manner, Restoring
+from cloudverge_client.history.restore import PLAIN, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers, Spared
 from cloudverge_client.history.trashpages import TrashPages
@@ -52,9 +52,8 @@ from cloudverge_client.history.undoparts import UndoParts
 from cloudverge_client.history.undoplanner import Scope
 from cloudverge_client.journal.fulldisk import is_unsent
 from cloudverge_client.journal.merging.programfiles import LOGS
-from cloudverge_client.metadata.momentnames import exact_time, just_before, micros
+from cloudverge_client.metadata.momentnames import exact_time, micros
 from cloudverge_client.metadata.virtualfolders import path_of, snapshots_in
-from cloudverge_client.operations.incomplete import CutShort
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.pacing import paced
 from cloudverge_client.progress import begin_work
@@ -62,6 +61,7 @@ from cloudverge_client.scratch import ScratchList
 from cloudverge_client.servers.metaserver import MetaClient
 from cloudverge_client.space.abandonment import check_still_wanted
 from cloudverge_client.space.freenames import FreeNames
+from cloudverge_client.space.pastanswers import SHOWN_MAX, failures, incomplete, newest, trash_item
 from cloudverge_client.space.requests import (
     Answer,
     EmptyTrashRequest,
@@ -82,6 +82,7 @@ from cloudverge_client.space.requests import (
     handler,
 )
 from cloudverge_client.space.restoreplaces import RestorePlaces
+from cloudverge_client.space.shelvedsaves import ShelfRestore, listed, saves_below, saves_for
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -89,7 +90,6 @@ from cloudverge_protocol.inodes import Inode, is_partial
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.messages import (
     ChangedBy,
-    Deleted,
     Moment,
     Purge,
     PurgeStep,
@@ -102,10 +102,7 @@ from cloudverge_protocol.moments import moment_of, present
 from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.rules.checks import check_name
 
-SHOWN_MAX: Final = 1_000  # paths in the answer of a restore
-FAILED_MAX: Final = 100_000  # the most failures that the answer of an undo lists
 LONG_UPLOAD_BYTES: Final = 1 << 20
-LEFT_MAX: Final = 20  # paths in the message of an incomplete restore
 # The requests that a guest with the right to write may use.
 FOR_GUESTS: Final = ("history", "restore", "trash")
 _TOLD: Final = {"rewrite": "replace", "link": "restore"}
@@ -208,7 +205,7 @@ class PastRequests:
             way = {row.ino for depth in depths if (row := await self._files.now(names[:depth]))}
             for file in list(files):
                 met = {file}.union(*(held.met for held in ledger.holding.behind((file,))))
-                is_linked = (row := ledger.entries.row(file)) is None or row.nlink > 1 or not row.parent
+                is_linked = (row := ledger.entries.row(file)) is None or row.nlink != 1 or not row.parent
                 if is_linked or not way.isdisjoint(met) or any([await is_below(ino) for ino in met]):
                     files.remove(file)
         return files
@@ -273,12 +270,16 @@ class PastRequests:
         below, found = shown(_names(request.path)).rstrip("/") + "/", list[TrashItem]()
         pages = TrashPages(self._meta, Trash(self._space, before=request.before, until=request.until))
         async for page in pages:
-            found += (_trash_item(*each) for each in page if f"{each.path}/".startswith(below))
+            found += (trash_item(*each) for each in page if f"{each.path}/".startswith(below))
             if len(found) >= request.count:
                 break
         found.sort(key=lambda each: -each["at"])
+        await self._vfs.shelf_care.follow_purges()
+        saves = [] if request.before else saves_below(self._vfs, _names(request.path))
         return {
             "deleted": found,
+            "on_device": [listed(each) for each in saves if not each.is_short_lived],
+            "on_device_until": max((each.number for each in saves), default=0),
             "is_complete": not pages.reply.next,
             "next": pages.reply.next,
             "seq": pages.seq,
@@ -322,48 +323,53 @@ class PastRequests:
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
         since_s, spared = math.inf if request.since is None else request.since, ScratchList[Spared]()
-        sources = await self._source(request, path, moment) or await self._files.lost(path, spared, since_s)
         is_timed = moment is not None or request.at is not None
-        first = next(iter(sources))
-        is_version = first.path == path and not first.inode.is_dir
+        saves = [] if moment is not None or request.item else await saves_for(self._vfs, path, request.at)
+        sources, missing = ScratchList[Source](), None
+        try:
+            if not (saves and is_timed):
+                named = await self._source(request, path, moment)
+                sources = named or await self._files.lost(path, spared, since_s)
+        except Refused as error:
+            if error.code != Code.NOT_FOUND or not saves:
+                raise
+            missing = error
+        first = next(iter(sources), None)
+        is_version = first is not None and first.path == path and not first.inode.is_dir
         restoring = self._restoring(
             Manner(is_timed or is_version, to is None, bool(request.item), since_s=since_s)
         )
+        shelved = ShelfRestore(self._vfs, self._files, restoring, path, to)
         try:
-            left = await restoring.run(await self._places.jobs(restoring, sources, path, to))
+            jobs = await self._places.jobs(restoring, sources, path, to) if sources else ScratchList[Job]()
+            left = await restoring.run(jobs) if sources else Leftovers()
+            left = await shelved.run(saves, jobs, left, since_s)
         finally:
             restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
+        if missing and not (shelved.restored or restoring.stayed):
+            raise missing
+        if to is None:
+            self._vfs.content.shelf.remove(shelved.restored)
+        spared.extend(shelved.spared)
+        added, older = shelved.beside(sources), [] if is_timed else await shelved.lacking(sources)
         outdated = {job.source for job in restoring.logs.outdated}
         told = list(islice((each for each in sources if each.inode.ino not in outdated), SHOWN_MAX))
-        older = [] if is_timed else await self._with_dropped_saves(sources)
         return {
             "restored": restoring.count,
-            "paths": [shown(source.path) for source in told],
-            "path_count": sum(each.inode.ino not in outdated for each in sources),
-            "at": told[0].at_s or None,
+            "paths": [*(shown(source.path) for source in told), *added][:SHOWN_MAX],
+            "path_count": sum(each.inode.ino not in outdated for each in sources) + len(added),
+            "at": None if shelved.restored or not told else told[0].at_s or None,
+            "older": older[:SHOWN_MAX],
+            "older_count": len(older),
             "name": request.name if moment else "",
             "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
             "stayed_count": len(restoring.stayed),
-            "spared": [{"path": each.path, "at": each.at_s} for each in _newest(spared, restoring.spared)],
+            "spared": [{"path": each.path, "at": each.at_s} for each in newest(spared, restoring.spared)],
             "spared_count": len(spared) + len(restoring.spared),
-            "older": older[:SHOWN_MAX],
-            "older_count": len(older),
             "outdated_log_count": len(restoring.logs.outdated),
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
-
-    async def _with_dropped_saves(self, sources: Iterable[Source]) -> list[str]:
-        """The paths at or below these sources whose last save this device has had to drop."""
-        if not (dropped := self._vfs.deleted_saves.dropped.read()):
-            return []
-        places = {place for each in dropped for place in each.places()}
-        inodes, since = set[int](), dict[str, int]()
-        async for source in paced(sources):
-            inodes.update({present(source.inode.ino)} & places)
-            if (path := shown(source.path)) in places:
-                since[path] = source.inode.btime_ns if source.inode.is_dir else source.inode.mtime_ns
-        return sorted({each.path for each in dropped if each.is_lacking_in(inodes, since)})
 
     async def undelete(
         self,
@@ -400,7 +406,7 @@ class PastRequests:
                     copies[present(source.ino)] = ino
         await self._commit(restoring, "restore", left if left.jobs else restoring.logs.refused(jobs))
         stayed, spared = list(islice(restoring.stayed, SHOWN_MAX)), restoring.spared
-        return TakenOut(stayed, free.numbered if free else 0, folders, _newest(spared), len(spared))
+        return TakenOut(stayed, free.numbered if free else 0, folders, newest(spared), len(spared))
 
     async def _called(self, request: StateRequest, time_s: float | None) -> Moment | None:
         name = request.name
@@ -452,7 +458,7 @@ class PastRequests:
                     f"the servers do not have all of the {what}: {error.message}. See cv status, then run it again",
                 ) from None
         if left is not None and left.last is not None:
-            raise _incomplete(what, left.last, left.jobs, restoring.whole)
+            raise incomplete(what, left.last, left.jobs, restoring.whole)
         return refusal
 
     # --- undo --------------------------------------------------------------------------------------------
@@ -500,7 +506,7 @@ class PastRequests:
         }
         if not request.go:
             told = [{"do": _TOLD.get(kind, kind), "path": place} for kind, place in summary.steps]
-            return answer | {"steps": told} | _failures(await undo.impossible())
+            return answer | {"steps": told} | failures(await undo.impossible())
         try:
             failed, unsent = await undo.run(), []
         finally:
@@ -519,7 +525,7 @@ class PastRequests:
                     f"the last changes of {count_in_words(count, 'file')} on this device are not undone, because the "
                     "servers have no space for them: free some space, and undo again"
                 )
-        return answer | _failures(await undo.impossible(), ScratchList(unsent), failed)
+        return answer | failures(await undo.impossible(), ScratchList(unsent), failed)
 
     def _is_below(self, root: Inode | None) -> Callable[[int], Awaitable[bool]]:
         is_all = root is not None and root.ino == ROOT_INODE
@@ -597,18 +603,24 @@ class PastRequests:
     @_explained
     async def purge(self, request: PurgeRequest) -> dict[str, Any]:
         """Remove earlier states for good. The answer's ``snapshots`` still have some of them."""
+        saves = [] if request.items else saves_below(self._vfs, _names(request.path))
         form, refusal = await self._begin_purge()
         steps = self._purge_steps()
         try:
-            answer = await self._purge(request, steps.send, form, refusal)
+            answer = await self._purge(request, steps.send, form, refusal, has_saves=bool(saves))
+            self._vfs.content.shelf.purge(saves)
         finally:
             await self._vfs.changes.forget_past()
         return {**answer, "snapshots": await self._described(steps.snapshots)}
 
     @_explained
     async def _empty_trash(self, request: EmptyTrashRequest) -> Answer:
+        shelf, until = self._vfs.content.shelf, request.on_device_until
+        saves = [each for each in shelf.saves() if until is None or each.number <= until]
         snapshots = await self.empty_trash(request.until)
-        is_empty = not (await self.trash(TrashRequest(count=1)))["deleted"]
+        shelf.purge(saves)
+        rest = await self.trash(TrashRequest(count=1))
+        is_empty = not rest["deleted"] and not rest["on_device"]
         return {"done": True, "is_empty": is_empty, "snapshots": snapshots}
 
     async def empty_trash(self, until: int) -> list[dict[str, str]]:
@@ -676,10 +688,15 @@ class PastRequests:
                 more, after = more + preview.more + len(left_out), preview.last
                 progress.done = len(paths) + more
 
-        await self._purge(request, look, form, refusal)
+        saves = [] if request.items else saves_below(self._vfs, _names(request.path))
+        await self._purge(request, look, form, refusal, has_saves=bool(saves))
+        paths.update(each.path for each in saves)
         return {"paths": sorted(paths), "more": more, "snapshots": await self._described(snapshots)}
 
-    async def _purge(self, request: PurgeRequest, send: Send, form: Purge, refusal: NoRoom | None) -> Answer:
+    async def _purge(
+        self, request: PurgeRequest, send: Send, form: Purge, refusal: NoRoom | None, *, has_saves: bool
+    ) -> Answer:
+        """With ``has_saves``, this device has deleted saves at the path, of which the servers may know nothing."""
         path = _names(request.path)
         if request.items:
             plan = PurgePlan(path, set(map(present, request.items)))
@@ -687,7 +704,12 @@ class PastRequests:
             if refusal and await self._files.now(path) is not None:
                 raise refusal  # unsent changes would add states after the purge
             await self._vfs.changes.forget_past()  # a cached folder may have left the trash since
-            plan = await PurgePlan.of(self._files, path)
+            try:
+                plan = await PurgePlan.of(self._files, path)
+            except Refused as error:
+                if error.code != Code.NOT_FOUND or not has_saves:
+                    raise
+                return {"purged": 1, "moved": 0}
             if refusal and is_unsent(self._vfs.ledger, plan.found.union(plan.elsewhere)):
                 raise refusal
         if request.paths and len(request.paths) != len(request.items or ()):
@@ -703,48 +725,9 @@ class PastRequests:
         return {"purged": purged, "moved": moved}
 
 
-def _trash_item(path: str, deleted: Deleted) -> TrashItem:
-    return {
-        "path": path,
-        "item": int(deleted.inode.ino),
-        "kind": "folder" if deleted.inode.is_dir else "file",
-        "size": deleted.inode.size,
-        "at": deleted.at_s,
-        "version": exact_time(just_before(deleted.at_s)),
-        "until": deleted.until_s,
-        "user": deleted.user,
-        "device": deleted.device,
-    }
-
-
 def _may_include(device: str, caller: str) -> bool:
     """Whether an undo of ``device``, which is NAME, USER/NAME, #ID or empty for all, may concern the caller."""
     return device.startswith("#") or device.rpartition("/")[2] in ("", caller.rpartition("/")[2])
-
-
-def _newest(*lists: ScratchList[Spared]) -> list[Spared]:
-    return nlargest(SHOWN_MAX, chain(*lists), key=lambda each: each.at_s)
-
-
-def _failures(*lists: ScratchList[str]) -> dict[str, object]:
-    return {"failed": list(islice(chain(*lists), FAILED_MAX)), "failed_count": sum(map(len, lists))}
-
-
-def _incomplete(what: str, error: CloudVergeError, left: ScratchList[Job], whole: int) -> CloudVergeError:
-    """The error of a restore that has brought back ``whole`` files and folders, and left others."""
-    paths = ", ".join(nsmallest(LEFT_MAX, (job.path for job in left)))
-    more = f" and {len(left) - LEFT_MAX} more" if len(left) > LEFT_MAX else ""
-    advice = "Remove the cause, then run it again"
-    if isinstance(error, CutShort):
-        advice = "cv history lists the other versions, and cv restore --at TIME brings one back"
-    if isinstance(error, LacksFiles):
-        advice = "A snapshot or a backup may still have the missing files"
-    back = {0: "", 1: "1 file or folder is back, "}.get(whole, f"{whole} files and folders are back, ")
-    return make_error(
-        error.code,
-        f"the {what} is incomplete: {error.message}. {back}"
-        f"{len(left)} {'are' if len(left) > 1 else 'is'} left: {paths}{more}. {advice}",
-    )
 
 
 def _names(path: str) -> tuple[bytes, ...]:

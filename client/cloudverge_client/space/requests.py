@@ -46,9 +46,13 @@ class TrashRequest(PathRequest, frozen=True):
 
 
 class EmptyTrashRequest(PathRequest, frozen=True):
-    """Empties the trash up to ``until``, the ``seq`` of the list that the user has confirmed. 0 means all entries."""
+    """Empties the trash up to ``until``, the ``seq`` of the list that the user has confirmed. 0 means all entries.
+
+    ``on_device_until`` is the ``on_device_until`` of that list.
+    """
 
     until: int = 0
+    on_device_until: int | None = None
 
 
 class StateRequest(PathRequest, frozen=True):
@@ -167,9 +171,13 @@ class TrashAnswer(TypedDict):
     """The newest deleted item of each name, and whether these are all.
 
     ``next`` is the ``before`` for the next page, or 0 after the last page. ``seq`` is that of the space's last change.
+
+    ``on_device`` has the deleted saves that only this device has, and ``on_device_until`` the number of the last one.
     """
 
     deleted: list[TrashItem]
+    on_device: list[TrashItem]
+    on_device_until: int
     is_complete: bool
     next: int
     seq: int

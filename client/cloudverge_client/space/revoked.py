@@ -124,6 +124,7 @@ class Eviction:
             pinned, may_go = await _save_last_copies(
                 cache, vfs, content, suffix, cached_too=bool(was_restored)
             )
+        content.shelf.purge(content.shelf.saves())  # deleted files are no unsent work
         await content.aclose()
         vfs.abandon()
         given = [] if stays else [cache / name for name in GIVEN if may_go or name in ("journal", "spill")]

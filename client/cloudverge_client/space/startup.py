@@ -250,7 +250,12 @@ class _Start:
         ledger = Ledger(Rows(replica), journal, self._rights, self._clock_ns)
         ledger.seq = self._seen
         disk = LocalDisk(
-            (lambda: ledger.writes.content.spill_files(), journal.files), lambda: journal.sync_fault
+            (
+                lambda: ledger.writes.content.spill_files(),
+                lambda: ledger.writes.content.shelf.files(),
+                journal.files,
+            ),
+            lambda: journal.sync_fault,
         )
         sync = partial(self._sync_journal, ledger, disk) if self._setup.behaviour.is_resumable else None
         writer = ReplicaWriter(ledger.rows, partial(self._state, ledger), ledger.trim, sync, journal.appended)

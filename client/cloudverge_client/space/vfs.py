@@ -14,6 +14,7 @@ from cloudverge_client.history.deletedlogs import DeletedLogs, LogSource
 from cloudverge_client.history.ownversions import OwnVersions
 from cloudverge_client.history.realtrash import RealTrash
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
+from cloudverge_client.history.shelfcare import ShelfCare
 from cloudverge_client.history.trashemptying import TrashEmptying
 from cloudverge_client.history.trashfolder import TrashFolder
 from cloudverge_client.history.trashing import Trashing
@@ -43,7 +44,6 @@ from cloudverge_client.operations.contentport import ContentPort, Fragments
 from cloudverge_client.operations.context import Behaviour, OwnerPolicy
 from cloudverge_client.operations.copyrange import Copying
 from cloudverge_client.operations.defragment import Defragment
-from cloudverge_client.operations.deletedsaves import DeletedSaves
 from cloudverge_client.operations.files import Files
 from cloudverge_client.operations.filesystem import FileSystem, Layer
 from cloudverge_client.operations.holes import Holes
@@ -171,7 +171,6 @@ class Vfs:
         self.view = InodeView(self.ledger, self.content, self.loader, self.handles, owners)
         self._meta, self._root = setup.meta, sharing.root if sharing else ROOT_INODE
         self.guard = LeaseGuard(self.ledger, self.view, self.leases, self._root)
-        self.deleted_saves = DeletedSaves(ledger, self.content, self.handles, self.gate, setup.folder)
         early = EarlyCommits(ledger, self.content, self.shipper, self.gate, setup.meta.round_trip_s)
         self.barriers = Barriers(
             self.ledger, self.content, self.shipper, self.aside, self.gate, self.disk, self.behaviour, early
@@ -181,7 +180,9 @@ class Vfs:
         self.incomplete = IncompleteFiles(self.ledger, self.runner, self.view, self.guard, catch_up)
         self.orphans = Orphans(self.ledger, self.handles)
         self.acls = AccessLists(self.ledger, self.view)
-        self.preserver = Preserver(self.ledger, self.view, self.guard, self.content, self.handles)
+        self.preserver = Preserver(
+            self.ledger, self.view, self.guard, self.content, self.handles, self.shipper
+        )
         self.attributes = Attributes(
             self.ledger, self.runner, self.view, self.guard, self.content, self.handles, self.aside, self.acls
         )
@@ -202,7 +203,6 @@ class Vfs:
             self.preserver,
             self.behaviour,
             self.incomplete,
-            self.deleted_saves,
         )
         self.listing = Listing(
             self.ledger,
@@ -258,7 +258,6 @@ class Vfs:
             self._defragment,
             self.incomplete,
             self.shipper,
-            self.deleted_saves,
         )
 
     def _lock_lost(self, key: Key, owner: int) -> None:
@@ -355,8 +354,9 @@ class Vfs:
         The API and the web server use only the move to the trash. The other layers serve ``.Trash-UID`` to a kernel.
         """
         view, folders = self.view, self.loader.virtual
+        self.shelf_care = ShelfCare(self.ledger, self.content, self.loader)
         policy = self._trash_policy = TrashPolicy(
-            self.ledger.rights, setup.meta, setup.folder, self.changes.forget_past
+            self.ledger.rights, setup.meta, setup.folder, self.changes.forget_past, self.shelf_care.purged
         )
         folders.ask_trash, folders.unlisted = policy.listed, Unlisted(setup.folder / UNLISTED)
         returns = self.trash_returns = TrashReturns()
@@ -476,6 +476,7 @@ class Vfs:
             Task.JOURNAL.start(nursery, self._keep_trying)
             Task.REMOTE_CHANGES.start(nursery, self.changes.follow)
             Task.TRASH_POLICY.start(nursery, self._trash_policy.run)
+            Task.SHELF.start(nursery, self.shelf_care.run)
             Task.DEFRAGMENT.start(nursery, self._defragment.run)
             if isinstance(self.leases, Leases) and self.recalls is not None:
                 Task.LEASES.start(nursery, self.leases.run)
@@ -487,7 +488,7 @@ class Vfs:
             task_status.started()
 
     async def _keep_trying(self) -> None:
-        """Repeat failed writes to the journal, and end the waits for bytes that cannot be uploaded."""
+        """Repeat failed writes to the journal."""
 
         def has_work() -> object:
             ledger = self.ledger
@@ -505,7 +506,6 @@ class Vfs:
                     # the next round retries.
                     with suppress(CloudVergeError):
                         await self.runner.retry(self.view.row, ino)
-                self.deleted_saves.tend()
                 try:
                     self.ledger.writes.retry()
                 except CloudVergeError as error:
@@ -566,7 +566,6 @@ class Vfs:
             *problems(ProblemKind.UPLOAD, shipping),
             *problems(ProblemKind.LOCAL_DISK, self.writer.trouble, self.ledger.journal.trouble.reason),
             *problems(ProblemKind.OTHER, OUTDATED if self.changes.is_outdated else ""),
-            *problems(ProblemKind.OTHER, *self.deleted_saves.dropped.problems()),
         ]
         sharing = self.leases.status() if isinstance(self.leases, Leases) else MountStatus()
         return sharing | {

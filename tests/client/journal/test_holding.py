@@ -2,7 +2,7 @@
 
 from cloudverge_client.journal.order import Held, Holding
 from cloudverge_protocol.inodes import Extent
-from cloudverge_protocol.operations import ChunkDone, Rename, Rmdir, Setattr, Unlink, Write
+from cloudverge_protocol.operations import ChunkDone, Rename, Setattr, Write
 
 FOLDER, OTHER = 1, 2
 X, Y = 10, 11
@@ -180,27 +180,3 @@ def test_a_write_keeps_its_place_after_an_earlier_write_was_set_aside() -> None:
     assert holding.settled(Y) == [other]
     assert holding.release(other) == [made]
     assert holding.release(made) == [late]
-
-
-def added(holding: Holding, op, *sources: int) -> Held:
-    met = op.parent, op.ino
-    held = Held(len(holding) + 1, op, met, overlap=holding.overlap_of(op, met))
-    holding.add(held, [(ino, 4) for ino in sources])
-    return held
-
-
-def test_a_deletion_that_waits_for_its_save_delays_only_its_own_name_and_folder() -> None:
-    holding = Holding()
-    deletion = added(holding, Unlink(OTHER, b"x", X, True, 0, keeps_save=True), X)
-    assert added(holding, Unlink(OTHER, b"y", Y, False, 0)).is_ready
-    assert deletion in added(holding, Rmdir(FOLDER, b"other", OTHER, False, 0)).preds
-    assert added(holding, Unlink(FOLDER, b"z", 12, False, 0)).is_ready
-    assert (holding.load, holding.deleting()) == (0, {X: [deletion]})
-
-
-def test_a_deletion_does_not_depend_on_lost_bytes_but_a_rename_does() -> None:
-    holding = Holding()
-    renaming = waiting(holding, number=4)
-    added(holding, Unlink(FOLDER, b"b", X, True, 0, keeps_save=True), X)
-    assert holding.waiting_since(X, 4) == [renaming]
-    assert (holding.load, holding.deleting()) == (1, {})

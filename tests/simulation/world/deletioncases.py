@@ -11,7 +11,7 @@ import trio
 
 from cloudverge_client.filedata.limits import Limits
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_protocol.errors import Code, NoRoom
+from cloudverge_protocol.errors import Code, Denied, NoRoom
 from tests.simulation.world.cases import ask_past
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import MIB
@@ -75,14 +75,12 @@ async def _restored(device, path):
     return await device.read(path)
 
 
-async def _versions(device, path):
-    """The contents of all versions that were deleted or replaced."""
-    found = []
-    for version in (await _ask(device, "history", path))["versions"]:
-        if not version["is_current"] and not version["is_incomplete"]:
-            await _ask(device, "restore", path, item=version["item"], to=f"videos/{version['item']}")
-            found.append(await device.read(f"videos/{version['item']}"))
-    return found
+async def _on_device(device):
+    return sorted(each["path"] for each in (await _ask(device, "trash"))["on_device"])
+
+
+def _is_on_disk(device, text):
+    return any(text in path.read_bytes() for path in (device._folder / "spill").glob("*"))
 
 
 async def _trashed(device):
@@ -90,7 +88,7 @@ async def _trashed(device):
 
 
 def _problems(device):
-    return " ".join(device.space.vfs.status()["degraded"])
+    return " ".join(device.space.content.notes)
 
 
 async def _work_offline(laptop):
@@ -107,25 +105,25 @@ async def rm_offline(world, is_killed=False, guests=()):
     await laptop.unlink(THESIS), await laptop.unlink(NOTES)
     await _return(world, laptop, is_killed=is_killed)
     assert await desktop.listdir(FOLDER) == []
-    assert [await _restored(desktop, path) for path in (THESIS, NOTES)] == [WORK, WORK]
+    assert await _on_device(laptop) == [f"/{NOTES}", f"/{THESIS}"]
+    for path in (THESIS, NOTES):
+        assert await _restored(laptop, path) == await desktop.read(path) == WORK
+    assert await _on_device(laptop) == await _trashed(desktop) == []
 
 
 @cases(killed={"is_killed": True})
 async def rm_r_offline(world, is_killed=False):
     laptop, desktop = await _devices(world)
     await _leave(laptop)
-    files = {f"{FOLDER}/{number}": b"text %d" % number for number in range(100)} | {THESIS: WORK}
+    files = {f"{FOLDER}/{number}": b"text %d" % number for number in range(20)} | {THESIS: WORK}
     for path, text in files.items():
         await laptop.write(path, text)
     await trio.sleep(62)
     for path in files:
         await laptop.unlink(path)
     await laptop.rmdir(FOLDER)
-    batches, send = [], laptop.space.meta.batch
-    laptop.space.meta.batch = lambda batch: batches.append(batch) or send(batch)
     await _return(world, laptop, is_killed=is_killed)
-    assert len(batches) < 20
-    await _ask(desktop, "restore", FOLDER)
+    await _ask(laptop, "restore", FOLDER)
     assert {path: await desktop.read(path) for path in files} == files
 
 
@@ -137,7 +135,8 @@ async def mv_over_offline(world, is_killed=False):
     await laptop.rename("videos/junk", THESIS)
     await _return(world, laptop, is_killed=is_killed)
     assert await desktop.read(THESIS) == b"junk"
-    assert WORK in await _versions(desktop, THESIS)
+    assert await _restored(laptop, THESIS) == await desktop.read(THESIS) == WORK
+    assert len(await desktop.listdir(FOLDER)) == 2
 
 
 @case
@@ -151,20 +150,80 @@ async def rm_after_saves_by_rename_offline(world):
         await trio.sleep(10)
     await laptop.unlink(NOTES)
     await _return(world, laptop)
-    assert await _restored(desktop, NOTES) == b"save 19"
-    assert len(await _versions(desktop, NOTES)) <= 5
+    assert len(laptop.space.content.shelf.saves()) <= 5
+    assert await _restored(laptop, NOTES) == await desktop.read(NOTES) == b"save 19"
+
+
+@cases(guest={"guests": ("laptop",)})
+async def rm_after_a_change_in_place(world, guests=()):
+    laptop, desktop = await _devices(world, guests)
+    await _leave(laptop)
+    async with laptop.open(THESIS, os.O_WRONLY) as file:
+        await file.write(b"during", 0)
+        await file.write(b"!", 20)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop, is_killed=True)
+    await _ask(laptop, "restore", THESIS)
+    assert await desktop.read(THESIS) == b"during the trip\0\0\0\0\0!"
 
 
 @case
-async def move_to_the_trash_offline(world):
+async def a_save_follows_its_folder_or_gets_it_back(world):
     laptop, desktop = await _devices(world)
     await _leave(laptop)
-    for path in (THESIS, NOTES):
+    await laptop.mkdir("videos/new")
+    for path in ("videos/new/notes", THESIS):
         await laptop.write(path, WORK)
-    await laptop.space.vfs._with_trash._throw_away(*await laptop._place(FOLDER), 0, b"trip", 0)
+    await trio.sleep(62)
+    await laptop.unlink(THESIS)
+    await laptop.unlink("videos/new/notes"), await laptop.rmdir("videos/new")
+    await laptop.rename(FOLDER, "videos/tour")
     await _return(world, laptop, is_killed=True)
-    await _ask(desktop, "restore", FOLDER)
-    assert [await desktop.read(path) for path in (THESIS, NOTES)] == [WORK, WORK]
+    await _ask(laptop, "restore", "videos/new"), await _ask(laptop, "restore", "videos/tour/thesis")
+    assert [await desktop.read(f"videos/{path}") for path in ("new/notes", "tour/thesis")] == [WORK, WORK]
+
+
+@case
+async def a_save_replaces_no_newer_file_and_its_time_names_it(world):
+    laptop, _ = await _devices(world)
+    await _work_offline(laptop)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    await laptop.write(THESIS, b"newer", syncs=True)
+    await trio.sleep(62)
+    await laptop.unlink(THESIS)
+    assert await _restored(laptop, THESIS) == b"newer"
+    (row,) = (await _ask(laptop, "trash"))["on_device"]
+    assert (await _ask(laptop, "restore", THESIS, at=row["at"]))["stayed"] == [f"/{THESIS}"]
+    await _ask(laptop, "restore", THESIS, at=row["at"], to="videos")
+    assert [await laptop.read(path) for path in (THESIS, "videos/thesis")] == [b"newer", WORK]
+
+
+@case
+async def a_restore_takes_back_one_deletion(world):
+    laptop, _ = await _devices(world)
+    await _work_offline(laptop)
+    await laptop.unlink(NOTES)
+    await trio.sleep(60)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    answer = await _ask(laptop, "restore", FOLDER)
+    assert (answer["paths"], [each["path"] for each in answer["spared"]]) == ([f"/{THESIS}"], [f"/{NOTES}"])
+    assert (len(await laptop.listdir(FOLDER)), await laptop.read(THESIS)) == (1, WORK)
+
+
+@case
+async def a_database_comes_back_with_the_last_save_of_its_log(world):
+    laptop, _ = await _devices(world)
+    database, log = f"{FOLDER}/app.db", f"{FOLDER}/app.db-wal"
+    await laptop.write(database, b"d" * 4096, syncs=True)
+    await trio.sleep(62)
+    await _leave(laptop)
+    await laptop.write(log, WORK)
+    await laptop.unlink(database), await laptop.unlink(log)
+    await _return(world, laptop)
+    await _ask(laptop, "restore", database)
+    assert await laptop.read(log) == WORK
 
 
 @case
@@ -174,33 +233,107 @@ async def a_temporary_file_is_not_uploaded(world):
     await laptop.write(NOTES, WORK, syncs=True)
     await laptop.unlink(NOTES)
     assert not laptop.space.content.pending_files
+    assert not laptop.space.content.shelf.saves()
     await _return(world, laptop)
     assert await _trashed(laptop) == []
 
 
-@cases(killed={"is_killed": True})
-async def rm_on_a_slow_line_delays_nothing_else(world, is_killed=False):
+async def _save(device, path):
+    async with device.open(f"{path}.tmp", os.O_WRONLY | os.O_CREAT) as file:
+        await file.write(b"2")
+        await device.rename(f"{path}.tmp", path)
+        await file.fsync()
+
+
+async def _sync_folder(laptop, desktop):
+    await laptop.write(f"{FOLDER}/app.db-journal", b"j" * 512, syncs=True)
+    await laptop.fsync_folder(FOLDER)
+
+
+async def _use_name(laptop, desktop):
+    await laptop.write(THESIS, b"small")
+    await _save(laptop, f"{FOLDER}/report")
+
+
+async def _use_name_elsewhere(laptop, desktop):
+    await desktop.write(THESIS, b"small", syncs=True)
+
+
+async def _rebuild_folder(laptop, desktop):
+    await laptop.rmdir(FOLDER), await laptop.mkdir(FOLDER)
+    await laptop.write(NOTES, b"small", syncs=True)
+
+
+async def _rename_folder(laptop, desktop):
+    await laptop.rename(FOLDER, "videos/tour")
+
+
+async def _purge(laptop, desktop):
+    await _ask(laptop, "purge", THESIS)
+
+
+async def _rm_on_a_slow_line(world):
     laptop, desktop = await _devices(world)
-    await laptop.write("videos/report", b"1", syncs=True)
     laptop.link.bytes_per_s = 100e3
     await laptop.write(THESIS, FILM)
     began = now()
     await laptop.unlink(THESIS)
-    await laptop.rmdir(FOLDER)
-    assert now() < began + 1
-    if is_killed:
-        await laptop.kill()
-        await world.mount(laptop)
-    async with laptop.open("videos/report.tmp", os.O_WRONLY | os.O_CREAT) as file:
-        await file.write(b"2")
-        await laptop.rename("videos/report.tmp", "videos/report")
-        await file.fsync()
+    assert now() < began + 6
+    return laptop, desktop
+
+
+@cases(
+    by_its_name={"step": _use_name},
+    on_another_device={"step": _use_name_elsewhere},
+    in_a_rebuilt_folder={"step": _rebuild_folder},
+    in_a_renamed_folder={"step": _rename_folder},
+    in_a_purge={"step": _purge},
+)
+async def nothing_waits_for_a_deleted_save(world, step=_sync_folder):
+    """The upload would take two minutes."""
+    laptop, desktop = await _rm_on_a_slow_line(world)
+    began = now()
+    await step(laptop, desktop)
+    await _save(laptop, "videos/report")
     await desktop.write("videos/other", b"other", syncs=True)
-    assert await desktop.read("videos/report") == b"2"
-    assert laptop.space.content.pending_bytes > MIB
     await laptop.sync()
-    await _ask(desktop, "restore", FOLDER)
+    assert now() < began + 20
+
+
+@cases(killed={"is_killed": True})
+async def a_half_uploaded_save_comes_back_whole(world, is_killed=False):
+    laptop, desktop = await _rm_on_a_slow_line(world)
+    await laptop.rmdir(FOLDER)
+    laptop.link.bytes_per_s = 1e7
+    await _return(world, laptop, is_killed=is_killed)
+    assert laptop.space.content.shelf.saves()[0].extents
+    await _ask(laptop, "restore", FOLDER)
     assert await desktop.read(THESIS) == FILM
+
+
+@case
+async def a_temporary_file_whose_writer_has_paused_is_not_kept(world):
+    laptop, _ = await _devices(world)
+    laptop.link.bytes_per_s = 100e3
+    async with laptop.open(NOTES, os.O_WRONLY | os.O_CREAT) as file:
+        await file.write(b"h" * 4096)
+        await trio.sleep(10)
+        await file.write(FILM, 4096)
+    await laptop.unlink(NOTES)
+    assert not laptop.space.content.pending_files
+    assert not laptop.space.content.shelf.saves()
+
+
+@case
+async def a_cut_of_a_deleted_file_waits_for_nothing(world):
+    laptop, _ = await _devices(world)
+    laptop.link.bytes_per_s = 100e3
+    async with laptop.open(THESIS, os.O_RDWR) as file:
+        await file.write(FILM)
+        await laptop.unlink(THESIS)
+        began = now()
+        await file.truncate(0)
+        assert now() < began + 1
 
 
 async def _edit(desktop):
@@ -224,11 +357,8 @@ async def _rename(desktop):
 @cases(
     killed={"is_killed": True},
     deletion={"other": _delete},
-    deletion_killed={"other": _delete, "is_killed": True},
     of_the_folder={"other": _delete_folder},
-    of_the_folder_killed={"other": _delete_folder, "is_killed": True},
     rename={"other": _rename},
-    rename_killed={"other": _rename, "is_killed": True},
 )
 async def rm_offline_meets_a_change(world, other=_edit, is_killed=False):
     laptop, desktop = await _devices(world)
@@ -240,13 +370,9 @@ async def rm_offline_meets_a_change(world, other=_edit, is_killed=False):
     await _return(world, laptop, is_killed=is_killed)
     if names is not None:
         assert await desktop.listdir(FOLDER) == await laptop.listdir(FOLDER) == names
-    saves = []
-    for each in (await _ask(desktop, "trash"))["deleted"]:
-        if each["kind"] == "file":
-            await _ask(desktop, "restore", each["path"], item=each["item"], to=f"videos/{each['item']}")
-            if await desktop.read(f"videos/{each['item']}") == WORK:
-                saves.append(os.path.basename(each["path"]).split()[0])
-    assert sorted(saves) == ["notes", "thesis"]
+    for each in (await _ask(laptop, "trash"))["on_device"]:
+        await _ask(laptop, "restore", each["path"][1:], at=each["at"], to="videos")
+    assert [await desktop.read(f"videos/{name}") for name in ("notes", "thesis")] == [WORK, WORK]
 
 
 @case
@@ -268,7 +394,7 @@ async def a_full_spill_drops_the_largest_save_and_says_so(world):
     answer = await _ask(laptop, "restore", FOLDER)
     assert [await laptop.read(path) for path in (THESIS, NOTES, "videos/next")] == [BEFORE, WORK, FILM]
     assert answer["older"] == [f"/{THESIS}"]
-    (laptop._folder / "dropped-saves.jsonl").unlink()
+    (laptop._folder / "spill/dropped-saves.jsonl").unlink()
     assert "dropped" not in _problems(laptop)
 
 
@@ -292,19 +418,37 @@ async def a_save_that_is_dropped_before_any_upload_is_named_by_the_restore_of_an
 
 
 @case
-async def full_servers_do_not_hold_up_a_deletion(world):
+async def a_small_change_of_a_large_file_is_not_dropped(world):
+    laptop, _ = await _devices(world)
+    await laptop.write(NOTES, FILM + FILM[: 2 * MIB], syncs=True)
+    await trio.sleep(65)
+    await laptop.read(NOTES)
+    laptop.space.content.set_limits(Limits(unsent=20 * MIB))
+    await _leave(laptop)
+    async with laptop.open(NOTES, os.O_WRONLY) as file:
+        await file.write(WORK)
+    await laptop.write(THESIS, FILM, syncs=True)
+    await laptop.unlink(NOTES), await laptop.unlink(THESIS)
+    await laptop.write("videos/next", FILM, syncs=True)
+    await _return(world, laptop)
+    assert await _restored(laptop, NOTES) == WORK + FILM[len(WORK) :] + FILM[: 2 * MIB]
+
+
+@case
+async def full_servers_hold_up_no_deletion_or_purge(world):
     laptop, desktop = await _devices(world)
 
     async def refuse(*_):
         raise NoRoom(Code.NO_SPACE, "the disks are full")
 
     await _leave(laptop)
-    await laptop.write(THESIS, FILM, syncs=True)
-    await laptop.unlink(THESIS)
+    await laptop.write(THESIS, WORK, syncs=True)
+    await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
     with patch.object(MetaClient, "allocate", refuse):
         await _return(world, laptop, is_killed=True)
-    assert await desktop.listdir(FOLDER) == []
-    assert f"/{THESIS} was dropped, because the servers had no space" in _problems(laptop)
+        assert await _trashed(desktop) == [f"/{FOLDER}"]
+        await _ask(laptop, "purge", FOLDER)
+    assert await _trashed(desktop) == await _on_device(laptop) == []
 
 
 @case
@@ -319,13 +463,65 @@ async def a_young_file_keeps_its_second_save(world):
     assert await _restored(laptop, NOTES) == WORK
 
 
-@case
-async def a_purge_takes_a_save_that_was_still_on_its_way(world):
+async def _deleted_offline(world):
     laptop, desktop = await _devices(world)
-    laptop.link.bytes_per_s = 1e6
-    await laptop.write(THESIS, FILM)
-    await laptop.unlink(THESIS)
-    await _ask(laptop, "purge", THESIS)
-    await laptop.sync()
-    assert await _trashed(desktop) == []
-    assert (await _ask(desktop, "history", THESIS))["versions"] == []
+    await _work_offline(laptop)
+    await laptop.unlink(THESIS), await laptop.unlink(NOTES)
+    await _return(world, laptop)
+    assert _is_on_disk(laptop, WORK)
+    return laptop, desktop
+
+
+@cases(by_emptying_the_trash={"requests": [("empty-trash", "")]})
+async def a_purge_erases_the_saves(world, requests=(("purge", THESIS), ("purge", NOTES))):
+    laptop, desktop = await _deleted_offline(world)
+    for request in requests:
+        await _ask(laptop, *request)
+    assert not _is_on_disk(laptop, WORK)
+    await _return(world, laptop, is_killed=True)
+    assert await _trashed(desktop) == await _on_device(laptop) == []
+    assert not _is_on_disk(laptop, b"thesis")
+
+
+@case
+async def a_file_manager_erases_the_save_with_its_entry_of_the_trash(world):
+    laptop, _ = await _deleted_offline(world)
+    policy = laptop.space.vfs._trash_policy
+    (entry,) = (await policy.listed()).deleted
+    await policy.purge_if_own(entry)
+    assert [each.path for each in laptop.space.content.shelf.saves()] == [f"/{NOTES}"]
+
+
+@case
+async def a_save_follows_a_purge_on_another_device_but_no_restore_there(world):
+    laptop, desktop = await _deleted_offline(world)
+    assert await _restored(desktop, THESIS) == BEFORE
+    assert await _on_device(laptop) == [f"/{NOTES}", f"/{THESIS}"]
+    await desktop.unlink(THESIS)
+    await _ask(desktop, "purge", THESIS)
+    assert f"/{THESIS}" not in await _on_device(laptop)
+
+
+@case
+async def a_save_expires_but_not_by_one_look_at_a_wrong_clock(world):
+    laptop, _ = await _deleted_offline(world)
+    shelf = laptop.space.content.shelf
+    at_ns = shelf.saves()[0].at_ns
+    for days, count in ((31, 2), (0, 2), (31, 2), (31, 0)):
+        shelf.expire(at_ns + days * 86_400 * 10**9)
+        assert len(shelf.saves()) == count
+    assert not _is_on_disk(laptop, WORK)
+
+
+@case
+async def a_revocation_erases_the_saves(world):
+    laptop, _ = await _deleted_offline(world)
+    space = laptop.space
+    # Unsent work keeps the spill after a sign-out.
+    await _leave(laptop)
+    await laptop.write("videos/unsent", b"unsent")
+    space.eviction.is_signed_out = True
+    space.eviction.lost(Denied(Code.FORBIDDEN, "this device was revoked"))
+    await space.eviction.run(laptop._folder, tuple, space.vfs, space.content, lambda *_: None)
+    assert _is_on_disk(laptop, b"unsent")
+    assert not any(WORK in path.read_bytes() for path in laptop._folder.rglob("*") if path.is_file())

@@ -6,6 +6,8 @@ progress. It does not wait after an upload error that a retry would meet again, 
 Any write that fits is admitted at once. ``starvation`` helps the writes that others keep overtaking.
 """
 
+from collections.abc import Callable
+
 import structlog
 import trio
 
@@ -13,7 +15,7 @@ from cloudverge_client.filedata.upload.budget import Budget
 from cloudverge_client.filedata.upload.crashcopy import Keeper
 from cloudverge_client.filedata.upload.dirtyfile import DirtyFile
 from cloudverge_client.filedata.upload.packer import Priority
-from cloudverge_client.filedata.upload.spillroom import claim_of, reserved_memory
+from cloudverge_client.filedata.upload.spillroom import Claim, claim_of, reserved_memory
 from cloudverge_client.filedata.upload.starvation import Loans, WaitingWrite
 from cloudverge_client.filedata.upload.uploader import Uploader
 from cloudverge_client.servers.contact import Contact
@@ -26,6 +28,14 @@ PATIENCE_S = 20.0
 STALL_S = 2.0  # after this time without progress, bytes of open files are spilled
 SLOW_S = 1.0  # open files are spilled at once if uploading a full memory would take longer than this
 LOOK_AGAIN_S = 0.05  # the pause after a search for spilled bytes in memory has freed too little
+
+
+def _fits(check: Callable[[int, Claim], None], length: int, end: int) -> bool:
+    try:
+        check(length, claim_of(end))
+    except NoRoom:
+        return False
+    return True
 
 
 class Room:
@@ -59,20 +69,13 @@ class Room:
 
     def check_spill(self, length: int, end: int) -> None:
         """Raise NoRoom unless a close could spill these bytes and all earlier ones. Used while the servers are away."""
-        if self._fits_spill(self._budget.held_bytes + length, end):
+        if _fits(self._keeper.check_room, self._budget.held_bytes + length, end):
             return
         # The check above counts bytes twice that are both in memory and spilled. Spill everything, and check again.
         is_spilled = all(self._spill(file) for file in list(self._files.values()) if file.unspilled)
         self._budget.charge(-sum(self._keeper.release(file) for file in self._files.values() if file.weight))
-        if not (is_spilled and self._fits_spill(length, end)):
+        if not (is_spilled and _fits(self._keeper.make_room, length, end)):
             raise self._contact.out_of("written bytes")
-
-    def _fits_spill(self, length: int, end: int) -> bool:
-        try:
-            self._keeper.check_room(length, claim_of(end))
-        except NoRoom:
-            return False
-        return True
 
     async def on_servers(self) -> None:
         """Wait while the servers free space for earlier bytes. Raises NoRoom if they have none to free."""

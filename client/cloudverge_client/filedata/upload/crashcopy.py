@@ -51,14 +51,14 @@ class Keeper:
         contact: Contact,
     ) -> None:
         self._contact = contact
-        self.check_room, self.end_overdraft = spill.check_room, spill.end_overdraft
+        self.check_room, self.make_room = spill.check_room, spill.make_room
+        self.end_overdraft = spill.end_overdraft
         self._files = files
         self._spill = spill
         self._log_spill = log_spill
         self._note = note
         self._last_load: tuple[int, bytes] = (0, b"")  # number and bytes of the record that was read last
         self._whole: set[int] = set()  # numbers of records that this start has verified
-        self.has_lost_bytes = False  # whether an upload has ever missed bytes in the spill file
 
     # --- before a crash ---------------------------------------------------------------------------------
 
@@ -104,7 +104,7 @@ class Keeper:
         if is_overdraft:
             self._spill.check_overdraft(sum(map(len, buffers)))
         else:
-            self._spill.check_room(sum(map(len, buffers)), claim_of(group[-1].end))
+            self._spill.make_room(sum(map(len, buffers)), claim_of(group[-1].end))
         record = self._spill.append(file.ino, group[0].start, buffers, is_overdraft=is_overdraft)
         self._log_spill(record)
         self._spill.adopt(record)
@@ -204,7 +204,6 @@ class Keeper:
             for item in taken:
                 data = self.bytes_of(item.piece, item.start, item.end)
                 if data is None:
-                    self.has_lost_bytes = True
                     file.strand(parcel.flight, item.start, item.end)
                     parcel.length -= item.end - item.start
                 else:

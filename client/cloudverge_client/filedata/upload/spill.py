@@ -10,7 +10,7 @@ in the journal. When the upload is committed, ``free`` drops the rest.
 Invariants:
 - The bytes of a record stay from ``adopt`` until ``free`` is called, after the commit of the ``write`` operation that
   replaces the record, or until ``discard``. The file ``discarded`` lists the discarded records, so that a replay does
-  not report their bytes as lost.
+  not report their bytes as lost. The bytes of a *shelved* record stay beyond that, until ``unshelve`` (see ``shelf``).
 - A segment is deleted when it has no records left, but not before a replay has read all records (``sweep``). Its number
   is not reused while a record may refer to it. When space is short, freed records become holes in their segment.
 - Only the newest segment grows. ``localdisk`` relies on that: it syncs each older segment only once.
@@ -28,6 +28,7 @@ import os
 import shutil
 import struct
 import time
+from collections import Counter
 from collections.abc import Callable, Iterable, Sequence
 from pathlib import Path
 
@@ -75,6 +76,9 @@ class Spill:
         self._discarded: set[int] = set()  # discarded records that are still in the journal
         self._number = max((first_number, *self._listed))
         self._lives: dict[int, dict[int, Spilled]] = {}  # segment -> its live records, by number
+        self._shelved: dict[int, Counter[Spilled]] = {}  # by segment
+        # Set by ``Shelf``. It tries to unshelve a number of bytes, and returns whether it has unshelved any.
+        self.drop_shelved: Callable[[int], bool] = lambda _: False
         self._shrinkable: set[int] = set()  # segments that may still contain the bytes of freed records
         self._sizes = {_number_of(path): _used_by(path) for path in strictpath.glob(folder, "*.spill")}
         self.size_bytes = sum(self._sizes.values())  # of all segment files, without their holes
@@ -98,16 +102,25 @@ class Spill:
         while True:
             size = self.size_bytes - self._overdraft_bytes + length
             if size > allowed(claim, self.limit_bytes, math.inf):
-                if self._shrink():
+                if self.shrink():
                     continue
                 raise NoRoom(Code.NO_SPACE, "the cache folder has reached its limit of unsent bytes")
             # ``size`` leaves the overdraft out, but its bytes are on the disk, so the free space needs its own check.
             free, needed = self._free() - SPARE_BYTES, length + MARGIN_BYTES
             if needed <= free and size <= allowed(claim, self.limit_bytes, self.size_bytes + free):
                 return
-            if not (self._shrink() or self._give_way(needed)):
+            if not (self.shrink() or self._give_way(needed)):
                 raise NoRoom(Code.NO_SPACE, f"cannot write to {self._folder}: the disk is full")
             self._free_at_s = -math.inf
+
+    def make_room(self, length: int, claim: Claim = Claim.SMALL) -> None:
+        """Like ``check_room``, but shelved bytes give way."""
+        while True:
+            try:
+                return self.check_room(length, claim)
+            except NoRoom:
+                if not self.drop_shelved(length):
+                    raise
 
     def check_overdraft(self, length: int) -> None:
         """Like ``check_room``, for bytes of the overdraft. ``append`` checks the disk."""
@@ -192,6 +205,44 @@ class Spill:
             self._discard_in(segment, list(filter(self._is_live, each)))
             await trio.lowlevel.checkpoint()
 
+    def shelve(self, records: Iterable[Spilled]) -> None:
+        """Keep the bytes of these records, even if the journal stops needing them."""
+        for record in records:
+            self._shelved.setdefault(record.segment, Counter())[record] += 1
+
+    def unshelve(self, records: Iterable[Spilled]) -> None:
+        """Take back ``shelve``."""
+        for record in records:
+            shelved = self._shelved[record.segment]
+            shelved[record] -= 1
+            if not shelved[record]:
+                del shelved[record]
+            if record.segment > self._old:
+                self._shrinkable.add(record.segment)
+            self._remove_if_dead(record.segment)
+        self._free_at_s = -math.inf
+
+    def only_shelved(self, records: Iterable[Spilled]) -> int:
+        """How many bytes ``unshelve`` would free."""
+        return sum(record.length for record in records if not self._is_live(record))
+
+    def shrink(self) -> bool:
+        """Free the disk space of freed records. Returns whether there may have been any.
+
+        Otherwise one unsent file would keep a whole segment, and saves would fail far below a small limit.
+        """
+        segments, self._shrinkable = self._shrinkable, set()
+        for segment in segments:
+            path = self._path(segment)
+            records = {*self._lives.get(segment, {}).values(), *self._shelved.get(segment, ())}
+            live = Ranges((each.position, each.position + each.length) for each in records)
+            with contextlib.suppress(OSError):
+                _punch(path, live.gaps(0, path.stat().st_size))
+                # Some file systems report new or compressed bytes as fewer blocks.
+                self._resize(segment, max(_used_by(path), sum(each.length for each in records)))
+            self._free_at_s = -math.inf
+        return bool(segments)
+
     def sweep(self) -> None:
         """After recovery: delete the segments without records."""
         self._old, self._listed = 0, set()
@@ -234,6 +285,7 @@ class Spill:
             del self._lives[segment][record.number]
             self._discarded.add(record.number)
         self._remove_if_dead(segment)
+        records = [each for each in records if each not in self._shelved.get(segment, ())]
         if segment in self._sizes:
             # If punching holes fails, the space is freed when the whole segment is deleted.
             with contextlib.suppress(OSError):
@@ -243,22 +295,6 @@ class Spill:
                 )
                 self._resize(segment, _used_by(self._path(segment)))
         self._free_at_s = -math.inf
-
-    def _shrink(self) -> bool:
-        """Free the disk space of freed records. Returns whether there may have been any.
-
-        Otherwise one unsent file would keep a whole segment, and saves would fail far below a small limit.
-        """
-        segments, self._shrinkable = self._shrinkable, set()
-        for segment in segments:
-            path, records = self._path(segment), self._lives.get(segment, {}).values()
-            live = Ranges((each.position, each.position + each.length) for each in records)
-            with contextlib.suppress(OSError):
-                _punch(path, live.gaps(0, path.stat().st_size))
-                # Some file systems report new or compressed bytes as fewer blocks.
-                self._resize(segment, max(_used_by(path), sum(each.length for each in records)))
-            self._free_at_s = -math.inf
-        return bool(segments)
 
     def _resize(self, segment: int, size: int) -> None:
         self.size_bytes += size - self._sizes[segment]
@@ -327,6 +363,10 @@ class Spill:
     def _remove_if_dead(self, segment: int) -> None:
         if self._lives.get(segment) or segment not in self._sizes or segment <= self._old:
             return
+        if self._shelved.get(segment):
+            return self._unmark(
+                segment
+            )  # shelved bytes never give way to the overdraft, so they must not be in it
         if segment == self._current and self._fd >= 0:
             if self._position < EMPTY_BYTES:
                 return
@@ -336,6 +376,7 @@ class Spill:
         if fd is not None:
             os.close(fd)
         self._lives.pop(segment, None)
+        self._shelved.pop(segment, None)
         self._shrinkable.discard(segment)
         self._unmark(segment)
         self.size_bytes -= self._sizes.pop(segment)

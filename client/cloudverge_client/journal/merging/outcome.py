@@ -24,7 +24,6 @@ from cloudverge_protocol.operations import (
     Setattr,
     Setxattr,
     Unlink,
-    saved_before,
 )
 from cloudverge_protocol.touched import inodes_met
 
@@ -70,8 +69,6 @@ class Outcome:
         self.clones: list[CloneRange] = []
         # Inode -> the mtime that a Setattr gave it; dropped for a folder if a name in it changes later.
         self.mtimes: dict[int, int] = {}
-        # File -> the name that it has lost by an operation that keeps its last save.
-        self.saves_at: dict[int, Place] = {}
         for op in ops:
             self._add(op)
         self.lost = defaultdict[int, list[Place]](list)  # the names that each inode does not have any more
@@ -88,8 +85,6 @@ class Outcome:
             self.before.setdefault(place, before)
             self.after[place] = after
             self.mtimes.pop(place[0], None)
-            if before and before == saved_before(op):
-                self.saves_at[before] = place
         if isinstance(op, NameChange):
             self.name_changes.append(op)
         elif isinstance(op, AttributeChange):

@@ -8,7 +8,6 @@ While this device was offline, other devices may have used the same names. ``pla
 - What others have changed is not deleted.
 - A folder that others have deleted is made again (*revived*) if work of this device is in it.
 - A database and its logs get their names together (I13).
-- The last save of a file that this device has deleted goes to the trash, under a conflict name if its own is in use.
 
 Example: offline, Ann creates drafts/report.odt and deletes notes.txt. Meanwhile Bob creates drafts/report.odt, too, and
 edits notes.txt. Afterwards there is one folder drafts, with Bob's report.odt and "report (ann-laptop, 2026-12-01).odt",
@@ -24,8 +23,6 @@ import stat
 from collections import Counter, defaultdict
 from collections.abc import Collection, Iterator, Mapping
 from typing import Final, Protocol
-
-from msgspec.structs import replace
 
 from cloudverge_client.journal.merging.lineage import Lineage
 from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS
@@ -99,7 +96,6 @@ class Placing:
         self._own_deletion = (
             facts.now_ns
         )  # for files that this device has not deleted, but replaced by a rename
-        self._contested = contested
         self.ops: list[Operation] = []
         # Own inode -> the equal file or folder of another device that replaces it.
         self.united: dict[int, int] = {}
@@ -132,17 +128,7 @@ class Placing:
                 self._place_all(ino)
                 yield
         left = [(ino, place) for ino, places in self._leaving.items() for place in places]
-        saves = [ino for ino in self._survey.last_saves if self._awaits_trash(ino)]
-        folders = [each for each in left if self._draft.is_folder(each[0])]
-        later = {*saves, *(ino for ino, _ in folders)}
-        for ino, place in left:
-            if ino not in later:
-                self._remove(ino, place)
-                yield
-        for ino in saves:
-            self._trash(ino)
-            yield
-        for ino, place in sorted(folders, key=lambda each: -len(self.chain(each[1][0]))):
+        for ino, place in sorted(left, key=lambda each: -len(self.chain(each[1][0]))):
             self._remove(ino, place)
             yield
 
@@ -175,30 +161,6 @@ class Placing:
         deletion = self._deletion_of(ino, was)
         self.do(
             kind(InodeId(place[0]), place[1], row.ino, is_open, self._facts.now_ns, is_old, deletion=deletion)
-        )
-
-    def _awaits_trash(self, ino: int) -> bool:
-        """Whether this deleted file is new to the servers, and its own deletion is not sent."""
-        return ino in self._mine.created and self._mine.saves_at[ino] in self._contested
-
-    def _trash(self, ino: int) -> None:
-        """Give a file of ``Survey.last_saves`` a name by which the user finds it, and delete it there.
-
-        Both steps are ``by_user``, so that the file inherits no shares of an earlier file with that name.
-        """
-        own = self._survey.last_saves[ino]
-        place, database = (self._usable(own[0]), own[1]), database_of(own)
-        if own in self._survey.members:  # a restore must not combine it with the other device's files
-            place = place[0], self._free((place[0], database[1]))[1] + own[1].removeprefix(database[1])
-        elif self._draft.at(place):
-            place = self._free(place)
-        if parked := next(iter(self._leaving[ino]), None):
-            self._move(ino, parked, place, by_user=True)
-        else:
-            self._link(ino, place, by_user=True)
-        deletion = self._deletion_of(ino, own)
-        self.do(
-            Unlink(InodeId(place[0]), place[1], InodeId(ino), True, self._facts.now_ns, True, True, deletion)
         )
 
     def _deletion_of(self, ino: int, place: Place) -> int:
@@ -390,12 +352,6 @@ class Placing:
 
     def do(self, op: Operation) -> None:
         """Add an operation. Raises Refused."""
-        if (
-            isinstance(op, Unlink | Rename)
-            and (op.ino if isinstance(op, Unlink) else op.target) in self._survey.last_saves
-        ):
-            # The inode must outlive its name on this device, because its bytes may not be uploaded yet.
-            op = replace(op, keep=True, keeps_save=True)
         apply(op, self._draft)
         self.ops.append(op)
 

@@ -97,7 +97,6 @@ class Plan:
         survey = self._survey
         yield from survey.members
         yield from survey.originals
-        yield from (ino for ino, place in survey.last_saves.items() if place != self._mine.saves_at[ino])
         yield from (ino for ino in self._mine.lost if survey.is_taken(ino) or self._has_new_attributes(ino))
         if not survey.others.is_complete or any(name == b"packed-refs" for _, name in survey.others.placed):
             folders = {folder for folder, _ in self._mine.after}
@@ -179,7 +178,6 @@ class Plan:
         mine = self._mine
         needed = {op.src for op in mine.clones} | {folder for folder, _ in mine.after}
         needed.update(op.parent for op in mine.created.values())
-        needed.update(self._survey.last_saves)
         ended = {
             ino for ino in self._parked if (row := self._draft.inode(InodeId(ino))) is None or not row.nlink
         }

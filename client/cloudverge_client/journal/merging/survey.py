@@ -35,8 +35,6 @@ from cloudverge_protocol.operations import Rename
 # An extended attribute of a fork: the number of bytes that could not be read, and are zeroes in the fork.
 MISSING: Final = b"user.cloudverge.missing_bytes"
 FORKED: Final = b".cloudverge-fork-%d"  # the name of a fork until it replaces the original file
-# The name under which the fork of a deleted file is linked and deleted, with the number of the original file.
-DELETED_FORK: Final = b".cloudverge-deleted-"
 
 
 def is_database(files: Iterable[tuple[Place, Inode | None]]) -> bool:
@@ -67,7 +65,6 @@ class Survey:
             for op in mine.name_changes
             if isinstance(op, Rename) and op.name == FORKED % op.ino
         }
-        self.last_saves = self._last_saves()
         counts = {ino: view.xattrs(ino).get(MISSING, b"") for ino in self.originals}
         self.damaged = {ino: int(count) for ino, count in counts.items() if count.isdigit()}
         self.rescued = self._rescued()  # what others have deleted with a folder that this device has moved
@@ -100,17 +97,6 @@ class Survey:
         """Whether this is a regular file, or may have been one."""
         row = self.mine.created.get(ino) or self.theirs.inode(ino) or self.view.row(ino)
         return row is None or stat.S_ISREG(row.mode)
-
-    def _last_saves(self) -> dict[int, Place]:
-        """The deleted files with unsent contents that the trash must get, each with the name that it had."""
-        mine, found = self.mine, dict[int, Place]()
-        for ino, place in mine.saves_at.items():
-            original = place[1].removeprefix(DELETED_FORK)
-            # The row decides, because the view may know a name that others have given the file since.
-            if ino in mine.written and not ((row := self.view.row(ino)) and row.nlink):
-                is_fork = original != place[1] and original.isdigit()
-                found[ino] = mine.saves_at.get(int(original), place) if is_fork else place
-        return found
 
     def _rescued(self) -> dict[Place, int]:
         found: dict[Place, int] = {}
@@ -174,7 +160,7 @@ class Survey:
     def forks(self) -> set[int]:
         """The files that need a fork.
 
-        If such a file has no name on this device, forking drops its unsent writes, unless it is in ``last_saves``.
+        If such a file has no name on this device, forking only drops its unsent writes.
         """
         mine = self.mine
         found = {ino for ino in mine.written - mine.created.keys() if self._is_not_writable(ino)}
@@ -197,8 +183,7 @@ class Survey:
     def _is_not_writable(self, ino: int) -> bool:
         if self.is_taken(ino):
             return True
-        # A file that was deleted here may have got another name from others.
-        if ino in self.last_saves or not self.view.has_name(ino):
+        if not self.view.has_name(ino):  # deleted here, but others may have given it another name
             return ino in self.others.named
         row, lost = self.theirs.inode(ino), self.mine.lost.get(ino, ())
         if (

@@ -14,7 +14,7 @@ from typing import Final
 from cloudverge_client.journal.merging.outcome import AttributeChange
 from cloudverge_client.journal.merging.programfiles import database_of, logs_of
 from cloudverge_client.journal.merging.survey import Survey
-from cloudverge_client.journal.reconcile import Place, conflict_name
+from cloudverge_client.journal.reconcile import Place
 from cloudverge_client.journal.recoveryfolder import UnsentWork
 from cloudverge_client.metadata.knownpaths import DEPTH_MAX, is_a_name
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -27,7 +27,6 @@ KINDS: Final = {
     stat.S_IFIFO: "pipe",
     stat.S_IFSOCK: "socket",
 }
-DELETED_FILES: Final = Path("deleted files")  # the subfolder for the last saves of deleted files
 FIELDS: Final = {"uid": "owner", "gid": "group", "mtime_ns": "modification time", "atime_ns": "access time"}
 
 
@@ -38,7 +37,7 @@ def to_copy(survey: Survey) -> set[int]:
     databases = {database_of(place) for ino in found for place in view.names(ino)}
     found.update(ino for each in databases for place in (each, *logs_of(each)) if (ino := view.at(place)))
     view.learn(found)
-    return {*filter(view.has_name, found), *survey.last_saves}
+    return set(filter(view.has_name, found))
 
 
 def unsent_work(survey: Survey) -> UnsentWork:
@@ -48,9 +47,6 @@ def unsent_work(survey: Survey) -> UnsentWork:
         InodeId(ino): [words.path(ino, place) for place in survey.view.names(ino) or (None,)]
         for ino in sorted(to_copy(survey))
     }
-    for ino, (folder, name) in survey.last_saves.items():  # several of them can have had the same name
-        place = folder, conflict_name(name, b"inode %d" % ino, 1)
-        paths[InodeId(ino)] = [DELETED_FILES / words.path(ino, place)]
     lines = [line for ino in sorted(survey.mine.inodes) for line in words.about(ino)]
     return UnsentWork(paths, survey.mine.written, survey.damaged.keys(), lines)
 

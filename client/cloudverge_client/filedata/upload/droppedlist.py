@@ -1,16 +1,17 @@
-"""The list of deleted files whose last save was dropped (see ``deletedsaves``): a file of JSON lines.
+"""The list of deleted files whose last save was dropped (see ``shelf``): a file of JSON lines.
 
 ``cv status`` and ``cv restore`` report its entries, until the user deletes the file.
 """
 
-from collections.abc import Collection, Mapping, Sequence
+from collections.abc import Sequence
 from contextlib import suppress
-from pathlib import Path, PurePosixPath
+from pathlib import Path
 from typing import Final
 
 import msgspec
 import structlog
 
+from cloudverge_client.filedata.interface import Dropped
 from cloudverge_host.files import write_atomically
 from cloudverge_protocol import jsontext
 
@@ -20,30 +21,8 @@ NAMED_MAX: Final = 10  # files that the status names
 _log = structlog.get_logger()
 
 
-class Dropped(msgspec.Struct, frozen=True):
-    """A deleted file, and when and why its last save was dropped."""
-
-    ino: int
-    path: str
-    at_ns: int
-    reason: str
-
-    def places(self) -> list[int | str]:
-        """All by which a restore can reach this file: its inode, its path, and the paths of its folders."""
-        return [self.ino, self.path, *map(str, PurePosixPath(self.path).parents)]
-
-    def is_lacking_in(self, inodes: Collection[int], since: Mapping[str, int]) -> bool:
-        """Whether a restore of these inodes lacks this save.
-
-        ``since`` has their paths, each with the time at which the file was saved, or the folder was created. What is
-        newer than the dropped save only has the same path.
-        """
-        paths = (place for place in self.places() if isinstance(place, str))
-        return self.ino in inodes or any(path in since and since[path] <= self.at_ns for path in paths)
-
-
 class DroppedList:
-    """The list of the mount that uses this cache folder."""
+    """The list of the mount that has its spill in this folder."""
 
     def __init__(self, folder: Path) -> None:
         self._path = folder / "dropped-saves.jsonl"

@@ -1,0 +1,64 @@
+"""Ends the saves on this device's shelf (``filedata/upload/shelf``) when the trash would end them."""
+
+import os
+from contextlib import suppress
+from itertools import batched
+from typing import Final
+
+import trio
+
+from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.journal.accept import Ledger
+from cloudverge_client.metadata.knownpaths import KnownPaths
+from cloudverge_client.metadata.loader import Loader
+from cloudverge_client.waiting import Rounds
+from cloudverge_protocol.errors import CloudVergeError
+from cloudverge_protocol.ids import InodeId
+from cloudverge_protocol.messages import Deleted
+from cloudverge_protocol.moments import DELETED, at_moment, present
+
+TIDY_EVERY_S: Final = 60.0
+EXPIRE_EVERY_S: Final = 3600.0
+LOOKED_AT_ONCE: Final = 250
+SKEW_S: Final = 60.0  # between the clocks of this device and of the servers
+
+
+class ShelfCare:
+    """Removes the saves whose time has ended, or whose files were purged."""
+
+    def __init__(self, ledger: Ledger, content: FileData, loader: Loader) -> None:
+        self._ledger, self._content, self._loader = ledger, content, loader
+
+    async def run(self) -> None:
+        """Runs until cancelled. Nothing expires offline, because a restore needs the servers."""
+        shelf, due_at = self._content.shelf, trio.current_time()
+        async for _ in Rounds(TIDY_EVERY_S, has_work=shelf.files):
+            shelf.tidy()
+            if trio.current_time() >= due_at and not self._ledger.rights.contact.is_away:
+                due_at = trio.current_time() + EXPIRE_EVERY_S
+                shelf.expire(self._ledger.clock_ns())
+                with suppress(CloudVergeError):  # the next round tries again
+                    await self.follow_purges()
+
+    async def follow_purges(self) -> None:
+        """Purge the saves of files that have left the trash, as by a purge on another device.
+
+        A guest is not shown all of the trash, so it cannot tell.
+        """
+        shelf = self._content.shelf
+        saves = [] if self._ledger.rights.confined else [each for each in shelf.saves() if each.is_in_trash]
+        gone = {InodeId(each.ino) for each in saves}
+        for part in batched(list(gone), LOOKED_AT_ONCE, strict=False):
+            # Ask for the present first, because a file can move from there to the trash in between.
+            for inos in (part, [at_moment(ino, DELETED) for ino in part]):
+                gone -= {present(row.ino) for row in (await self._loader.look(inos, ())).inodes}
+        shelf.purge(each for each in saves if each.ino in gone)
+
+    def purged(self, entry: Deleted) -> None:
+        """A file manager has deleted this entry of the trash for good."""
+        if saves := self._content.shelf.saves():
+            path = KnownPaths(self._ledger.rows, [entry.parent]).folder(entry.parent) + os.fsdecode(
+                entry.name
+            )
+            earlier = (each for each in saves if each.at_ns / 1e9 <= entry.at_s + SKEW_S)
+            self._content.shelf.purge(each for each in earlier if f"{each.path}/".startswith(f"{path}/"))
