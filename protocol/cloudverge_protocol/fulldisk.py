@@ -28,7 +28,10 @@ from cloudverge_protocol.translation import N_
 MIB: Final = 1 << 20
 _OVERSHOOT_BYTES: Final = 32 * MIB  # max_wal_size is a soft limit: two more segments
 FULL: Final = "the disk of the cluster's database is full"
-ADVICE: Final = "delete files, or have the administrator free space (cv backups lists what holds it)"
+ADVICE: Final = (
+    "delete files and run cv trash --empty, or have the administrator free space "
+    "(cv backups lists what holds it)"
+)
 HISTORY_FULL: Final = N_(
     "new contents are refused, because the trash, versions and snapshots hold more than the quota allows. "
     "An owner can run cv trash --empty or cv purge PATH"

@@ -63,6 +63,8 @@ def with_films(cluster: Cluster) -> Mount:
 def delete_films(mount: Mount) -> None:
     for path in mount.path.glob("film-*"):
         path.unlink()
+    # Without its cache, the mount is another device than the one that stored the films. So they are in the trash.
+    program("cv", "trash", "--empty", "--yes", mount.path)
 
 
 def cv(cluster: Cluster, *arguments: object) -> subprocess.CompletedProcess[str]:
