@@ -232,8 +232,12 @@ create table meta.inodes (
     -- The session that last changed the contents of this file; null if the file has no bytes, or if release 6 or an
     -- earlier one made that change. If another session replaces or deletes them, they stay as an ordinary version.
     written_by bigint,
-    -- The seq of that change. If it is higher than spaces.moment_seq, no moment has the contents yet.
+    -- The seq of that change, or of a later rename. If it is higher than spaces.moment_seq, no moment has the contents
+    -- under their present name yet.
     written_seq bigint,
+    -- True if a session has changed contents that another one had stored, or an operation has asked to preserve them;
+    -- otherwise null. Such a file has ordinary versions, so it is never short-lived.
+    has_versions boolean,
     primary key (space, ino)
 ) with (fillfactor=90);
 -- Finds the files that have an upload mark of a given session.
@@ -842,7 +846,8 @@ create table meta.past_dentries (
     is_short_lived boolean,
     primary key (space, parent, name, until)
 );
-create index past_dentries_brief on meta.past_dentries ((space + 0)) where is_brief and deleted;
+-- Finds the names that may still become short-lived.
+create index past_dentries_brief on meta.past_dentries ((space + 0), (until - 0)) where is_brief and deleted and is_short_lived is null;
 create index past_dentries_by_age on meta.past_dentries ((space - 0), (parent + 0), dentry);
 create index past_dentries_by_end on meta.past_dentries ((space + 0), until);
 -- Finds the folders in which an inode lay, to decide whether a guest may see its history.

@@ -7,8 +7,8 @@ move to the history later, when they are changed or the file is closed.
 
 Most files that last for less than a minute are temporary, and would flood the trash. So their names get the flag
 *short-lived*: the lists of the trash hide them, and ``upkeep.history.shortlived`` limits them. That does not hold for a
-file that another session has stored, or that an operation asks to preserve, nor for the folders that lead to such a
-file. A young file without stored bytes is not kept at all.
+file in which another session has ever stored bytes, or that an operation has asked to preserve, nor for the folders
+that lead to such a file. Any other young file without stored bytes is not kept at all.
 
 The age of a file is that of its item. Example: an editor saves last year's ``report.txt`` by rename, and three seconds
 later the user deletes it. The inode is three seconds old, and the trash must still list it. But git replaces a file by
@@ -30,7 +30,7 @@ from cloudverge_metaserver.commit.workingset import Attribute, BatchSet, Region
 from cloudverge_metaserver.database.past import BEGAN, NEXT_NUMBER
 from cloudverge_metaserver.database.rows import KEPT_COLUMNS
 from cloudverge_metaserver.database.statement import Statement
-from cloudverge_protocol.ids import InodeId, Seq
+from cloudverge_protocol.ids import InodeId, Seq, SessionId
 from cloudverge_protocol.keys import Name
 
 LONG: Final = 64  # a list of at most this many extents does not postpone the next moment
@@ -90,7 +90,7 @@ class Past(NamedTuple):
 NOTHING: Final = Past({}, {}, {}, {})
 
 
-def replaced(ws: BatchSet, last: LastMoment, now_ns: int, session: int = 0) -> Past:
+def replaced(ws: BatchSet, last: LastMoment, now_ns: int, session: SessionId) -> Past:
     """The rows that stay, if ``session`` commits the changes in ``ws`` now. Pure."""
     if last.seq < 0:
         return NOTHING
@@ -104,13 +104,14 @@ def replaced(ws: BatchSet, last: LastMoment, now_ns: int, session: int = 0) -> P
 
     of_old_items = {ino for ino, born_ns in ws.item_births.items() if is_old(born_ns)}
     of_others = {ino for ino in ws.ended if ino in ws.writers and ws.writers[ino].session != session}
-    kept_anyway = ws.trashed | of_others | of_old_items
+    ordinary = ws.trashed | of_others | (ws.versioned & ws.ended.keys())
+    kept_anyway = ordinary | of_old_items
     ended = {
         ino
         for ino in ws.ended
         if ino not in ws.nameless and (ino not in ws.inodes or not ws.inodes[ino].nlink)
     }
-    young = {ino for ino in ended - ws.trashed - of_others if not is_old(ws.ended[ino])}
+    young = {ino for ino in ended - ordinary if not is_old(ws.ended[ino])}
     # A replaced file whose last state is in a moment needs no place in the trash.
     kept_young = {
         ino

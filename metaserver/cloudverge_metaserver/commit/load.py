@@ -36,7 +36,8 @@ _INODES = f"""
     select {INODE} from unnest($2::bigint[]) k(ino)
     cross join lateral (select * from meta.inodes where space = $1 and ino = k.ino offset 0) i
 """  # noqa: S608  # column lists are constants
-_WITH_WRITERS = _INODES.replace(INODE, f"{INODE}, i.written_by, i.written_seq")  # the history has no writers
+# The history has no writers.
+_WITH_WRITERS = _INODES.replace(INODE, f"{INODE}, i.written_by, i.written_seq, i.has_versions")
 _DENTRIES = f"""
     select k.parent, k.name, {DEPARTURES}, d.ino, d.kind, d.dentry, d.version,
         d.item, d.generation, d.born_ns, d.moved_seq, d.is_shared
@@ -238,8 +239,12 @@ async def _load(
         await _load_past(connection, space, past, ws)
         ws.known.add(past)
     if keys.inodes:
-        for *row, writer, seq in await connection.fetch(_WITH_WRITERS, space, list(keys.inodes)):
+        for *row, writer, seq, has_versions in await connection.fetch(
+            _WITH_WRITERS, space, list(keys.inodes)
+        ):
             ws.load_inode(Inode(*row), None if writer is None else Writer(writer, seq))
+            if has_versions:
+                ws.versioned.add(row[0])
     if keys.dentries:
         await _load_names(connection, space, keys.dentries, ws)
     if keys.spans:

@@ -206,7 +206,7 @@ async def _commit_part(
     # one.
     if result.error is not None:
         raise ProtocolFault(result.error.code, result.error.message)
-    past = replaced(ws, applied.last, time.time_ns())
+    past = replaced(ws, applied.last, time.time_ns(), standing.session)
     applied.delay_s += past.delay_s(ws)
     for chunk, end in result.ends.items():
         applied.ends[chunk] = max(end, applied.ends.get(chunk, 0))

@@ -24,6 +24,7 @@ from cachetools import TTLCache
 from cloudverge_metaserver.access.admission import Admitted
 from cloudverge_metaserver.commit.items import Arrival, place_of
 from cloudverge_metaserver.commit.workingset import BatchSet
+from cloudverge_protocol.byproducts import is_by_product
 from cloudverge_protocol.ids import InodeId, SpaceId
 from cloudverge_protocol.keys import Name
 from cloudverge_protocol.operations import (
@@ -80,7 +81,7 @@ def _moved_aside(op: Rename, refilled: set[Name]) -> list[tuple[InodeId, Name]]:
     if op.flags & RENAME_EXCHANGE:
         return [(op.ino, old), (op.target, place_of(op))]
     # A rename onto a name in use usually ends a save, and the next save then fills the temporary name again.
-    is_backup = op.new_name.endswith(b"~") or (old in refilled and not op.target)
+    is_backup = is_by_product(op.new_name) or (old in refilled and not op.target)
     return [(op.ino, old)] if is_backup else []
 
 

@@ -42,7 +42,7 @@ _NOTHING: Final[Mapping[Any, Any]] = {}
 
 
 class Writer(NamedTuple):
-    """The session that has last changed the contents of a file, and the seq of that change."""
+    """The session that has last changed the contents of a file, and the seq of that change or of a later rename."""
 
     session: SessionId
     seq: Seq
@@ -74,6 +74,7 @@ class BatchSet:
         self.sized: set[Region] = set()  # regions of which only the number of mapped bytes was loaded
         self.versions = Versions()
         self.writers: dict[InodeId, Writer] = {}  # of the files that had stored bytes before the batch
+        self.versioned: set[InodeId] = set()  # the files that had ordinary versions before the batch
         # The creation time of each file and folder that has lost its last name in this batch, or was deleted as an
         # orphan.
         self.ended: dict[InodeId, int] = {}
@@ -154,16 +155,27 @@ class BatchSet:
         return self.known.without(keys, self.inodes)
 
     def new_writers(self, session: SessionId) -> dict[InodeId, Writer | None]:
-        """The writers of the files whose contents this batch of ``session`` has changed; None: no bytes are left."""
+        """The writers of the files that this batch of ``session`` has written or renamed; None: no bytes are left."""
         writers: dict[InodeId, Writer | None] = {}
         for (ino, _), seq in self.changed_regions.items():
             inode, known = self.inodes.get(ino), writers.get(ino)
             has_bytes = inode is not None and inode.size > inode.hole_bytes
             writers[ino] = Writer(session, max(seq, known.seq) if known else seq) if has_bytes else None
+        # A moment that has a saved file only under its temporary name does not have it as a version of the document.
+        for key, seq in self.changed_dentries.items():
+            if (dentry := self.dentries.get(key)) and (known := self.writers.get(dentry.ino)):
+                writers.setdefault(dentry.ino, Writer(known.session, seq))
         return writers
+
+    def new_versioned(self, session: SessionId) -> set[InodeId]:
+        """The files whose stored contents this batch of ``session`` makes an ordinary version, in place."""
+        written = {ino for ino, _ in self.changed_regions if ino in self.writers}
+        taken_over = {ino for ino in written if self.writers[ino].session != session}
+        return taken_over | {ino for ino in self.trashed if ino in self.writers and ino not in self.ended}
 
     def settle(self, session: SessionId) -> None:
         """The changes of ``session`` are committed: from now on, all rows count as just loaded."""
+        self.versioned |= self.new_versioned(session)
         for ino, writer in self.new_writers(session).items():
             if writer is None:
                 self.writers.pop(ino, None)

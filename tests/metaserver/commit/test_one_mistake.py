@@ -6,13 +6,17 @@ import time
 import pytest
 from msgspec.structs import replace
 
+from cloudverge_metaserver.access.historylimit import history_use
 from cloudverge_metaserver.commit import preserving, turns
 from cloudverge_metaserver.commit.snapshots import Snapshots
 from cloudverge_metaserver.database.past import moment_now
+from cloudverge_metaserver.database.restoring import announce_restore
 from cloudverge_metaserver.database.rows import unpack_extents
 from cloudverge_metaserver.namespace.versions import PastFiles
 from cloudverge_metaserver.upkeep.history import shortlived
+from cloudverge_metaserver.upkeep.history.measuring import Measuring
 from cloudverge_metaserver.upkeep.history.shortlived import PER_NAME, State, byte_limit, surplus
+from cloudverge_metaserver.upkeep.history.thinning import Thinning
 from cloudverge_protocol.extents import chunk_bytes
 from cloudverge_protocol.messages import Load, Snapshot, Trash, Tree, Versions
 from cloudverge_protocol.moments import at_moment
@@ -60,8 +64,8 @@ class Device:
         self.end += size
         return self.mount.write(self.inos[name], self.grant, size, self.end - size)
 
-    def create(self, name, parent=1, mode=0o100644):
-        made = replace(self.mount.create(parent, name, mode), now_ns=time.time_ns())
+    def create(self, name, parent=1, mode=0o100644, age_s=0):
+        made = replace(self.mount.create(parent, name, mode), now_ns=time.time_ns() - age_s * 10**9)
         self.inos[name] = made.ino
         return made
 
@@ -90,6 +94,12 @@ class Device:
         await self.new(size)
         await self.do(self.unlink(b"doc~"))
 
+    async def like_word(self, size):
+        await self.new(size, b"~WRD1.tmp")
+        await self.do(self.rename(b"doc", b"~WRL2.tmp"))
+        await self.do(self.rename(b"~WRD1.tmp", b"doc"))
+        await self.do(self.unlink(b"~WRL2.tmp"))
+
     async def moving_aside(self, size):
         await self.do(self.rename(b"doc", b"old"), self.create(b"doc"), self.write(b"doc", size))
         await self.do(self.unlink(b"old"))
@@ -111,6 +121,7 @@ SAVES = [
     Device.by_rename,
     Device.by_exchange,
     Device.with_a_backup,
+    Device.like_word,
     Device.moving_aside,
     Device.deleting_first,
     Device.emptying,
@@ -169,6 +180,16 @@ async def test_what_another_device_replaces_is_an_ordinary_version(world, ann, b
     await save(bob, 2)
     await save(ann, 3)
     await thin(world)
+    assert await contents(world) == [3, 2, 1]
+
+
+@pytest.mark.parametrize("by", ["ann", "bob"])
+async def test_a_save_stays_although_a_moment_has_it_under_its_temporary_name(world, ann, bob, by):
+    await ann.new(1)
+    await ann.new(2, b"temporary")
+    await take_moment(world)
+    await ann.do(ann.rename(b"temporary", b"doc"))
+    await (ann if by == "ann" else bob).emptying(3)
     assert await contents(world) == [3, 2, 1]
 
 
@@ -298,6 +319,90 @@ async def test_the_limits_take_no_save_out_of_a_snapshot(world, ann, monkeypatch
         await save(ann, size)
     await thin(world)
     assert await contents(world) == [4, 3, 2, 1]
+
+
+@pytest.mark.parametrize("lasted", ["first", "last"])
+async def test_a_save_that_deletes_first_stays_in_its_snapshot_if_the_file_has_lasted(
+    world, ann, monkeypatch, lasted
+):
+    monkeypatch.setattr(shortlived, "BYTES", 0)
+    await ann.do(ann.create(b"doc", age_s=7200 * (lasted == "first")), ann.write(b"doc", 1))
+    for size in (2, 3):
+        await take_moment(world)
+        await ann.deleting_first(size)
+    if lasted == "last":
+        await world.sql("update meta.inodes set btime_ns = 0")
+    await thin(world)
+    assert await contents(world) == [3, 2, 1]
+
+
+@pytest.mark.parametrize("first_by", ["another device", "itself, preserved"])
+@pytest.mark.parametrize("is_cached", [True, False])
+async def test_the_limits_take_no_version_of_a_young_file_that_was_overwritten_and_deleted(
+    world, ann, bob, monkeypatch, first_by, is_cached
+):
+    monkeypatch.setattr(shortlived, "STATES_MAX", 0)
+    await (ann if first_by == "another device" else bob).new(1000)
+    await bob.do(Truncate(bob.inos[b"doc"], 0, time.time_ns(), preserve=first_by != "another device"))
+    if not is_cached:
+        await ann.new(1, b"other")
+    await bob.do(bob.write(b"doc", 7))
+    await bob.do(bob.unlink(b"doc"))
+    await thin(world)
+    assert await contents(world) == [7, 1000]
+
+
+async def test_no_snapshot_keeps_a_name_without_its_inode(world, ann, monkeypatch):
+    monkeypatch.setattr(shortlived, "BYTES", 0)
+    await ann.new(1000)
+    await Snapshots(world.database, POLICY).change(identity(), Snapshot(1, 1, b"named"))
+    await ann.do(ann.write(b"doc", 2000))
+    await take_moment(world)
+    await ann.do(ann.unlink(b"doc"))
+    await thin(world)
+    assert await contents(world) == [2000, 1000]
+
+
+async def test_a_job_that_has_long_used_one_name_fills_no_disk_between_two_reviews(world, ann, monkeypatch):
+    monkeypatch.setattr(shortlived, "BYTES", 2_500)
+    thinning = Thinning(world.database, world.servers, POLICY)
+    await ann.new(1_000)
+    await world.sql("update meta.dentries set born_ns = 1")
+    await take_moment(world)
+    await thinning.run()
+    for _ in range(8):
+        await ann.deleting_first(1_000)
+        await take_moment(world)
+    await thinning.run()
+    assert await past_bytes(world) == 2_000
+
+
+@pytest.mark.parametrize("quota", ["quota_bytes", "owner_quota_bytes"])
+@pytest.mark.parametrize("born_ns", ["born_ns", "1"])
+async def test_temporary_files_stop_no_write_under_a_quota_and_go_despite_a_restore(
+    world, ann, quota, born_ns
+):
+    await ann.new(1_000)
+    await world.sql(f"update meta.dentries set born_ns = {born_ns}")
+    await take_moment(world)
+    for _ in range(8):
+        await ann.deleting_first(1_000)
+    await world.sql(f"update meta.spaces set owner = 1, {quota} = 4000")
+    await Measuring(world.database).run()
+    async with world.database.connection() as connection:
+        await announce_restore(connection, 1)
+        use = await history_use(connection, 1)
+    assert (use.is_large, use.is_full) == (False, False)
+    await thin(world)
+    assert await past_bytes(world) == 1_000
+
+
+async def test_a_restore_keeps_its_short_lived_sources_within_the_quota(world, ann):
+    await ann.new(3_000)
+    await ann.do(ann.unlink(b"doc"))
+    await world.sql("update meta.spaces set quota_bytes = 4000, copied_back_at = now()")
+    await thin(world)
+    assert await contents(world) == [3_000]
 
 
 def test_the_oldest_deletions_go_whole_above_the_limit_of_rows(monkeypatch):

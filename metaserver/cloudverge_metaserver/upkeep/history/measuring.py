@@ -4,12 +4,16 @@ The size is that of the pages which the history uses and no present file does, s
 Finding them takes all extents of the space. So a space is measured only while the cheap estimate (``historysize``)
 exceeds a quota, and only after its counters have changed.
 
+Short-lived states do not count. They have limits of their own (``shortlived``), and a job with temporary files must not
+stop the writes of the whole space between two checks of those (I42).
+
 For example, Ann's database of 16 MiB has three versions, which each differ from it in 1 MiB. Its chunk also has 40 MiB
 of a purged file, which are not cleaned yet. The estimate is over 40 MiB, and the measurement is 3 MiB.
 """
 
 import asyncio
 import time
+from collections.abc import Container
 from typing import Final
 
 from cloudverge_host.caps import cap
@@ -18,7 +22,8 @@ from cloudverge_metaserver.database.historysize import COUNTED
 from cloudverge_metaserver.database.rows import Connection
 from cloudverge_metaserver.upkeep.allextents import all_extents
 from cloudverge_metaserver.upkeep.cleaning import Pages, note_used
-from cloudverge_protocol.ids import CHUNK_BYTES, ChunkId, SpaceId
+from cloudverge_metaserver.upkeep.history import shortlived
+from cloudverge_protocol.ids import CHUNK_BYTES, ChunkId, InodeId, SpaceId
 
 EVERY_S: Final = 5.0
 REST_FACTOR: Final = 10  # after a measurement, its space rests this many times as long as it took
@@ -78,10 +83,11 @@ class Measuring:
 
 async def _measure(connection: Connection, space: SpaceId) -> int:
     size_bytes, last = 0, 0
+    short_lived = {row["ino"] for row in await connection.fetch(shortlived.INODES, space)}
     while rows := await connection.fetch(_CHUNKS, space, last, CHUNKS_AT_ONCE, BYTES_AT_ONCE):
         pages = {ChunkId(row["chunk"]): Pages(row["length"]) for row in rows}
         without_past = await _unused_after(connection, space, pages, of_past=False)
-        with_past = await _unused_after(connection, space, pages, of_past=True)
+        with_past = await _unused_after(connection, space, pages, of_past=True, without=short_lived)
         for row, before, after in zip(rows, without_past, with_past, strict=True):
             size_bytes += min(row["past_bytes"], before - after)
         last = rows[-1]["chunk"]
@@ -89,9 +95,15 @@ async def _measure(connection: Connection, space: SpaceId) -> int:
 
 
 async def _unused_after(
-    connection: Connection, space: SpaceId, pages: dict[ChunkId, Pages], *, of_past: bool
+    connection: Connection,
+    space: SpaceId,
+    pages: dict[ChunkId, Pages],
+    *,
+    of_past: bool,
+    without: Container[InodeId] = (),
 ) -> list[int]:
     """Mark the pages that the present files or the history use, and return the unused bytes of each chunk."""
     async for regions in all_extents(connection, space, pause_factor=1.0, of_past=of_past):
-        await asyncio.to_thread(note_used, pages, [row["packed"] for row in regions])
+        packed = [row["packed"] for row in regions if row["ino"] not in without]
+        await asyncio.to_thread(note_used, pages, packed)
     return await asyncio.to_thread(lambda: [each.unused_bytes for each in pages.values()])

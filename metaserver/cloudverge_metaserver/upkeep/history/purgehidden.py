@@ -9,7 +9,7 @@ from typing import Final
 
 from cloudverge_host.caps import cap
 from cloudverge_metaserver.database.database import Database
-from cloudverge_metaserver.upkeep.history.shortlived import IS_BRIEF, ShortLived
+from cloudverge_metaserver.upkeep.history.shortlived import LEAVES_MOMENTS, ShortLived
 from cloudverge_metaserver.upkeep.history.thinning import end_trash
 from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.messages import Purge
@@ -17,7 +17,7 @@ from cloudverge_protocol.messages import Purge
 STEP_STATES: Final = cap(2_000, tiny=2)
 
 _NEXT: Final = f"""
-    select ino, {IS_BRIEF} from meta.past_dentries d
+    select ino, {LEAVES_MOMENTS} from meta.past_dentries d
     where space + 0 = $1 and is_short_lived and deleted and until - 0 <= $2 limit $3
 """  # noqa: S608  # our own text
 
@@ -28,5 +28,5 @@ async def remove_short_lived(database: Database, message: Purge) -> int:
     async with database.connection() as connection:
         rows = await connection.fetch(_NEXT, message.space, until, STEP_STATES)
     states = ShortLived(database, partial(end_trash, database))
-    await states.end_early(message.space, {ino: is_brief for ino, is_brief in rows})
+    await states.end_early(message.space, {row[0]: row[1] for row in rows})
     return len(rows)

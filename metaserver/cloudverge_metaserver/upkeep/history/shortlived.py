@@ -12,8 +12,9 @@ limit takes the states with the highest product of size and age first. So the jo
 large file that was deleted just now is not lost to a day's heap of small ones.
 
 A state that leaves the trash stays in the moments that have it. But the files of that job would then fill the disk
-through the moment of each minute. So a *brief* file, one that was deleted and not replaced, also leaves the automatic
-snapshots when it goes early. Named snapshots never change.
+through the moment of each minute. So a *temporary* file also leaves the automatic snapshots when it goes early. A file
+is temporary if each inode of its item was deleted in its first minute. The item counts, because git saves a document by
+deleting it and creating it again. Named snapshots never change.
 """
 
 from collections import Counter
@@ -54,12 +55,31 @@ _MARK: Final = f"""
     update meta.past_dentries set is_short_lived = true
     where ctid = any(array(select ctid {_SUPERSEDED} limit {AT_ONCE}))
 """  # noqa: S608
-IS_BRIEF: Final = f"d.is_brief is true and d.kind <> {FOLDER}"  # SQL about a past name ``d``
+# Whether the item of the past name ``d`` has an inode that was replaced by a save, or that has lasted for a minute.
+_HAS_LASTED: Final = """exists (
+    select from meta.past_dentries
+    where space * 1 = $1 and item + 0 = coalesce(d.item, d.ino) and deleted and is_brief is null offset 0
+) or exists (
+    select from meta.past_dentries where space * 1 = $1 and ino * 1 = d.item and deleted and is_brief is null offset 0
+) or exists (
+    select from meta.dentries n cross join lateral (
+        select btime_ns from meta.inodes where space = $1 and ino = n.ino offset 0
+    ) i where n.space * 1 = $1 and n.item + 0 = coalesce(d.item, d.ino)
+        and abs(extract(epoch from meta.date_of(now())) - i.btime_ns / 1e9)
+            >= (select moment_every_s from meta.spaces where space = $1)
+    offset 0
+)"""
+_ROWS_OF_INODE: Final = "select from meta.past_inodes p where space = $1 and ino = d.ino"
+# SQL about a past name ``d``: it is a temporary file that moments have. If a named snapshot has the file, its name must
+# stay, and so the later moments that have this name must keep the inode, too.
+LEAVES_MOMENTS: Final = f"""case
+    when d.is_brief and d.kind <> {FOLDER} and exists ({_ROWS_OF_INODE} and {IN_MOMENT} offset 0)
+    then not (exists ({_ROWS_OF_INODE} and {IN_SNAPSHOT} offset 0) or {_HAS_LASTED})
+    else false
+end"""
 _STATES: Final = f"""
     select d.ino, d.parent, d.name, coalesce(i.size - i.hole_bytes, 0),
-        extract(epoch from now() - d.ended_at)::float8, coalesce(d.deletion, -d.until),
-        {IS_BRIEF},
-        exists (select from meta.past_inodes p where space = $1 and ino = d.ino and {IN_MOMENT} offset 0)
+        extract(epoch from now() - d.ended_at)::float8, coalesce(d.deletion, -d.until), {LEAVES_MOMENTS}
     from (
         select * from meta.past_dentries where space + 0 = $1 and is_short_lived and deleted
         order by until - 0 desc limit {READ_AT_ONCE}
@@ -67,10 +87,17 @@ _STATES: Final = f"""
         select size, hole_bytes from meta.past_inodes where space = $1 and ino = d.ino and deleted limit 1
     ) i on true order by d.until desc
 """  # noqa: S608
-# SQL for the seq at which the newest short-lived state of the space {0} has ended.
-NEWEST: Final = (
-    "(select max(until - 0) from meta.past_dentries where space + 0 = {0} and is_short_lived and deleted)"
-)
+# SQL for the seq at which the newest state of the space {0} has ended that is short-lived, or may become so.
+NEWEST: Final = """greatest(
+    (select max(until - 0) from meta.past_dentries where space + 0 = {0} and is_short_lived and deleted),
+    (select max(until - 0) from meta.past_dentries
+        where space + 0 = {0} and is_brief and deleted and is_short_lived is null)
+)"""
+# The inodes of the short-lived states of the space $1, with or without the flag.
+INODES: Final = f"""
+    select ino from meta.past_dentries where space + 0 = $1 and is_short_lived and deleted
+    union all select ino {_SUPERSEDED} limit {10 * STATES_MAX}
+"""  # noqa: S608
 _SIZES: Final = """
     select (used_bytes, coalesce(least(nullif(quota_bytes, 0), nullif(owner_quota_bytes, 0)), 0))
     from meta.spaces where space = $1
@@ -89,7 +116,7 @@ _OUT_OF_MOMENTS: Final = f"""
 
 
 class State(NamedTuple):
-    """A short-lived state under one of its names. ``is_recorded``: a moment has this inode."""
+    """A short-lived state under one of its names. ``leaves_moments``: see ``LEAVES_MOMENTS``."""
 
     ino: InodeId
     folder: InodeId
@@ -97,8 +124,7 @@ class State(NamedTuple):
     size_bytes: int
     age_s: float
     deletion: int
-    is_brief: bool = False
-    is_recorded: bool = False
+    leaves_moments: bool = False
 
 
 class Surplus(NamedTuple):
@@ -122,8 +148,8 @@ def surplus(states: Iterable[State], bytes_max: int) -> Surplus:
     for state in states:
         counts[state.folder, state.name] += 1
         is_outdated = counts[state.folder, state.name] > PER_NAME or state.folder in ended
-        # Ending an outdated file that a moment has would free nothing, and would hide its bytes from the limit.
-        if state.age_s > DAY_S or (is_outdated and not (state.is_brief and state.is_recorded)):
+        # Ending an outdated temporary file in a moment would free nothing, and would hide its bytes from the limit.
+        if state.age_s > DAY_S or (is_outdated and not state.leaves_moments):
             ended.add(state.ino)
         else:
             wanted.setdefault(state.ino, state)
@@ -148,9 +174,11 @@ class ShortLived:
         # For each space with such states: its newest one and the fullness of the disks, when it was last within limits.
         self._checked: dict[SpaceId, tuple[int, bool]] = {}
 
-    async def review(self, space: SpaceId) -> None:
-        """Flag the states that have become short-lived, and let the next ``limit`` look at the ages of all."""
+    def review(self, space: SpaceId) -> None:
+        """Let the next ``limit`` look at the ages of all states."""
         self._checked.pop(space, None)
+
+    async def _flag_superseded(self, space: SpaceId) -> None:
         while True:
             async with self._database.connection() as connection:
                 if not await connection.fetchval(_HAS_SUPERSEDED, space):
@@ -159,34 +187,42 @@ class ShortLived:
                 await connection.execute(_MARK, space)
 
     async def limit(self, space: SpaceId, newest: int | None, *, disks_are_full: bool) -> None:
-        """Remove the surplus of a space whose ``NEWEST`` is given. Unless the disks are full, wait for restores."""
+        """Remove the surplus of a space whose ``NEWEST`` is given.
+
+        This waits for restores, unless the disks are full or the states are larger than the quota.
+        """
         if newest is None:
             self._checked.pop(space, None)
             return
         while self._checked.get(space) != (newest, disks_are_full):
+            await self._flag_superseded(space)
             async with self._database.connection() as connection:
-                sizes = await connection.fetchval(_SIZES, space) or (0, 0)
+                used_bytes, quota_bytes = await connection.fetchval(_SIZES, space) or (0, 0)
                 states = [State(*row) for row in await connection.fetch(_STATES, space)]
-            gone = surplus(states, byte_limit(*sizes, disks_are_full=disks_are_full))
-            if any(gone) and not disks_are_full:
+            gone = surplus(states, byte_limit(used_bytes, quota_bytes, disks_are_full=disks_are_full))
+            exceeds_quota = 0 < quota_bytes < sum(state.size_bytes for state in states)
+            if any(gone) and not disks_are_full and not exceeds_quota:
                 async with self._database.on_space(space) as connection:
                     if await self._restores.hold(connection, space, is_urgent=True):
                         return
             self._restores.stop_waiting(space)
             await self._end(space, gone.ended, _NAMES, IN_MOMENT)
             for early, names in ((gone.too_many, _NAMES), (gone.too_large, _UNLESS_TELLING)):
-                await self.end_early(space, {state.ino: state.is_brief for state in early}, names)
+                await self.end_early(space, {state.ino: state.leaves_moments for state in early}, names)
             if len(states) < READ_AT_ONCE or not any(gone):
                 self._checked[space] = newest, disks_are_full
 
-    async def end_early(self, space: SpaceId, is_brief: Mapping[InodeId, bool], names: str = _NAMES) -> None:
-        """Remove the states in ``is_brief`` before their day has ended. ``names``: SQL for the names that go."""
-        brief = {ino for ino in is_brief if is_brief[ino]}
-        await self._end(space, is_brief.keys() - brief, names, IN_MOMENT)
-        for part in batched(sorted(brief), AT_ONCE):
+    async def end_early(self, space: SpaceId, states: Mapping[InodeId, bool], names: str = _NAMES) -> None:
+        """Remove states, each given with ``LEAVES_MOMENTS``, before their day has ended.
+
+        ``names``: SQL for the names that go.
+        """
+        temporary = {ino for ino, leaves_moments in states.items() if leaves_moments}
+        await self._end(space, states.keys() - temporary, names, IN_MOMENT)
+        for part in batched(sorted(temporary), AT_ONCE):
             async with self._database.on_space(space) as connection:
                 await connection.execute(_OUT_OF_MOMENTS, space, part)
-        await self._end(space, brief, names, IN_SNAPSHOT)
+        await self._end(space, temporary, names, IN_SNAPSHOT)
 
     async def _end(self, space: SpaceId, inos: set[InodeId], names: str, staying: str) -> None:
         for part in batched(sorted(inos), AT_ONCE):

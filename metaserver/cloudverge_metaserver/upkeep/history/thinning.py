@@ -138,7 +138,7 @@ class Thinning:
         # A user who shortens the retention or deletes a snapshot may be waiting for the space, so that counts at once.
         if last and now_s < last.at_s + EVERY_S and kept == last.kept and snapshots == last.snapshots:
             return
-        await self._short_lived.review(space)
+        self._short_lived.review(space)
         if await self.forget(space, kept, now_s):
             self._done[space] = _Pass(now_s, kept, snapshots)
 
