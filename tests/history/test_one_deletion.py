@@ -1,6 +1,7 @@
 """A restore takes back what one command has deleted, and names the rest."""
 
 import json
+import re
 import subprocess
 
 import pytest
@@ -49,11 +50,62 @@ def test_a_restore_brings_back_one_command_and_names_the_rest(mount, mistake):
     assert [each["path"] for each in ask(mount, "trash")["deleted"]] == ["/plans/salaries"]
 
 
-def test_the_last_deletion_counts_also_in_a_subfolder_but_not_that_of_a_swap_file(mount):
-    fill(mount, "public/salaries", "public/plans/a", "public/.b.swp")
-    shell(mount, "rm public/salaries; rm public/plans/a; rm public/.b.swp")
-    assert "/public/salaries was deleted separately" in restore(mount / "public")
+def choices_for(folder):
+    """The keys by first path, from a restore that must refuse to choose."""
+    before, done = files_in(folder), try_program("cv", "restore", folder)
+    assert (done.returncode, files_in(folder)) == (1, before), done.stderr
+    return {path: key for key, path in re.findall(r"--deletion (\w+) for (/[\w/]+)", done.stderr)}
+
+
+def test_the_only_deletion_counts_also_in_a_subfolder_but_not_that_of_a_swap_file(mount):
+    fill(mount, "public/plans/a", "public/.b.swp", "elsewhere")
+    shell(mount, "rm public/plans/a; rm public/.b.swp; rm elsewhere")
+    restore(mount / "public")
     assert files_in(mount / "public") == ["plans/a"]
+
+
+@pytest.mark.parametrize("first", ["A", "A/other"])
+def test_a_later_deletion_in_a_subfolder_makes_the_user_choose(mount, first):
+    fill(mount, f"{first}/report", f"{first}/sub/notes", "A/public/salaries")
+    shell(mount, f"rm {first}/sub/notes {first}/report; rm A/public/salaries")
+    choices = choices_for(mount / "A")
+    assert list(choices) == ["/A/public/salaries", f"/{first}/report"]
+    assert try_program("cv", "restore", mount / "A", "--deletion", "0").returncode == 1
+    told = restore(mount / "A", "--deletion", choices[f"/{first}/report"])
+    assert "/A/public/salaries was deleted separately" in told
+    assert (files_in(mount / first), files_in(mount / "A/public")) == (["report", "sub/notes"], [])
+
+
+def test_an_older_deletion_is_not_taken_for_that_of_a_short_lived_file(cluster):
+    mount = cluster.mount()
+    fill(mount, "d/salaries", "d/young")
+    shell(mount, "mv d/salaries .Trash-$(id -u)/files/; rm d/young")
+    choices = choices_for(mount / "d")
+    assert list(choices) == ["/d/young", "/d/salaries"]
+    restore(mount / "d", "--deletion", choices["/d/young"])
+    assert files_in(mount / "d") == ["young"]
+
+
+def test_a_restore_names_the_short_lived_files_that_it_leaves(cluster):
+    mount = cluster.mount()
+    fill(mount, "d/young")
+    shell(mount, "rm d/*; mv d .Trash-$(id -u)/files/")  # so the folder counts as an old one
+    assert "/d/young" in restore(mount / "d")
+    assert "/d/young" in try_program("cv", "restore", mount / "d", "--since", "1h").stderr
+    restore(mount / "d/young")
+    assert files_in(mount / "d") == ["young"]
+
+
+def test_a_hard_link_that_was_deleted_apart_is_named_and_comes_back_on_request(mount):
+    fill(mount, "day1/photo", "day2/note", "day2/other")
+    shell(mount, "ln day1/photo day2/photo")
+    mount.sync()
+    shell(mount, "rm day2/photo; rm day2/other; rm -r day2")
+    assert "/day2/photo was deleted separately" in restore(mount / "day2")
+    assert files_in(mount / "day2") == ["note"]
+    assert restore(mount / "day2", "--since", "1h") == ""
+    assert files_in(mount / "day2") == ["note", "other", "photo"]
+    assert (mount / "day2/photo").samefile(mount / "day1/photo")
 
 
 @pytest.mark.parametrize("target", ["plans", "copy"])

@@ -28,7 +28,7 @@ from cloudverge_client.account.credentials import CredentialFile, Credentials, S
 from cloudverge_client.account.entrance import Entrance
 from cloudverge_client.account.serverapi import People
 from cloudverge_client.account.tokens import SignIn
-from cloudverge_client.operations.deleters import Deleter
+from cloudverge_client.api.past import Deleter
 from cloudverge_host import strictpath
 from cloudverge_protocol.errors import CloudVergeError, Code, Denied, Unavailable
 from cloudverge_protocol.typed import user_of

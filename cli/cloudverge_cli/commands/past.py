@@ -158,18 +158,28 @@ def restore(
             show_default=False,
         ),
     ] = "",
+    deletion: Annotated[
+        str,
+        typer.Option(
+            metavar="KEY",
+            help="For a folder that exists: take back this one of the deletions that the command has offered.",
+            show_default=False,
+        ),
+    ] = "",
 ) -> None:
     """Bring back a deleted file or folder, or an earlier version.
 
     Without --at, this is the last state of a deleted PATH, or the version before the current one. A folder gets back
-    what one command or request has deleted: the one that deleted the folder, or else the last one in it. What other
-    deletions have removed stays in the trash, and is named. What was created since stays, unless --at needs its name.
-    What a restore replaces stays in the history. If it replaces a file with another one that had its name, the shares
-    and links of the replaced file end.
+    what one command or request has deleted: the one that deleted the folder, or else the last one in it. If that has
+    touched only subfolders or short-lived files, and there are others, the command offers them and restores nothing.
+    What other deletions have removed stays in the trash, and is named. What was created since stays, unless --at needs
+    its name. What a restore replaces stays in the history. If it replaces a file with another one that had its name,
+    the shares and links of the replaced file end.
     """
-    if at and since:
+    if sum(map(bool, (at, since, deletion))) > 1:
         raise Refused(
-            Code.INVALID, "--at returns to one state, and --since takes deletions back: use only one"
+            Code.INVALID,
+            "--at returns to one state, and --since and --deletion take deletions back: use only one",
         )
     arguments = state_arguments(at, "at") if at else {}
     since_s = parse_past(since, time.time(), SKEW_S) if since else None
@@ -182,7 +192,7 @@ def restore(
         arguments["to"] = located(to)[1]
     # Without --at and --to, a restore replaces a file only with a version of its own.
     with telling_ended_rights(located(path)[0]) if arguments else contextlib.nullcontext():
-        answer = _ask_to_change(path, "restore", since=since_s, **arguments)
+        answer = _ask_to_change(path, "restore", since=since_s, deletion=deletion, **arguments)
     paths = answer["paths"]
     what = clean(paths[0]) if len(paths) == 1 else f"{answer['path_count']} files and folders"
     stayed, version = answer["stayed"], _version(path, answer, at)
@@ -199,6 +209,9 @@ def restore(
     if answer.get("older_count", 0) > SHOWN:
         say(f"and {answer['older_count'] - SHOWN} more: see cv status")
     _name_spared(answer["spared"], answer["spared_count"])
+    if count := answer["short_lived_count"]:
+        files = ", ".join(answer["short_lived"][:3]) + (f" and {count - 3} more" if count > 3 else "")
+        say(f"not restored, because deleted in the first minute: {files}. cv restore PATH brings back each")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:

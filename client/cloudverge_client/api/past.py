@@ -4,6 +4,7 @@ from collections.abc import Iterable, Sequence
 
 from msgspec.structs import replace
 
+from cloudverge_client.operations.deleters import Deleter
 from cloudverge_client.operations.removal import Deletion
 from cloudverge_client.scratch import ScratchList
 from cloudverge_client.space.openspace import OpenSpace
@@ -18,7 +19,7 @@ from cloudverge_client.space.requests import (
     VersionItem,
 )
 
-__all__ = ["Deletion", "Past", "TakenOut", "TrashItem", "VersionItem"]
+__all__ = ["Deleter", "Deletion", "Past", "TakenOut", "TrashItem", "VersionItem"]
 
 
 class Past:
@@ -59,12 +60,12 @@ class Past:
         """
         await self._past.restore(RestoreRequest(path, item=item))
 
-    async def take_out(self, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+    async def take_out(self, items: Iterable[tuple[str, int]]) -> TakenOut:
         """Bring entries of the trash back to their paths, or beside them if these are in use.
 
-        A folder comes back with what was deleted together with it; with ``whole``, with all that was deleted in it.
+        A folder comes back with what was deleted together with it.
         """
-        return await self._past.take_out(items, whole=whole)
+        return await self._past.take_out(items)
 
     async def undelete(
         self,

@@ -4,13 +4,21 @@ import math
 import os
 from collections.abc import Awaitable, Callable, Sequence
 from contextlib import suppress
-from itertools import chain
 from typing import NamedTuple, Protocol
 
 import trio
 from msgspec.structs import replace
 
-from cloudverge_client.history.lastdeletion import first_by_user, is_same_deletion, names_below
+from cloudverge_client.filedata.interface import Save
+from cloudverge_client.history.lastdeletion import (
+    Choice,
+    Choices,
+    first_free,
+    is_by_user,
+    is_same_deletion,
+    key_of,
+    names_below,
+)
 from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.history.trashpages import TrashPages
@@ -46,7 +54,7 @@ from cloudverge_protocol.messages import (
     Versions,
     VersionsReply,
 )
-from cloudverge_protocol.messages.past import Period
+from cloudverge_protocol.messages.past import START, Cursor, Period
 from cloudverge_protocol.moments import DELETED, at_moment, moment_of, present
 
 SAVING_S = 60
@@ -69,6 +77,22 @@ class Source(NamedTuple):
     # Its name at that time, by which the logs of a sqlite database are found. Empty if that is the last name of
     # ``path``.
     name: bytes = b""
+
+
+class Left:
+    """What a restore into an existing folder leaves in the trash: listed entries, and the files that lists hide.
+
+    ``deletion`` is the number of the one that any restore from the trash takes back, or 0 if that is not known.
+    """
+
+    def __init__(self) -> None:
+        self.spared, self.short_lived = ScratchList[Spared](), ScratchList[Spared]()
+        self.deletion = 0
+
+
+type _Entries = ScratchList[
+    tuple[tuple[bytes, ...], Deleted]
+]  # with their names below a folder, the newest first
 
 
 class _Found(NamedTuple):
@@ -391,14 +415,18 @@ class PastFiles:
         None if the path is an existing folder. If several entries have the name, the metaserver chooses one. With
         ``short_lived``, that can be a file which the lists of the trash hide.
         """
+        return (await self._in_trash(path, short_lived=short_lived))[0]
+
+    async def _in_trash(self, path: Sequence[bytes], *, short_lived: bool) -> tuple[Inode | None, int]:
+        """The result of ``in_trash``, and the number of its deletion."""
         way = await self._way(path)
         if len(way) > len(path):
-            return None
+            return None, 0
         name, *below = path[len(way) - 1 :]
         reply = await self._meta.trash(Trash(self._space, way[-1], name=name, short_lived=short_lived))
         entry = reply.deleted[0].inode if reply.deleted else None
         found = await self.now(below, entry.ino) if entry is not None and below else entry
-        return None if found is None or is_placeholder(found) else found
+        return (None, 0) if found is None or is_placeholder(found) else (found, reply.deleted[0].deletion)
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a snapshot may still have it."""
@@ -410,13 +438,6 @@ class PastFiles:
                 return version.inode
         return None
 
-    async def is_folder(self, ino: int) -> bool:
-        """Whether this inode is kept, and is a folder."""
-        try:
-            return (await self._runner.retry(self._view.row, ino)).is_dir
-        except Refused:
-            return False
-
     async def _exists(self, ino: InodeId) -> bool:
         try:
             return (await self._runner.retry(self._view.row, ino)).nlink > 0
@@ -424,18 +445,22 @@ class PastFiles:
             return False
 
     async def lost(
-        self, path: Sequence[bytes], spared: ScratchList[Spared], since_s: float = math.inf
+        self, path: Sequence[bytes], left: Left, since_s: float, key: str, unsent: Save | None
     ) -> ScratchList[Source]:
         """What ``cv restore`` brings back without a time.
 
-        A deleted file or folder; the version before the current one; or what was deleted last from a folder that still
-        exists, or since ``since_s``. ``spared`` receives the other entries of the trash below such a folder. Raises
-        Refused(NOT_FOUND).
+        A deleted file or folder; the version before the current one; or, for a folder that still exists, what was
+        deleted from it last, or since ``since_s``, or by the deletion with this ``key`` (see ``lastdeletion``).
+        ``left`` receives the other entries of the trash below such a folder. ``unsent`` is the last deleted save there
+        that only this device has. Raises Refused(NOT_FOUND, INVALID).
         """
         now = await self.now(path)
         if now is not None and now.is_dir:
-            return await self._deleted_from(path, now.ino, spared, since_s)
-        if now is None and (listed := await self.in_trash(path, short_lived=True)) is not None:
+            return await self._deleted_from(path, now.ino, left, since_s, key, unsent)
+        if key:
+            raise Refused(Code.INVALID, f"--deletion needs an existing folder, and {shown(path)} is none")
+        listed, left.deletion = await self._in_trash(path, short_lived=True) if now is None else (None, 0)
+        if listed is not None:
             times = (each.at_s for each in await self._versions_or_none(path) if each.inode.ino == listed.ino)
             return ScratchList([Source(tuple(path), listed, next(times, 0.0))])
         return ScratchList([await self._last_version(path, now)])
@@ -459,50 +484,122 @@ class PastFiles:
         return Source(tuple(path), found[0].inode, found[0].at_s, found[0].name)
 
     async def _deleted_from(
-        self, path: Sequence[bytes], folder: InodeId, spared: ScratchList[Spared], since_s: float
+        self,
+        path: Sequence[bytes],
+        folder: InodeId,
+        left: Left,
+        since_s: float,
+        key: str,
+        unsent: Save | None,
     ) -> ScratchList[Source]:
-        below = ScratchList[tuple[tuple[bytes, ...], Deleted]]()
-        hidden = ScratchList[tuple[tuple[bytes, ...], Deleted]]()
-        async for page in TrashPages(self._meta, Trash(self._space, short_lived=since_s == math.inf)):
-            for place, each in page:
-                if names := names_below(path, place):
-                    (hidden if each.is_short_lived else below).append((names, each))
-        last = await self._last_deletion(path, below) if since_s == math.inf else None
-        # Programs delete temporary files all the time, so these choose the deletion only if nothing else does.
-        last = last or first_by_user(each for _, each in hidden if each.parent == folder)
+        entries: _Entries = ScratchList()
+        async for page in TrashPages(self._meta, Trash(self._space, short_lived=True, below=folder)):
+            entries.extend((names, each) for place, each in page if (names := names_below(path, place)))
+        last = await self._one_deletion(path, entries, left, key, unsent) if since_s == math.inf else None
         if isinstance(last, Inode):
             return ScratchList([Source(tuple(path), last)])
+        earlier, in_earlier = await self._earlier_with_links(path, since_s)
         sources, taken = ScratchList[Source](), ScratchMap[bytes, None]()
-        async for names, each in paced(chain(below, hidden if last else ())):
-            is_wanted = is_same_deletion(each, last) if last else each.at_s >= since_s
-            if is_wanted and (key := b"/".join(names)) not in taken:  # of two files with one name, the newer
-                taken[key] = None
+        async for names, each in paced(entries):
+            if each.inode.ino in in_earlier:
+                continue
+            is_wanted = (
+                is_same_deletion(each, last) if last else each.at_s >= since_s and not each.is_short_lived
+            )
+            if is_wanted and (name := b"/".join(names)) not in taken:  # of two files with one name, the newer
+                taken[name] = None
                 sources.append(Source((*path, *names), each.inode))
-            elif not each.is_short_lived and not each.name.endswith(LOGS):
-                spared.append(Spared(shown((*path, *names)), each.at_s))
+            elif each.is_short_lived:
+                if is_by_user(each):
+                    left.short_lived.append(Spared(shown((*path, *names)), each.at_s))
+            elif not each.name.endswith(LOGS):
+                left.spared.append(Spared(shown((*path, *names)), each.at_s))
+        if earlier is not None:
+            sources.append(Source(tuple(path), earlier))
         if not sources:
-            when = "" if since_s == math.inf else " since then"
+            when, advice = "" if since_s == math.inf else " since then", ": see cv trash"
+            if hidden := next(iter(left.short_lived), None):
+                advice = (
+                    f" in the trash: cv restore PATH brings back a short-lived file, such as {hidden.path}"
+                )
             raise Refused(
-                Code.NOT_FOUND, f"nothing that was deleted from {shown(path)}{when} is kept: see cv trash"
+                Code.NOT_FOUND, f"nothing that was deleted from {shown(path)}{when} is kept{advice}"
             )
         return sources
 
-    async def _last_deletion(
-        self, path: Sequence[bytes], below: ScratchList[tuple[tuple[bytes, ...], Deleted]]
+    async def _one_deletion(
+        self, path: Sequence[bytes], entries: _Entries, left: Left, key: str, unsent: Save | None
     ) -> Deleted | Inode | None:
-        """An entry of the last deletion among those ``below`` a folder, which has the newest first.
+        """An entry of the deletion that a restore of this folder takes back. Raises Refused if that is unclear.
 
         If that deletion was of an earlier folder at this path, the result is that folder, because it also has hard
         links that the trash does not list.
         """
-        last, earlier = first_by_user(each for _, each in below), await self.last(path)
-        if last is None:
-            return earlier or next((each for _, each in below), None)
-        if earlier is not None:
-            there = await self.now(next(names for names, each in below if each == last), earlier.ino)
-            if there is not None and there.ino == last.inode.ino:
-                return earlier
-        return last
+        choices, earlier = Choices(), await self.last(path)
+        async for names, each in paced(entries):
+            if not key:
+                choices.add(names, each)
+            elif key == key_of(each):
+                choices.found = [Choice(names, each, True)]
+        if key and not choices.found:
+            raise Refused(
+                Code.INVALID,
+                f"{shown(path)} has no deletion {key} in the trash: run this without --deletion",
+            )
+        if not choices.found:  # there are only by-products, and files whose names are in use
+            listed = next((each for _, each in entries if not each.is_short_lived), None)
+            free = first_free(each for _, each in entries if not each.is_short_lived)
+            return free or earlier or listed or first_free(each for names, each in entries if len(names) == 1)
+        last = choices.found[0]
+        left.deletion = last.entry.deletion
+        if unsent and not key and unsent.deletion != left.deletion and unsent.at_ns / 1e9 > last.entry.at_s:
+            raise _unclear(path, choices.found, unsent.path)
+        there = None if earlier is None else await self.now(last.names, earlier.ino)
+        if there is not None and there.ino == last.entry.inode.ino:
+            return earlier
+        if not choices.is_clear:
+            raise _unclear(path, choices.found)
+        return last.entry
+
+    async def _earlier_with_links(
+        self, path: Sequence[bytes], since_s: float
+    ) -> tuple[Inode | None, ScratchMap[int, None]]:
+        """The deleted folder that had this path, if hard links were deleted apart from it since ``since_s``.
+
+        The trash does not list these, so only a restore of that folder brings them back. The second result has all
+        inodes that were deleted apart from it, which that restore brings back or names.
+        """
+        earlier = await self.last(path) if since_s < math.inf else None
+        apart, has_links = ScratchMap[int, None](), False
+        after: Cursor | None = START
+        while after is not None and earlier and earlier.is_dir and moment_of(earlier.ino) == DELETED:
+            reply = await self._meta.trash(Trash(self._space, present(earlier.ino), links=True, after=after))
+            apart.update((ino, None) for _, _, ino, _, _ in reply.apart)
+            has_links |= any(
+                at_s >= since_s and not (moment_of(ino) or is_short)
+                for _, _, ino, at_s, is_short in reply.apart
+            )
+            after = reply.last
+        return (earlier, apart) if has_links else (None, ScratchMap())
+
+
+def _unclear(path: Sequence[bytes], choices: Sequence[Choice], unsent: str = "") -> Refused:
+    named = "; ".join(
+        f"--deletion {key_of(each.entry)} for {shown((*path, *each.names))}"
+        + (f" and {each.count - 1} more" if each.count > 1 else "")
+        for each in choices
+    )
+    last = (
+        f"The last one has removed {unsent}, which only this device has: restore it by its path. "
+        if unsent
+        else ""
+    )
+    return Refused(
+        Code.INVALID,
+        f"nothing was restored, because several deletions have removed files from {shown(path)} and its subfolders. "
+        f"{last}Run this again with one of these, of which the first is the newest: {named}. "
+        "cv trash lists all, and --since WHEN brings back all since a time",
+    )
 
 
 def _version_at(versions: Sequence[Version], at_s: float) -> Version | None:

@@ -5,7 +5,7 @@ through the mount that moved it to the trash, within ``UNDO_S``. It covers only 
 was deleted in a folder shortly before stays in the trash.
 """
 
-from collections.abc import Callable, Collection, Iterator
+from collections.abc import Callable, Iterator
 from contextlib import contextmanager
 from typing import Final, NamedTuple
 
@@ -13,7 +13,7 @@ import trio
 
 from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.operations.removal import Deletion
-from cloudverge_client.scratch import ScratchMap
+from cloudverge_client.scratch import ScratchList, ScratchMap
 from cloudverge_client.servers.lease import boottime
 from cloudverge_protocol.inodes import Inode
 
@@ -29,7 +29,7 @@ class Return(NamedTuple):
 
     made: ScratchMap[int, Inode]
     undone: Deletion | None
-    spared: Collection[Spared] = ()
+    spared: ScratchList[Spared] | tuple[()] = ()
 
 
 class TrashReturns:

@@ -24,7 +24,7 @@ from cloudverge_client.metadata.workingset import NotLoaded
 from cloudverge_client.operations.aclupdates import OWNER_ONLY, AccessLists, Inherited
 from cloudverge_client.operations.context import Behaviour
 from cloudverge_client.operations.deletedsaves import DeletedSaves
-from cloudverge_client.operations.deleters import Deleters
+from cloudverge_client.operations.deleters import Deleter, Deleters
 from cloudverge_client.operations.filesystem import Caller
 from cloudverge_client.operations.incomplete import IncompleteFiles
 from cloudverge_client.operations.inodeview import InodeView
@@ -278,9 +278,16 @@ class Names:
 
         This is a part of ``deletion``, or else of the deletion that the calling ``thread`` is making (``deleters``).
         """
-        with self.deleters.of(thread) as own:
+        with self._deleter(thread, parent, name) as own:
             is_saved = not trashed and await self._preserver.store_last_save(parent, name)
             return await self._runner.change(self._unlink, parent, name, trashed, deletion or own, is_saved)
+
+    def _deleter(self, thread: int, parent: int, name: bytes) -> Deleter:
+        """The deleter for this call. A file that is not cached has not just been made, so it counts as old."""
+        rows = self._ledger.rows
+        node = rows.node(entry.ino) if type(entry := rows.name(parent, name)) is Dentry else None
+        born_ns = node.row.btime_ns if node is not None and node.row is not None else 0
+        return self.deleters.of(thread).deleting(born_ns, self._ledger.clock_ns())
 
     def _unlink(self, parent: int, name: bytes, trashed: bool, deletion: int, is_saved: bool = False) -> None:
         if self._leases.known.is_by_parts:
@@ -305,7 +312,7 @@ class Names:
         self, parent: int, name: bytes, thread: int = 0, *, trashed: bool = False, deletion: int = 0
     ) -> None:
         """Delete an empty folder. See ``unlink``."""
-        with self.deleters.of(thread) as own:
+        with self._deleter(thread, parent, name) as own:
             return await self._runner.change(self._rmdir, parent, name, trashed, deletion or own)
 
     def _rmdir(self, parent: int, name: bytes, trashed: bool, deletion: int) -> None:

@@ -39,7 +39,7 @@ import trio
 from msgspec.structs import asdict, replace
 
 from cloudverge_client.history.ownversions import is_other_file
-from cloudverge_client.history.pastfiles import PastFiles, Source, shown
+from cloudverge_client.history.pastfiles import Left, PastFiles, Source, shown
 from cloudverge_client.history.purging import PurgePlan, PurgeSteps, Send
 from cloudverge_client.history.refuseduploads import sync_except_refused
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
@@ -82,7 +82,7 @@ from cloudverge_client.space.requests import (
     handler,
 )
 from cloudverge_client.space.restoreplaces import RestorePlaces
-from cloudverge_client.space.shelvedsaves import ShelfRestore, listed, saves_below, saves_for
+from cloudverge_client.space.shelvedsaves import ShelfRestore, last_unsent, listed, saves_below, saves_for
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -113,8 +113,7 @@ class TakenOut(NamedTuple):
 
     stayed: list[str]  # paths inside merged folders that newer files have taken
     numbered: int  # how many entries have got a name like "report (2).txt", because theirs was in use
-    folders: list[tuple[str, int]]  # the path and the item of each entry that was a folder
-    spared: list[Spared]  # what other deletions had removed from these folders, the newest first
+    spared: list[Spared]  # what other deletions had removed from the restored folders, the newest first
     spared_count: int
 
 
@@ -322,14 +321,16 @@ class PastRequests:
         await self._keep_present(ROOT_INODE, but)
         path, to = _names(request.path), None if request.to is None else _names(request.to)
         moment = await self._called(request, request.at)
-        since_s, spared = math.inf if request.since is None else request.since, ScratchList[Spared]()
+        since_s, rest = math.inf if request.since is None else request.since, Left()
         is_timed = moment is not None or request.at is not None
         saves = [] if moment is not None or request.item else await saves_for(self._vfs, path, request.at)
         sources, missing = ScratchList[Source](), None
         try:
             if not (saves and is_timed):
                 named = await self._source(request, path, moment)
-                sources = named or await self._files.lost(path, spared, since_s)
+                sources = named or await self._files.lost(
+                    path, rest, since_s, request.deletion, last_unsent(saves)
+                )
         except Refused as error:
             if error.code != Code.NOT_FOUND or not saves:
                 raise
@@ -343,7 +344,7 @@ class PastRequests:
         try:
             jobs = await self._places.jobs(restoring, sources, path, to) if sources else ScratchList[Job]()
             left = await restoring.run(jobs) if sources else Leftovers()
-            left = await shelved.run(saves, jobs, left, since_s)
+            left = await shelved.run(saves, jobs, left, since_s, rest.deletion)
         finally:
             restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
@@ -351,7 +352,7 @@ class PastRequests:
             raise missing
         if to is None:
             self._vfs.content.shelf.remove(shelved.restored)
-        spared.extend(shelved.spared)
+        rest.spared.extend(shelved.spared)
         added, older = shelved.beside(sources), [] if is_timed else await shelved.lacking(sources)
         outdated = {job.source for job in restoring.logs.outdated}
         told = list(islice((each for each in sources if each.inode.ino not in outdated), SHOWN_MAX))
@@ -365,8 +366,12 @@ class PastRequests:
             "name": request.name if moment else "",
             "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
             "stayed_count": len(restoring.stayed),
-            "spared": [{"path": each.path, "at": each.at_s} for each in newest(spared, restoring.spared)],
-            "spared_count": len(spared) + len(restoring.spared),
+            "spared": [
+                {"path": each.path, "at": each.at_s} for each in newest(rest.spared, restoring.spared)
+            ],
+            "spared_count": len(rest.spared) + len(restoring.spared),
+            "short_lived": [each.path for each in newest(rest.short_lived, restoring.short_lived)],
+            "short_lived_count": len(rest.short_lived) + len(restoring.short_lived),
             "outdated_log_count": len(restoring.logs.outdated),
             "outdated_logs": sorted(job.path for job in restoring.logs.outdated)[:SHOWN_MAX],
         }
@@ -381,23 +386,21 @@ class PastRequests:
         manner = Manner(replaces=False, relinks=True, only=only)
         return (await self._holding(self._undelete, items, manner, copies or {}, None)).stayed
 
-    async def take_out(self, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+    async def take_out(self, items: Iterable[tuple[str, int]]) -> TakenOut:
         """Like ``undelete``, but an entry whose name is in use gets a number. See ``Past.take_out``."""
-        manner = Manner(replaces=False, relinks=True, since_s=0.0 if whole else math.inf)
+        manner = Manner(replaces=False, relinks=True)
         return await self._holding(self._undelete, items, manner, {}, FreeNames(self._vfs))
 
     async def _undelete(
         self, items: Iterable[tuple[str, int]], manner: Manner, copies: dict[int, int], free: FreeNames | None
     ) -> TakenOut:
-        restoring, jobs, folders = self._restoring(manner), ScratchList[Job](), list[tuple[str, int]]()
+        restoring, jobs = self._restoring(manner), ScratchList[Job]()
         try:
             async for path, item in paced(items):
                 if names := _names(path):
                     job = Job(item, await self._places.folder(restoring, names[:-1]), names[-1], shown(names))
                     job = await free.placed(job) if free else job
                     jobs.extend([job, *await restoring.logs.jobs_for(job, names[-1])])
-                    if len(folders) < SHOWN_MAX and await self._files.is_folder(item):
-                        folders.append((job.path, item))
             left = await restoring.run(jobs)
         finally:
             restoring.notices.finish()
@@ -406,7 +409,7 @@ class PastRequests:
                     copies[present(source.ino)] = ino
         await self._commit(restoring, "restore", left if left.jobs else restoring.logs.refused(jobs))
         stayed, spared = list(islice(restoring.stayed, SHOWN_MAX)), restoring.spared
-        return TakenOut(stayed, free.numbered if free else 0, folders, newest(spared), len(spared))
+        return TakenOut(stayed, free.numbered if free else 0, newest(spared), len(spared))
 
     async def _called(self, request: StateRequest, time_s: float | None) -> Moment | None:
         name = request.name

@@ -76,13 +76,14 @@ class RestoreRequest(StateRequest, frozen=True):
 
     The source is the version ``item``, else the snapshot ``name`` if it exists, else the time ``at``. If none is given,
     it is what was last deleted or replaced at the path. With ``since``, a folder gets back all that was deleted in it
-    since that time.
+    since that time, and with ``deletion`` what the deletion with this key has removed (``history/lastdeletion``).
     """
 
     item: int | None = None
     at: float | None = None
     to: str | None = None
     since: float | None = None
+    deletion: str = ""
 
 
 class UndoRequest(StateRequest, frozen=True):

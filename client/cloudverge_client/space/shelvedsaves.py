@@ -7,6 +7,7 @@ Example: offline, Ann edits thesis.odt, writes a new notes.txt, and deletes thei
 and the earlier thesis.odt from the trash. The shelf adds her edit, and notes.txt.
 """
 
+import math
 import os
 import stat
 from collections.abc import Iterable, Sequence
@@ -67,6 +68,11 @@ async def saves_for(vfs: Vfs, path: Names, at_s: float | None) -> list[Save]:
     return [each for each, then in times if micros(just_before(then)) <= micros(at_s) <= micros(then)][:1]
 
 
+def last_unsent(saves: Iterable[Save]) -> Save | None:
+    """The newest of these saves that a user has deleted. The servers may have seen no file of its deletion."""
+    return next((each for each in saves if each.deletion and not each.is_short_lived), None)
+
+
 def listed(save: Save) -> TrashItem:
     """The row of a save in ``cv trash``."""
     at_s = save.at_ns / 1e9
@@ -99,18 +105,19 @@ class ShelfRestore:
         self.restored, self.spared = list[Save](), list[Spared]()
 
     async def run(
-        self, saves: Sequence[Save], jobs: Iterable[Job], left: Leftovers, since_s: float
+        self, saves: Sequence[Save], jobs: Iterable[Job], left: Leftovers, since_s: float, deletion: int
     ) -> Leftovers:
         """Restore those of the ``saves`` that belong to this restore, after it has done these ``jobs``.
 
+        ``deletion`` is the one that these take back; 0: the servers have none, so the shelf's last one counts.
         Returns what is left then: a file that was ``left`` because its upload had not ended is whole now.
         """
         if not saves:
             return left
         newest = {each.path: each for each in reversed(saves)}.values()
         top = await self._top(jobs, left, is_file=any(_names(each) == self._path for each in saves))
-        # The last deletion on the shelf counts even if the servers have seen none of its files.
-        deletions = {next((each.deletion for each in saves if each.deletion and not each.is_short_lived), -1)}
+        last = last_unsent(saves) if since_s == math.inf else None
+        deletions = {deletion or (last.deletion if last else -1)}
         async for save in paced(newest):
             if self._is_older(await self._files.now(self._place(save, top)), save):
                 deletions.add(save.deletion or -1)

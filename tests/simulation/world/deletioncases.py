@@ -11,7 +11,7 @@ import trio
 
 from cloudverge_client.filedata.limits import Limits
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_protocol.errors import Code, Denied, NoRoom
+from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom
 from tests.simulation.world.cases import ask_past
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import MIB
@@ -525,3 +525,48 @@ async def a_revocation_erases_the_saves(world):
     await space.eviction.run(laptop._folder, tuple, space.vfs, space.content, lambda *_: None)
     assert _is_on_disk(laptop, b"unsent")
     assert not any(WORK in path.read_bytes() for path in laptop._folder.rglob("*") if path.is_file())
+
+
+@case
+async def temporary_files_do_not_join_two_deletions_of_a_busy_program(world):
+    laptop, _ = await _devices(world)
+    await laptop.write(NOTES, WORK, syncs=True)
+    await trio.sleep(65)
+    await laptop.unlink(NOTES)
+    for number in range(6):
+        await trio.sleep(4)
+        await laptop.write(f"videos/tmp{number}", b"scratch", syncs=True)
+        await laptop.unlink(f"videos/tmp{number}")
+    await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
+    answer = await _ask(laptop, "restore", FOLDER)
+    assert await laptop.listdir(FOLDER) == ["thesis"]
+    assert [each["path"] for each in answer["spared"]] == [f"/{NOTES}"]
+
+
+@case
+async def a_folder_returns_without_an_unsent_save_that_was_deleted_before(world):
+    laptop, _ = await _devices(world)
+    await _leave(laptop)
+    await laptop.write(NOTES, WORK, syncs=True)
+    await trio.sleep(62)
+    await laptop.unlink(NOTES)
+    await _return(world, laptop)
+    await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
+    answer = await _ask(laptop, "restore", FOLDER)
+    assert await laptop.listdir(FOLDER) == ["thesis"]
+    assert {each["path"] for each in answer["spared"]} == {f"/{NOTES}"}
+
+
+@case
+async def an_older_deletion_is_not_taken_for_that_of_an_unsent_save(world):
+    laptop, _ = await _devices(world)
+    await laptop.unlink(THESIS)
+    await laptop.sync()
+    await _leave(laptop)
+    await laptop.write(NOTES, WORK, syncs=True)
+    await trio.sleep(62)
+    await laptop.unlink(NOTES)
+    await _return(world, laptop)
+    with pytest.raises(CloudVergeError, match=f"{NOTES}, which only this device has"):
+        await _ask(laptop, "restore", FOLDER)
+    assert await laptop.listdir(FOLDER) == []

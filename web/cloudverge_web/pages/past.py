@@ -88,9 +88,9 @@ async def undelete(
     _refuse_stayed(await files.past.undelete(items, only, copies))
 
 
-async def take_out(files: Files, items: Iterable[tuple[str, int]], *, whole: bool = False) -> TakenOut:
+async def take_out(files: Files, items: Iterable[tuple[str, int]]) -> TakenOut:
     """Like ``undelete``, but an item whose name is in use gets a number. See ``Past.take_out``."""
-    taken = await files.past.take_out(items, whole=whole)
+    taken = await files.past.take_out(items)
     _refuse_stayed(taken.stayed)
     return taken
 
@@ -152,17 +152,20 @@ async def _note_after_emptying(files: Files) -> str:
 
 async def _restore(files: Files, form: Form) -> tuple[TakenOut, int]:
     """Returns the result, and the number of items."""
-    items, whole = await _chosen(files, form), form.text("do") == "restore-whole"
-    return await take_out(files, ((each["path"], each["item"]) for each in items), whole=whole), len(items)
+    items = await _chosen(files, form)
+    return await take_out(files, ((each["path"], each["item"]) for each in items)), len(items)
 
 
 def _spared(taken: TakenOut) -> dict[str, Any]:
-    """What a restore has left in the trash, and the keys of the folders with which a second one brings it back."""
+    """What a restore has left in the trash, and the keys with which a second one brings back exactly those named."""
     named = taken.spared[:SPARED_MAX]
     return {
-        "named": [{"path": shown(os.fsencode(each.path)), "time": time_of(each.at_s)} for each in named],
+        "named": [
+            {"path": shown(os.fsencode(each.path)), "time": time_of(each.at_s), "has_key": bool(each.item)}
+            for each in named
+        ],
         "more": taken.spared_count - len(named),
-        "folders": [item_key({"path": path, "item": item}) for path, item in taken.folders[:LISTED_MAX]],
+        "wanted": [item_key({"path": each.path, "item": each.item}) for each in named if each.item],
     }
 
 
