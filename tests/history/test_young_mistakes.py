@@ -1,10 +1,11 @@
 """``cv restore PATH`` takes back a mistake that has destroyed contents in their first minute."""
 
+import os
 import subprocess
 
 import pytest
 
-from tests.fixtures.cluster import program
+from tests.fixtures.cluster import program, try_program
 from tests.history.conftest import ask
 
 pytestmark = pytest.mark.slow
@@ -36,3 +37,27 @@ def test_confirmed_contents_come_back_after_one_mistake(cluster, is_other_device
         assert is_other_device or not ask(mount, "trash")["deleted"]
         program("cv", "restore", mount / f"{number}/{path}")
         assert doc.read_text() == mistake
+
+
+def restored_with(path):
+    done = try_program("cv", "restore", path)
+    assert done.returncode == 0, done.stderr
+    return done.stderr
+
+
+def test_a_restore_names_the_listed_or_hidden_namesake_that_it_leaves(cluster):
+    mount = cluster.mount()
+    other = cluster.mount(user=mount.user)
+    for text, device in (("listed", other), ("hidden", mount)):
+        (mount / "photos").mkdir()
+        for name in ("doc", f"photos/{text}"):
+            (mount / name).write_text(text)
+        mount.sync()
+        subprocess.run(["sh", "-c", "rm doc; rm -r photos"], cwd=device.path, check=True, timeout=60)
+        device.sync()
+    assert "/doc was deleted separately" in restored_with(mount / "doc")
+    assert (mount / "doc").read_text() == "hidden"
+    assert "in the first minute: /photos" in restored_with(mount / "photos")
+    assert os.listdir(mount / "photos") == ["listed"]
+    restored_with(mount / "photos")
+    assert sorted(os.listdir(mount / "photos")) == ["hidden", "listed"]

@@ -417,16 +417,18 @@ class PastFiles:
         """
         return (await self._in_trash(path, short_lived=short_lived))[0]
 
-    async def _in_trash(self, path: Sequence[bytes], *, short_lived: bool) -> tuple[Inode | None, int]:
-        """The result of ``in_trash``, and the number of its deletion."""
+    async def _in_trash(
+        self, path: Sequence[bytes], *, short_lived: bool
+    ) -> tuple[Inode | None, Deleted | None]:
+        """The result of ``in_trash``, and the entry of the trash that has it."""
         way = await self._way(path)
         if len(way) > len(path):
-            return None, 0
+            return None, None
         name, *below = path[len(way) - 1 :]
         reply = await self._meta.trash(Trash(self._space, way[-1], name=name, short_lived=short_lived))
         entry = reply.deleted[0].inode if reply.deleted else None
         found = await self.now(below, entry.ino) if entry is not None and below else entry
-        return (None, 0) if found is None or is_placeholder(found) else (found, reply.deleted[0].deletion)
+        return (None, None) if found is None or is_placeholder(found) else (found, reply.deleted[0])
 
     async def last(self, path: Sequence[bytes]) -> Inode | None:
         """What was deleted at this path last. When the trash has forgotten it, a snapshot may still have it."""
@@ -459,11 +461,28 @@ class PastFiles:
             return await self._deleted_from(path, now.ino, left, since_s, key, unsent)
         if key:
             raise Refused(Code.INVALID, f"--deletion needs an existing folder, and {shown(path)} is none")
-        listed, left.deletion = await self._in_trash(path, short_lived=True) if now is None else (None, 0)
-        if listed is not None:
+        if now is None and (listed := await self._deleted_at(path, left)) is not None:
             times = (each.at_s for each in await self._versions_or_none(path) if each.inode.ino == listed.ino)
             return ScratchList([Source(tuple(path), listed, next(times, 0.0))])
         return ScratchList([await self._last_version(path, now)])
+
+    async def _deleted_at(self, path: Sequence[bytes], left: Left) -> Inode | None:
+        """What the trash has for a missing path. If it has a listed and a hidden entry, ``left`` receives the other.
+
+        A hidden file wins, because it is the newer save. A hidden folder does not, because it may be empty, or a copy
+        that was cancelled.
+        """
+        found, entry = await self._in_trash(path, short_lived=True)
+        if entry is None or entry.is_short_lived:
+            listed, listed_entry = await self._in_trash(path, short_lived=False)
+            if listed_entry is not None:
+                if found is not None and not found.is_dir:
+                    left.spared.append(Spared(shown(path), listed_entry.at_s))
+                else:
+                    left.short_lived.extend([Spared(shown(path), entry.at_s)] if entry else [])
+                    found, entry = listed, listed_entry
+        left.deletion = entry.deletion if entry else 0
+        return found
 
     async def _last_version(self, path: Sequence[bytes], now: Inode | None) -> Source:
         """The version to restore without a time, for a file that exists, or for a path that the trash does not list."""
