@@ -48,7 +48,6 @@ from cloudverge_client.history.deletedlogs import DeletedLogs
 from cloudverge_client.history.deletedtrees import LOADED_AT_ONCE, DeletedTrees
 from cloudverge_client.history.opendatabases import OpenDatabases, changed_meanwhile
 from cloudverge_client.history.ownversions import OwnVersions
-from cloudverge_client.history.refuseduploads import store_replaced, sync_except_refused
 from cloudverge_client.history.restoredlogs import RestoredLogs, is_log, logs_last, may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers
 from cloudverge_client.history.restorenotices import Notices
@@ -154,7 +153,6 @@ class Restoring:
         self.notices = Notices(ledger.subscribers, view, on_begin, is_announced=manner.is_announced)
         self._progress, self._total = Progress(), 0
         self._deletion = new_deletion()  # for all that this restore removes
-        self._last_hold = next(reversed(ledger.holding.held), 0)
         self.count = 0
         self.stayed = ScratchList[str]()
         self.made = ScratchMap[int, Inode]()  # the source of each new inode
@@ -181,11 +179,6 @@ class Restoring:
         """``count`` without the files whose upload never ended, and of which only a part is back."""
         return self.count - len(self._parts)
 
-    @property
-    def is_held_up(self) -> bool:
-        """Whether an operation that this mount has accepted since the restore began still waits for an upload."""
-        return next(reversed(self._ledger.holding.held), 0) > self._last_hold
-
     def note(self, parent: int, name: bytes) -> None:
         """Call this before a name changes, so that the kernel and watchers are told."""
         self.notices.name(parent, name, is_new=parent in self._new_folders)
@@ -195,10 +188,7 @@ class Restoring:
 
     async def make_room(self, folder: int | None = None) -> None:
         """Commit the removals so far, everywhere or in one folder, and ask for a reservation of the freed quota."""
-        if folder is None:
-            await sync_except_refused(self._barriers, self._ledger, self._content)
-        else:
-            await self._barriers.fsync_folder(folder)
+        await (self._barriers.sync() if folder is None else self._barriers.fsync_folder(folder))
         await self._ledger.rights.ask_promise()
 
     # --- trees -------------------------------------------------------------------------------------------
@@ -337,8 +327,6 @@ class Restoring:
         return await self._do_folder(job, row, there)
 
     async def _do_file(self, job: Job, row: Inode, there: Inode | None) -> None:
-        if there is not None:  # before the logs of a database are removed
-            await store_replaced(self._content, there.ino)
         may_be_in_use = job.name.endswith(LOGS) or (there is not None and may_be_database(there))
         is_checked = not may_be_in_use or await self._check_change(job, row)
         if may_be_database(row):
@@ -515,8 +503,6 @@ class Restoring:
     async def put_file(self, row: Inode, parent: int, name: bytes) -> None:
         """Put anything of the past but a folder at a name, whatever is there."""
         there = await self._runner.retry(self._there, parent, name)
-        if there is not None:
-            await store_replaced(self._content, there.ino)
         twin = self._copies.get(row.ino) or await self._survivor(row, there)
         if there is not None and (there.ino == twin if twin else await self._reuse(row, parent, name, there)):
             self._copies[row.ino] = there.ino
@@ -649,7 +635,6 @@ class Restoring:
 
     async def remove(self, parent: int, name: bytes, there: Inode) -> None:
         """Remove a file or an empty folder. The history keeps it."""
-        await store_replaced(self._content, there.ino)
         self.note(parent, name)
         await (self._names.rmdir if there.is_dir else self._names.unlink)(
             parent, name, trashed=True, deletion=self._deletion
@@ -709,7 +694,6 @@ class Restoring:
 
     async def rewrite(self, source: int, ino: InodeId) -> None:
         """Give an existing file the contents and attributes that it had in the past."""
-        await store_replaced(self._content, ino)
         row, now = (
             await self._runner.retry(self._view.row, source),
             await self._runner.retry(self._view.row, ino),

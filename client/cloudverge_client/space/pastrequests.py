@@ -6,9 +6,8 @@ one JSON object.
 
 Only the servers have the past, and it changes: thinning and purges remove states, and this mount's unsent changes are
 in no snapshot yet. So most requests first commit the unsent changes. Most do not wait for long uploads that are
-unrelated to their paths (I29); the argument ``but`` has these files. A restore or an undo goes ahead of uploads that
-the servers refuse (``refuseduploads``). Requests that free space, and the history, go on even if a full disk refuses
-the commit. The exception is a purge of a path that still exists, or whose files have unsent changes.
+unrelated to their paths (I29); the argument ``but`` has these files. Requests that free space go on even if a full disk
+refuses the commit. The exception is a purge of a path that still exists, or whose files have unsent changes.
 
 A restore runs in these steps:
 
@@ -41,7 +40,6 @@ from msgspec.structs import asdict, replace
 from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.pastfiles import Left, PastFiles, Source, shown
 from cloudverge_client.history.purging import PurgePlan, PurgeSteps, Send
-from cloudverge_client.history.refuseduploads import sync_except_refused
 from cloudverge_client.history.restore import PLAIN, Manner, Restoring
 from cloudverge_client.history.restoredlogs import may_be_database
 from cloudverge_client.history.restorejob import Job, Leftovers, Spared
@@ -99,7 +97,6 @@ from cloudverge_protocol.messages import (
 )
 from cloudverge_protocol.messages.past import START, Cursor
 from cloudverge_protocol.moments import moment_of, present
-from cloudverge_protocol.plurals import count_in_words
 from cloudverge_protocol.rules.checks import check_name
 
 LONG_UPLOAD_BYTES: Final = 1 << 20
@@ -180,7 +177,7 @@ class PastRequests:
             await self._vfs.changes.forget_past()
             return await action(*arguments)
 
-        await self._sync(but)
+        await self._vfs.barriers.sync(but)
         if self._turn.locked():
             begin_work("waiting for an earlier restore or undo")
         async with self._turn:
@@ -212,10 +209,7 @@ class PastRequests:
     async def _keep_present(self, folder: int, but: Collection[int]) -> None:
         """Record all that is committed in a snapshot. This takes the lease of ``folder``."""
         await self._vfs.runner.change(self._vfs.preserver.keep_state, folder)
-        await self._sync(but)
-
-    async def _sync(self, but: Collection[int] = ()) -> NoRoom | None:
-        return await sync_except_refused(self._vfs.barriers, self._vfs.ledger, self._vfs.content, but)
+        await self._vfs.barriers.sync(but)
 
     async def _sync_what_fits(self, but: Collection[int] = ()) -> NoRoom | None:
         """Commit what the servers accept. Returns their refusal if a disk or the quota is full.
@@ -234,11 +228,10 @@ class PastRequests:
     async def history(self, request: HistoryRequest) -> HistoryAnswer:
         """The kept versions of a file."""
         but = await self._uploads_beside(request.path)
-        with suppress(NoRoom):
-            await self._sync(but)
+        refusal = await self._sync_what_fits(but)
         path = _names(request.path)
         versions = await self._files.versions(path)
-        if request.keep and not self._vfs.ledger.rights.read_only and versions:
+        if request.keep and not self._vfs.ledger.rights.read_only and versions and not refusal:
             now, folder = versions[0].inode, await self._files.now(path[:-1])
             if folder and not moment_of(now.ino) and not await self._files.is_recorded(now):
                 await self._keep_present(folder.ino, but)
@@ -444,16 +437,11 @@ class PastRequests:
         what: str,
         left: Leftovers | None = None,
         but: Collection[int] = (),
-    ) -> NoRoom | None:
-        """Wait until the changes are committed and visible. Raises an error that lists what is ``left``.
-
-        Returns the reason if the servers refuse other changes of this mount.
-        """
+    ) -> None:
+        """Wait until the changes are committed and visible. Raises an error that lists what is ``left``."""
         await restoring.notices.visible()
-        refusal = None
         try:
-            if (refusal := await self._sync(but)) and restoring.is_held_up:
-                raise refusal
+            await self._vfs.barriers.sync(but)
         except CloudVergeError as error:
             if left is None or not left.jobs:
                 raise make_error(
@@ -462,7 +450,6 @@ class PastRequests:
                 ) from None
         if left is not None and left.last is not None:
             raise incomplete(what, left.last, left.jobs, restoring.whole)
-        return refusal
 
     # --- undo --------------------------------------------------------------------------------------------
 
@@ -471,7 +458,7 @@ class PastRequests:
         """Undo, or only list the steps. A preview copies nothing, so it does not pause the servers' thinning."""
         if request.go:
             return await self._holding(self._undo, request)
-        await self._sync()
+        await self._vfs.sync()
         await self._vfs.changes.forget_past()
         return await self._undo(request)
 
@@ -515,19 +502,11 @@ class PastRequests:
         finally:
             restoring.notices.finish()
         try:
-            refusal = await self._commit(restoring, "undo")
+            await self._commit(restoring, "undo")
         except CloudVergeError as error:
             if not failed:
                 raise
-            refusal, unsent = None, [error.message]
-        # The servers plan an undo from what they have, so it lacks the changes that they refuse.
-        if refusal and _may_include(request.device, parts.head.caller):
-            is_below = self._is_below(root)
-            if count := sum([await is_below(ino) for ino in list(vfs.ledger.pendings)]):
-                unsent.append(
-                    f"the last changes of {count_in_words(count, 'file')} on this device are not undone, because the "
-                    "servers have no space for them: free some space, and undo again"
-                )
+            unsent.append(error.message)
         return answer | failures(await undo.impossible(), ScratchList(unsent), failed)
 
     def _is_below(self, root: Inode | None) -> Callable[[int], Awaitable[bool]]:
@@ -726,11 +705,6 @@ class PastRequests:
         form = replace(form, full=not request.items, items=links, from_snapshots=request.from_snapshots)
         purged, moved = await plan.run(send, form)
         return {"purged": purged, "moved": moved}
-
-
-def _may_include(device: str, caller: str) -> bool:
-    """Whether an undo of ``device``, which is NAME, USER/NAME, #ID or empty for all, may concern the caller."""
-    return device.startswith("#") or device.rpartition("/")[2] in ("", caller.rpartition("/")[2])
 
 
 def _names(path: str) -> tuple[bytes, ...]:

@@ -9,7 +9,7 @@ import pytest
 import trio
 
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_protocol.errors import Code, NoRoom, Refused
+from cloudverge_protocol.errors import Code, NoRoom
 from tests.simulation.world.cases import ask_past
 
 CASES = {}
@@ -54,47 +54,27 @@ def _refusing(code):
 
 
 @case
-async def refused_uploads_stop_no_history_restore_or_undo(world, code):
-    laptop, desktop, since_s = await _devices(world)
-    with _refusing(code):
-        await laptop.write("new", UNSENT)
-        await laptop.write("docs/new", UNSENT)
-        versions = (await ask_past(laptop, "history", path="docs/a"))["versions"]
-        assert [each["size"] for each in versions[:2]] == [len(SECOND), len(FIRST)]
-        await ask_past(laptop, "restore", path="docs")
-        await ask_past(laptop, "restore", path="docs/a", name="first")
-        assert [await desktop.read(f"docs/{name}") for name in "abc"] == [FIRST, SECOND, FIRST]
-        undone = await ask_past(laptop, "undo", path="docs/b", since=since_s, device="laptop", go=True)
-        assert (undone["failed"], await desktop.read("docs/b")) == ([], FIRST)
-    await trio.sleep(60)
-    await laptop.sync()
-    assert await desktop.read("docs/new") == UNSENT
-
-
-@case
-async def a_restore_and_an_undo_leave_and_name_files_with_refused_saves(world, code):
-    laptop, desktop, since_s = await _devices(world)
-    with _refusing(code):
-        await laptop.write("docs/a", UNSENT)
-        with pytest.raises(Refused, match=r"no space for.*1 is left: /docs/a\."):
-            await ask_past(laptop, "restore", path="docs", name="first")
-        assert [await desktop.read(f"docs/{name}") for name in "bc"] == [FIRST, FIRST]
-        undone = await ask_past(laptop, "undo", path="docs", since=since_s, go=True)
-        assert "1 file on this device are not undone" in undone["failed"][0]
-        assert undone["failed"][1:] == ["/docs/a: it was changed meanwhile"]
-    await trio.sleep(60)
-    await laptop.sync()
-    assert await desktop.read("docs/a") == UNSENT
-
-
-@case
-async def a_restore_that_waits_behind_a_refused_save_says_so(world, code):
+async def with_refused_uploads_the_history_is_listed_and_another_device_restores(world, code):
     laptop, desktop, _ = await _devices(world)
     with _refusing(code):
-        await laptop.write("docs/saving", UNSENT)
-        await laptop.rename("docs/saving", "docs/saved")
-        with pytest.raises(NoRoom, match="the servers do not have all of the restore"):
-            await ask_past(laptop, "restore", path="docs/a", name="first")
+        await laptop.write("new", UNSENT)
+        versions = (await ask_past(laptop, "history", path="docs/a", keep=True))["versions"]
+        assert [each["size"] for each in versions[:2]] == [len(SECOND), len(FIRST)]
+        await ask_past(desktop, "restore", path="docs", name="first")
+        assert [await desktop.read(f"docs/{name}") for name in "abc"] == [FIRST] * 3
     await trio.sleep(60)
     await laptop.sync()
-    assert [await desktop.read(f"docs/{name}") for name in ("a", "saved")] == [FIRST, UNSENT]
+    assert await desktop.read("new") == UNSENT
+
+
+@case
+async def a_restore_and_an_undo_change_nothing_while_the_servers_lack_changes(world, code):
+    """They are planned from what the servers have, and could put a database beside a log of another time."""
+    laptop, _, since_s = await _devices(world)
+    with _refusing(code):
+        await laptop.write("docs/a-wal", UNSENT)
+        with pytest.raises(NoRoom):
+            await ask_past(laptop, "restore", path="docs", name="first")
+        with pytest.raises(NoRoom):
+            await ask_past(laptop, "undo", path="docs", since=since_s, go=True)
+        assert [await laptop.read(f"docs/{name}") for name in "ab"] == [SECOND] * 2
