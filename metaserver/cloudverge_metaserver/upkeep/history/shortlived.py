@@ -69,7 +69,7 @@ _HAS_LASTED: Final = """exists (
             >= (select moment_every_s from meta.spaces where space = $1)
     offset 0
 )"""
-_ROWS_OF_INODE: Final = "select from meta.past_inodes p where space = $1 and ino = d.ino"
+_ROWS_OF_INODE: Final = "select 1 from meta.past_inodes p where space = $1 and ino = d.ino"
 # SQL about a past name ``d``: it is a temporary file that moments have. If a named snapshot has the file, its name must
 # stay, and so the later moments that have this name must keep the inode, too.
 LEAVES_MOMENTS: Final = f"""case
