@@ -57,11 +57,20 @@ def choices_for(folder):
     return {path: key for key, path in re.findall(r"--deletion (\w+) for (/[\w/]+)", done.stderr)}
 
 
-def test_the_only_deletion_counts_also_in_a_subfolder_but_not_that_of_a_swap_file(mount):
+def test_the_only_deletion_in_a_subfolder_is_offered_but_not_that_of_a_swap_file(mount):
     fill(mount, "public/plans/a", "public/.b.swp", "elsewhere")
     shell(mount, "rm public/plans/a; rm public/.b.swp; rm elsewhere")
-    restore(mount / "public")
-    assert files_in(mount / "public") == ["plans/a"]
+    ((path, key),) = choices_for(mount / "public").items()
+    restore(mount / "public", "--deletion", key)
+    assert (path, files_in(mount / "public")) == ("/public/plans/a", ["plans/a"])
+
+
+def test_a_name_counts_as_a_log_only_beside_its_database(mount):
+    fill(mount, "A/older", "A/travel-journal", "B/travel-journal/day", "B/note")
+    shell(mount, "rm A/older; rm A/travel-journal; rm -r B/travel-journal; rm -r B")
+    restore(mount / "A")
+    assert files_in(mount / "A") == ["travel-journal"]
+    assert "/B/travel-journal was deleted separately" in restore(mount / "B")
 
 
 @pytest.mark.parametrize("first", ["A", "A/other"])

@@ -211,7 +211,10 @@ def restore(
     _name_spared(answer["spared"], answer["spared_count"])
     if count := answer["short_lived_count"]:
         files = ", ".join(answer["short_lived"][:3]) + (f" and {count - 3} more" if count > 3 else "")
-        say(f"not restored, because deleted in the first minute: {files}. cv restore PATH brings back each")
+        say(
+            f"not restored, because deleted in the first minute: {files}. cv restore PATH brings back each. "
+            "If its name is in use, add --to NEW, and --at with its time from cv history"
+        )
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:

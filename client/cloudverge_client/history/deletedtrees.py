@@ -6,7 +6,7 @@ Short-lived ones always stay, because most are temporary files, and a lock that 
 """
 
 import itertools
-from collections.abc import Callable
+from collections.abc import Callable, Iterable
 from typing import Final
 
 from cloudverge_client.history.restorejob import PATH_MAX, Job, Spared
@@ -58,21 +58,27 @@ class DeletedTrees:
         return names, missing
 
     async def wanted_apart(
-        self, job: Job, is_wanted: Callable[[int, bytes, int, float], bool]
+        self,
+        job: Job,
+        others: Iterable[tuple[bytes, int]],
+        is_wanted: Callable[[int, bytes, int, float], bool],
     ) -> ScratchList[tuple[bytes, Inode]]:
         """The names that were deleted apart from the job's folder, as far as they come back. Notes the others.
 
-        ``is_wanted`` gets the folder, the name, its inode and the time of its deletion.
+        ``others`` has the other names that come back there. ``is_wanted`` gets the folder, the name, its inode and the
+        time of its deletion. A log is not noted, because it follows its database.
         """
+        apart, with_logs = self._apart.get(job.source, {}), self.databases_with_logs_apart(job.source)
+        databases = with_logs.intersection(itertools.chain(apart, (name for name, _ in others)))
         wanted, found = dict[bytes, InodeId](), ScratchList[tuple[bytes, Inode]]()
-        async for name, (ino, at_s, is_short_lived) in paced(self._apart.get(job.source, {}).items()):
+        async for name, (ino, at_s, is_short_lived) in paced(apart.items()):
             path = job.path_below(name)
             if is_short_lived:
                 if not is_by_product(name):
                     self.short_lived.append(Spared(path, at_s))
             elif is_wanted(job.source, name, ino, at_s):
                 wanted[name] = ino
-            elif not name.endswith(LOGS):
+            elif not (name.endswith(LOGS) and database_of((job.source, name))[1] in databases):
                 is_item = moment_of(ino) and len(path) <= PATH_MAX  # a longer path lacks its middle
                 self.spared.append(Spared(path, at_s, ino if is_item else 0))
         for part in itertools.batched(wanted.items(), LOADED_AT_ONCE, strict=False):

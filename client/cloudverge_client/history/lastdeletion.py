@@ -3,18 +3,19 @@
 It is one deletion (``operations/deleters``). Otherwise a restore after a mistake would also bring back what was deleted
 on purpose, perhaps into a folder that has been shared since.
 
-The last deletion is clearly meant if it has removed a listed entry from the folder itself, or if there is no other.
-If it has touched only subfolders or short-lived files, it may be a colleague's or a program's, so the user must choose.
+The last deletion is clearly meant if it has removed a listed entry from the folder itself, or a short-lived one if
+there is no other deletion. Otherwise it may be a colleague's or a program's, so the user must choose.
 
 Example: ``rm A/report``, then ``rm A/public/salaries``. ``cv restore A`` names both, and restores neither.
 """
 
 import os
 import zlib
-from collections.abc import Iterable, Sequence
+from collections.abc import Container, Iterable, Sequence
 from dataclasses import dataclass
 from typing import Final
 
+from cloudverge_client.journal.merging.programfiles import LOGS
 from cloudverge_protocol.byproducts import is_by_product
 from cloudverge_protocol.messages import Deleted
 
@@ -30,11 +31,13 @@ def is_same_deletion(entry: Deleted, other: Deleted) -> bool:
     return entry.parent == other.parent and abs(entry.at_s - other.at_s) < TOGETHER_S
 
 
-def is_by_user(entry: Deleted) -> bool:
-    """Whether the entry's name is free, and it is no by-product.
+def is_by_user(entry: Deleted, logs: Container[int]) -> bool:
+    """Whether the entry's name is free, and it is no by-product. ``logs`` has the inodes of the logs of databases.
 
     An editor that deletes its swap file, or a database its log, must not hide what the user has deleted before.
     """
+    if entry.name.endswith(LOGS):  # such as travel-journal, which is a user's file if there is no file travel
+        return not entry.is_name_used and entry.inode.ino not in logs
     return not entry.is_name_used and (entry.inode.is_dir or not is_by_product(entry.name))
 
 
@@ -61,12 +64,13 @@ class Choice:
 class Choices:
     """The last few deletions below a folder, and the last one in the folder itself. ``found`` has the newest first."""
 
-    def __init__(self) -> None:
+    def __init__(self, logs: Container[int]) -> None:
+        self._logs = logs
         self.found: list[Choice] = []
 
     def add(self, names: tuple[bytes, ...], entry: Deleted) -> None:
         """Take the next older entry, which has these names below the folder."""
-        if not is_by_user(entry) or (entry.is_short_lived and len(names) > 1):
+        if not is_by_user(entry, self._logs) or (entry.is_short_lived and len(names) > 1):
             return
         is_direct = len(names) == 1 and not entry.is_short_lived
         for each in self.found:
@@ -81,7 +85,8 @@ class Choices:
     @property
     def is_clear(self) -> bool:
         """Whether the user can only mean the last deletion."""
-        return len(self.found) < 2 or self.found[0].is_direct
+        last = self.found[0]
+        return last.is_direct or len(self.found) == len(last.names) == 1
 
 
 def names_below(folder: Sequence[bytes], path: str) -> tuple[bytes, ...]:

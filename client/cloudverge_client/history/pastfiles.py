@@ -2,7 +2,7 @@
 
 import math
 import os
-from collections.abc import Awaitable, Callable, Sequence
+from collections.abc import Awaitable, Callable, Container, Sequence
 from contextlib import suppress
 from typing import NamedTuple, Protocol
 
@@ -23,7 +23,7 @@ from cloudverge_client.history.ownversions import is_other_file
 from cloudverge_client.history.restorejob import Spared
 from cloudverge_client.history.trashpages import TrashPages
 from cloudverge_client.journal.accept import Ledger
-from cloudverge_client.journal.merging.programfiles import LOGS
+from cloudverge_client.journal.merging.programfiles import database_of
 from cloudverge_client.metadata.momentnames import (
     distinct,
     is_listed,
@@ -514,7 +514,10 @@ class PastFiles:
         entries: _Entries = ScratchList()
         async for page in TrashPages(self._meta, Trash(self._space, short_lived=True, below=folder)):
             entries.extend((names, each) for place, each in page if (names := names_below(path, place)))
-        last = await self._one_deletion(path, entries, left, key, unsent) if since_s == math.inf else None
+        logs = await self._logs_among(path, entries)
+        last = (
+            await self._one_deletion(path, entries, logs, left, key, unsent) if since_s == math.inf else None
+        )
         if isinstance(last, Inode):
             return ScratchList([Source(tuple(path), last)])
         earlier, in_earlier = await self._earlier_with_links(path, since_s)
@@ -529,9 +532,9 @@ class PastFiles:
                 taken[name] = None
                 sources.append(Source((*path, *names), each.inode))
             elif each.is_short_lived:
-                if is_by_user(each):
+                if is_by_user(each, logs):
                     left.short_lived.append(Spared(shown((*path, *names)), each.at_s))
-            elif not each.name.endswith(LOGS):
+            elif each.inode.ino not in logs:
                 left.spared.append(Spared(shown((*path, *names)), each.at_s))
         if earlier is not None:
             sources.append(Source(tuple(path), earlier))
@@ -546,15 +549,33 @@ class PastFiles:
             )
         return sources
 
+    async def _logs_among(self, path: Sequence[bytes], entries: _Entries) -> Container[int]:
+        """The inodes of the entries that are named like a log of a file which exists, or is among the entries."""
+        deleted, logs = ScratchMap[bytes, None](), ScratchMap[int, None]()
+        async for names, _ in paced(entries):
+            deleted[b"/".join(names)] = None
+        async for names, each in paced(entries):
+            database = (*names[:-1], database_of((each.parent, each.name))[1])
+            is_named_so = each.inode.is_file and database != names
+            if is_named_so and (b"/".join(database) in deleted or await self.now((*path, *database))):
+                logs[each.inode.ino] = None
+        return logs
+
     async def _one_deletion(
-        self, path: Sequence[bytes], entries: _Entries, left: Left, key: str, unsent: Save | None
+        self,
+        path: Sequence[bytes],
+        entries: _Entries,
+        logs: Container[int],
+        left: Left,
+        key: str,
+        unsent: Save | None,
     ) -> Deleted | Inode | None:
         """An entry of the deletion that a restore of this folder takes back. Raises Refused if that is unclear.
 
         If that deletion was of an earlier folder at this path, the result is that folder, because it also has hard
         links that the trash does not list.
         """
-        choices, earlier = Choices(), await self.last(path)
+        choices, earlier = Choices(logs), await self.last(path)
         async for names, each in paced(entries):
             if not key:
                 choices.add(names, each)
@@ -566,9 +587,10 @@ class PastFiles:
                 f"{shown(path)} has no deletion {key} in the trash: run this without --deletion",
             )
         if not choices.found:  # there are only by-products, and files whose names are in use
-            listed = next((each for _, each in entries if not each.is_short_lived), None)
-            free = first_free(each for _, each in entries if not each.is_short_lived)
-            return free or earlier or listed or first_free(each for names, each in entries if len(names) == 1)
+            direct = ScratchList(each for names, each in entries if len(names) == 1)
+            listed = next((each for each in direct if not each.is_short_lived), None)
+            free = first_free(each for each in direct if not each.is_short_lived)
+            return free or earlier or listed or first_free(direct)
         last = choices.found[0]
         left.deletion = last.entry.deletion
         if unsent and not key and unsent.deletion != left.deletion and unsent.at_ns / 1e9 > last.entry.at_s:
@@ -615,7 +637,7 @@ def _unclear(path: Sequence[bytes], choices: Sequence[Choice], unsent: str = "")
     )
     return Refused(
         Code.INVALID,
-        f"nothing was restored, because several deletions have removed files from {shown(path)} and its subfolders. "
+        f"nothing was restored, because it is unclear which deletion below {shown(path)} you mean. "
         f"{last}Run this again with one of these, of which the first is the newest: {named}. "
         "cv trash lists all, and --since WHEN brings back all since a time",
     )

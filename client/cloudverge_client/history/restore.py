@@ -379,7 +379,7 @@ class Restoring:
                 cut.add(each)
             await pace.give_way()
         below.extend(link for link in links.items() if self._is_wanted(source, *link))
-        async for each, inode in paced(await self._trees.wanted_apart(job, self._is_wanted_apart)):
+        async for each, inode in paced(await self._trees.wanted_apart(job, below, self._is_wanted_apart)):
             below.append((each, inode.ino))
             if inode.upload:
                 cut.add(each)
