@@ -208,6 +208,10 @@ def restore(
         say(f"{each}: its last save was dropped before the upload, so this gives at most an older one")
     if answer.get("older_count", 0) > SHOWN:
         say(f"and {answer['older_count'] - SHOWN} more: see cv status")
+    for each in (others := answer.get("on_device", ()))[:SHOWN]:
+        say(f"{each['path']}: this device has another save. Restore it with --at {each['version']} --to NEW")
+    if len(others) > SHOWN:
+        say("and more: cv trash lists them")
     _name_spared(answer["spared"], answer["spared_count"])
     if count := answer["short_lived_count"]:
         files = ", ".join(answer["short_lived"][:3]) + (f" and {count - 3} more" if count > 3 else "")

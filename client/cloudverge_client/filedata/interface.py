@@ -78,6 +78,7 @@ class Save(msgspec.Struct, frozen=True):
     They are its uploaded ``extents``, overlaid with the ``pieces``: ranges of the file, each with the record that has
     its bytes. ``deletion`` is as in ``Unlink``, or 0 for a rename. Lists and the status leave out a save that
     ``is_short_lived``. ``is_in_trash``: the servers will put an earlier state of this inode into their trash.
+    ``replaced_by`` is the inode that a rename has put in its place.
     """
 
     ino: int
@@ -95,6 +96,7 @@ class Save(msgspec.Struct, frozen=True):
     is_in_trash: bool = False
     pieces: tuple[tuple[int, int, Spilled], ...] = ()
     number: int = 0  # rises with each save
+    replaced_by: int = 0
 
     @property
     def records(self) -> set[Spilled]:

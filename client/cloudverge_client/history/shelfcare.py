@@ -1,13 +1,14 @@
 """Ends the saves on this device's shelf (``filedata/upload/shelf``) when the trash would end them."""
 
 import os
+from collections.abc import Iterable
 from contextlib import suppress
 from itertools import batched
 from typing import Final
 
 import trio
 
-from cloudverge_client.filedata.interface import FileData
+from cloudverge_client.filedata.interface import FileData, Save
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.loader import Loader
@@ -21,6 +22,16 @@ TIDY_EVERY_S: Final = 60.0
 EXPIRE_EVERY_S: Final = 3600.0
 LOOKED_AT_ONCE: Final = 250
 SKEW_S: Final = 60.0  # between the clocks of this device and of the servers
+
+
+def saves_of(inodes: Iterable[int], saves: Iterable[Save]) -> list[Save]:
+    """The saves of these inodes, and of the files that they have replaced in turn. ``saves`` is newest first. Pure."""
+    chain, found = set(inodes), list[Save]()
+    for save in saves:
+        if save.ino in chain or save.replaced_by in chain:
+            chain.add(save.ino)
+            found.append(save)
+    return found
 
 
 class ShelfCare:
@@ -52,7 +63,7 @@ class ShelfCare:
             # Ask for the present first, because a file can move from there to the trash in between.
             for inos in (part, [at_moment(ino, DELETED) for ino in part]):
                 gone -= {present(row.ino) for row in (await self._loader.look(inos, ())).inodes}
-        shelf.purge(each for each in saves if each.ino in gone)
+        shelf.purge(saves_of(gone, shelf.saves()))
 
     def purged(self, entry: Deleted) -> None:
         """A file manager has deleted this entry of the trash for good."""
@@ -61,4 +72,5 @@ class ShelfCare:
                 entry.name
             )
             earlier = (each for each in saves if each.at_ns / 1e9 <= entry.at_s + SKEW_S)
-            self._content.shelf.purge(each for each in earlier if f"{each.path}/".startswith(f"{path}/"))
+            inodes = [each.ino for each in earlier if f"{each.path}/".startswith(f"{path}/")]
+            self._content.shelf.purge(saves_of([present(entry.inode.ino), *inodes], saves))

@@ -25,11 +25,12 @@ FOLDERS_MAX: Final = 1000
 
 
 class LastSave(NamedTuple):
-    """A dirty file as programs see it. The flags are those of ``Save``."""
+    """A dirty file as programs see it. The other fields are those of ``Save``."""
 
     file: Inode
     is_short_lived: bool
     is_in_trash: bool = False
+    replaced_by: int = 0
 
 
 class DeletedSaves:
@@ -49,7 +50,8 @@ class DeletedSaves:
         file, shelf, now_ns = last.file, self._content.shelf, self._ledger.clock_ns()
         path = self._path(parent, now_ns) + os.fsdecode(name)
         attributes = file.size, file.mode, file.uid, file.gid, file.mtime_ns
-        save = Save(file.ino, parent, path, now_ns, deletion, *attributes, (), *last[1:])
+        save = Save(file.ino, parent, path, now_ns, deletion, *attributes, (), last.is_short_lived)
+        save = replace(save, is_in_trash=last.is_in_trash, replaced_by=last.replaced_by)
         self._content.save_locally(file.ino)
         pieces, extents = self._content.spilled_ranges(file.ino), self.uploaded_parts(file)
         if pieces is None or extents is None:

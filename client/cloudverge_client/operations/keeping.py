@@ -100,10 +100,10 @@ class Preserver:
         if (row := self._unsent_file(parent, name)) is None:
             return None
         if self._is_young(by) and (self._is_young(row) or row.ino in self._successors):  # a further save
-            return None if self._is_temporary(row) else LastSave(row, True)
+            return None if self._is_temporary(row) else LastSave(row, True, replaced_by=by.ino)
         is_old = self._old_file(parent, name) is not None
         is_kept = is_old or row.ino in self._successors or not self._is_temporary(row)
-        return LastSave(row, not is_old) if is_kept else None
+        return LastSave(row, not is_old, replaced_by=by.ino) if is_kept else None
 
     def _unsent_file(self, parent: int, name: bytes) -> Inode | None:
         """The file with this name as programs see it, if it has dirty bytes and no other name."""

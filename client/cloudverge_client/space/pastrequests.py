@@ -80,7 +80,14 @@ from cloudverge_client.space.requests import (
     handler,
 )
 from cloudverge_client.space.restoreplaces import RestorePlaces
-from cloudverge_client.space.shelvedsaves import ShelfRestore, last_unsent, listed, saves_below, saves_for
+from cloudverge_client.space.shelvedsaves import (
+    ShelfRestore,
+    last_unsent,
+    listed,
+    saves_below,
+    saves_for,
+    saves_to_purge,
+)
 from cloudverge_client.space.vfs import Vfs
 from cloudverge_protocol.errors import CloudVergeError, Code, NoRoom, Refused, make_error
 from cloudverge_protocol.ids import ROOT_INODE, InodeId
@@ -333,7 +340,9 @@ class PastRequests:
         restoring = self._restoring(
             Manner(is_timed or is_version, to is None, bool(request.item), since_s=since_s)
         )
-        shelved = ShelfRestore(self._vfs, self._files, restoring, path, to)
+        shelved = ShelfRestore(
+            self._vfs, self._files, restoring, path, to, await self._files.now(path) if saves else None
+        )
         try:
             jobs = await self._places.jobs(restoring, sources, path, to) if sources else ScratchList[Job]()
             left = await restoring.run(jobs) if sources else Leftovers()
@@ -356,6 +365,7 @@ class PastRequests:
             "at": None if shelved.restored or not told else told[0].at_s or None,
             "older": older[:SHOWN_MAX],
             "older_count": len(older),
+            "on_device": [listed(each) for each in shelved.passed_over[:SHOWN_MAX]],
             "name": request.name if moment else "",
             "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
             "stayed_count": len(restoring.stayed),
@@ -585,12 +595,13 @@ class PastRequests:
     @_explained
     async def purge(self, request: PurgeRequest) -> dict[str, Any]:
         """Remove earlier states for good. The answer's ``snapshots`` still have some of them."""
-        saves = [] if request.items else saves_below(self._vfs, _names(request.path))
+        until = max((each.number for each in self._vfs.content.shelf.saves()), default=0)
         form, refusal = await self._begin_purge()
+        saves = await saves_to_purge(self._vfs, self._files, _names(request.path), request.items)
         steps = self._purge_steps()
         try:
             answer = await self._purge(request, steps.send, form, refusal, has_saves=bool(saves))
-            self._vfs.content.shelf.purge(saves)
+            self._vfs.content.shelf.purge(each for each in saves if each.number <= until)
         finally:
             await self._vfs.changes.forget_past()
         return {**answer, "snapshots": await self._described(steps.snapshots)}
@@ -670,7 +681,7 @@ class PastRequests:
                 more, after = more + preview.more + len(left_out), preview.last
                 progress.done = len(paths) + more
 
-        saves = [] if request.items else saves_below(self._vfs, _names(request.path))
+        saves = await saves_to_purge(self._vfs, self._files, _names(request.path), request.items)
         await self._purge(request, look, form, refusal, has_saves=bool(saves))
         paths.update(each.path for each in saves)
         return {"paths": sorted(paths), "more": more, "snapshots": await self._described(snapshots)}

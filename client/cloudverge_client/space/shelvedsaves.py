@@ -1,7 +1,13 @@
 """Finds, restores and purges the saves on this device's shelf (``filedata/upload/shelf``), which no server has.
 
-A restore first brings back what the servers have. Then a save takes the place of each file that has just come back with
-older contents, or gets its name if that is free. It never replaces any other file.
+A restore first brings back what the servers have. Then it takes a save by itself only if that is:
+
+- of the inode that has come back, or of the deletion that is taken back;
+- of a deletion for which the servers have nothing, so that they have brought back an earlier file of that name;
+- what the present file has replaced, if the user asks for the version before that file.
+
+A time alone never makes a save fit: an editor writes its next save before it replaces the last one, and ``cp -p`` sets
+any mtime. Any other save is only named, and the user can pick it. A save never replaces a file that was there before.
 
 Example: offline, Ann edits thesis.odt, writes a new notes.txt, and deletes their folder. ``cv restore`` gets the folder
 and the earlier thesis.odt from the trash. The shelf adds her edit, and notes.txt.
@@ -11,16 +17,18 @@ import math
 import os
 import stat
 from collections.abc import Iterable, Sequence
+from contextlib import suppress
 from typing import Final
 
 import trio
 from msgspec.structs import replace
 
 from cloudverge_client.filedata.interface import Save
-from cloudverge_client.filedata.upload.shelf import KEPT_NS
+from cloudverge_client.filedata.upload.shelf import end_ns
 from cloudverge_client.history.pastfiles import PastFiles, Source, shown
 from cloudverge_client.history.restore import Restoring
 from cloudverge_client.history.restorejob import Job, Leftovers, Spared
+from cloudverge_client.history.shelfcare import saves_of
 from cloudverge_client.journal.merging.programfiles import database_of, logs_of
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.metadata.momentnames import exact_time, just_before, micros
@@ -68,6 +76,22 @@ async def saves_for(vfs: Vfs, path: Names, at_s: float | None) -> list[Save]:
     return [each for each, then in times if micros(just_before(then)) <= micros(at_s) <= micros(then)][:1]
 
 
+async def saves_to_purge(vfs: Vfs, files: PastFiles, path: Names, items: Sequence[int] | None) -> list[Save]:
+    """The saves that go with a purge of this path, or of these entries of the trash."""
+    if not (saves := vfs.content.shelf.saves()) or items:
+        return saves_of(map(present, items or ()), saves)
+    inodes = {each.ino for each in saves_below(vfs, path)}
+    with suppress(Refused):  # the servers have never seen this path
+        versions = await files.versions(path)
+        inodes.update(present(each.inode.ino) for each in versions)
+        # A listed save under an earlier path can be the only copy of another file, so it stays.
+        earlier = {os.fsdecode(each.earlier_path) for each in versions}
+        inodes.update(
+            each.ino for each in saves_below(vfs, ()) if each.is_short_lived and each.path in earlier
+        )
+    return saves_of(inodes, saves)
+
+
 def last_unsent(saves: Iterable[Save]) -> Save | None:
     """The newest of these saves that a user has deleted. The servers may have seen no file of its deletion."""
     return next((each for each in saves if each.deletion and not each.is_short_lived), None)
@@ -83,7 +107,7 @@ def listed(save: Save) -> TrashItem:
         "size": save.size,
         "at": at_s,
         "version": exact_time(just_before(at_s)),
-        "until": at_s + KEPT_NS / 1e9,
+        "until": end_ns(save) / 1e9,
         "user": "",
         "device": "this device only",
     }
@@ -92,17 +116,26 @@ def listed(save: Save) -> TrashItem:
 class ShelfRestore:
     """The shelf's part of one restore of ``path``, to its own place or to ``to``.
 
-    ``restored`` has the saves that are back, and ``spared`` those that other deletions have left.
+    ``before`` is what had ``path`` before the restore. ``restored`` has the saves that are back, ``spared`` those that
+    other deletions have left, and ``passed_over`` those whose names have got other contents.
     """
 
     def __init__(
-        self, vfs: Vfs, files: PastFiles, restoring: Restoring, path: Names, to: Names | None
+        self,
+        vfs: Vfs,
+        files: PastFiles,
+        restoring: Restoring,
+        path: Names,
+        to: Names | None,
+        before: Inode | None,
     ) -> None:
-        self._vfs, self._files, self._restoring = vfs, files, restoring
+        self._vfs, self._files, self._restoring, self._before = vfs, files, restoring, before
         self._path, self._to, self._places = path, to, RestorePlaces(vfs, files)
         self._states: dict[int, Inode] = {}  # the state that each file has got from the servers
-        self._done, self._failed = set[str](), Leftovers()
-        self.restored, self.spared = list[Save](), list[Spared]()
+        self._deletion, self._stayed = 0, set[str]()
+        self._own = set[int]()  # the numbers of the saves whose own inodes have come back
+        self._done, self._failed = dict[str, Save](), Leftovers()
+        self.restored, self.passed_over, self.spared = list[Save](), list[Save](), list[Spared]()
 
     async def run(
         self, saves: Sequence[Save], jobs: Iterable[Job], left: Leftovers, since_s: float, deletion: int
@@ -114,21 +147,31 @@ class ShelfRestore:
         """
         if not saves:
             return left
-        newest = {each.path: each for each in reversed(saves)}.values()
         top = await self._top(jobs, left, is_file=any(_names(each) == self._path for each in saves))
         last = last_unsent(saves) if since_s == math.inf else None
-        deletions = {deletion or (last.deletion if last else -1)}
-        async for save in paced(newest):
-            if self._is_older(await self._files.now(self._place(save, top)), save):
-                deletions.add(save.deletion or -1)
-        async for save in paced(sorted(newest, key=_names)):  # a database precedes its logs
+        self._deletion, fitting = deletion if since_s == math.inf else 0, dict[str, Save]()
+        async for save in paced(saves):
+            state = self._state(await self._files.now(self._place(save, top)))
+            if state is not None and self._follows(save, state):
+                fitting.setdefault(save.path, save)
+                self._own.update([save.number] if save.ino == present(state.ino) else ())
+        deletions = {
+            deletion or (last.deletion if last else 0),
+            *(each.deletion for each in fitting.values()),
+        }
+        deletions.discard(0)
+        tried = set[str]()
+        async for save in paced(sorted(saves, key=_names)):  # a database precedes its logs
             is_wanted = _names(save) == self._path or save.deletion in deletions
             is_wanted |= save.at_ns / 1e9 >= since_s and not save.is_short_lived
             place = self._place(save, top)
+            if shown(place) in self._done or save.path in tried:
+                continue
             try:
                 with self._vfs.content.shelf.restoring():
-                    await self._restore(save, place, is_wanted)
+                    await self._restore(save, place, is_wanted, fits=fitting.get(save.path) is save)
             except (Refused, NoRoom, ChunkFault) as error:
+                tried.add(save.path)
                 self._failed.add(Job(0, 0, b"", shown(place)), error)
         if left.last is not None:
             self._failed.extend((job, left.last) for job in left.jobs if job.path not in self._done)
@@ -175,27 +218,50 @@ class ShelfRestore:
             return (*top, *names[len(self._path) :])
         return (*top[:-1], top[-1] + names[-1].removeprefix(self._path[-1]))  # a log of the database
 
-    def _is_older(self, there: Inode | None, save: Save) -> bool:
-        """Whether this restore has brought back this file, with contents from before the save."""
+    def _state(self, there: Inode | None) -> Inode | None:
+        """The state of the past that this restore has brought back into this file, if any."""
         state = there and (self._states.get(there.ino) or self._restoring.made.get(there.ino))
-        return bool(state and state.is_file and min(state.mtime_ns, state.ctime_ns) <= save.at_ns)
+        return state if state and state.is_file else None
 
-    async def _restore(self, save: Save, place: Names, is_wanted: bool) -> None:
+    def _follows(self, save: Save, state: Inode) -> bool:
+        """Whether the save must take the place of this state from the servers. The module lists the cases."""
+        # No program can set the ctime back. A later one shows that the servers have newer contents, or another file.
+        if state.ctime_ns > save.at_ns:
+            return False
+        is_own, is_asked = save.ino == present(state.ino), _names(save) == self._path
+        if not save.deletion:
+            is_previous = is_asked and self._before is not None and self._before.ino == save.replaced_by
+            return is_own or (is_previous and present(state.ino) != save.replaced_by)
+        # A file outlives its deletion if another device has changed it, and can then be deleted again.
+        return self._deletion <= 0 or self._deletion == save.deletion or (is_asked and not is_own)
+
+    def _is_log_of(self, log: Save, place: Names, database: Inode) -> bool:
+        """Whether this log belongs to a database that has just come back to ``place``. It would damage any other."""
+        if (save := self._done.get(shown(place))) is not None:
+            return 0 < log.deletion == save.deletion or {log.number, save.number} <= self._own
+        is_own = 0 < log.deletion == self._deletion or log.number in self._own
+        return is_own and self._state(database) is not None
+
+    async def _restore(self, save: Save, place: Names, is_wanted: bool, *, fits: bool) -> None:
         there, database = await self._files.now(place), (*place[:-1], database_of((0, place[-1]))[1])
+        is_asked = _names(save) == self._path
+        is_back = there is not None and (there.ino in self._states or there.ino in self._restoring.made)
         if database != place and (owner := await self._files.now(database)) is not None:
-            # A log belongs only beside the state of its database that has just come back. It would damage any other.
-            is_wanted = shown(database) in self._done or self._is_older(owner, save)
-            if not is_wanted:
-                if _names(save) == self._path:
-                    self._restoring.stayed.append(shown(database))
+            if not self._is_log_of(save, database, owner):
+                self._restoring.stayed.extend([shown(database)] if is_asked else ())
+                self.passed_over += [] if save.is_short_lived else [save]
                 return
-        if self._is_older(there, save) or (there is None and is_wanted):
+            is_wanted = True
+        if is_wanted if there is None else fits:
             await self._put(save, await self._folder(place[:-1]), place[-1], there)
-            self._done.add(shown(place))
+            self._done[shown(place)] = save
             self.restored.append(save)
-        elif there is None and not save.is_short_lived:
-            self.spared.append(Spared(save.path, save.at_ns / 1e9))
-        elif there and is_wanted and there.ino not in self._states and there.ino not in self._restoring.made:
+        elif there is None:
+            self.spared += [] if save.is_short_lived else [Spared(save.path, save.at_ns / 1e9)]
+        elif is_back:
+            self.passed_over += [] if save.is_short_lived else [save]
+        elif is_wanted and shown(place) not in self._stayed:
+            self._stayed.add(shown(place))
             self._restoring.stayed.append(shown(place))
 
     async def _folder(self, path: Names) -> int:
@@ -223,6 +289,12 @@ class ShelfRestore:
             changes = SetattrRequest(stat.S_IMODE(save.mode), mtime_ns=save.mtime_ns)
             await vfs.attributes.setattr(new.ino, changes, caller)
             await vfs.content.upload(new.ino)
+            if there is not None:
+                now, state = await self._files.now((name,), folder), self._state(there) or there
+                if now is None or (now.ino, now.mtime_ns) != (there.ino, state.mtime_ns):
+                    raise Refused(
+                        Code.BUSY, "the file was changed meanwhile, so its last save stays on this device"
+                    )
             # Logs that have come back from the trash belong to the earlier state of this database.
             for _, log in logs_of((folder, name)):
                 if (found := await self._files.now((log,), folder)) and found.ino in restoring.made:

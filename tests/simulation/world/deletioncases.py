@@ -154,6 +154,23 @@ async def rm_after_saves_by_rename_offline(world):
     assert await _restored(laptop, NOTES) == await desktop.read(NOTES) == b"save 19"
 
 
+@cases(by_rm={"is_renamed": False}, from_its_folder={"path": FOLDER})
+async def rm_after_an_old_file_was_replaced_offline(world, is_renamed=True, path=THESIS):
+    """The servers have only the old inode, and nothing for the last deletion."""
+    laptop, desktop = await _devices(world)
+    await _leave(laptop)
+    for text in (b"draft", b"final"):
+        await laptop.write(f"{THESIS}.tmp", text)
+        if not is_renamed:
+            await laptop.unlink(THESIS)
+        await laptop.rename(f"{THESIS}.tmp", THESIS)
+        await trio.sleep(70)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop, is_killed=True)
+    await _ask(laptop, "restore", path)
+    assert await desktop.read(THESIS) == b"final"
+
+
 @cases(guest={"guests": ("laptop",)})
 async def rm_after_a_change_in_place(world, guests=()):
     laptop, desktop = await _devices(world, guests)
@@ -394,6 +411,8 @@ async def a_full_spill_drops_the_largest_save_and_says_so(world):
     answer = await _ask(laptop, "restore", FOLDER)
     assert [await laptop.read(path) for path in (THESIS, NOTES, "videos/next")] == [BEFORE, WORK, FILM]
     assert answer["older"] == [f"/{THESIS}"]
+    with patch("time.time_ns", return_value=laptop.space.vfs.ledger.clock_ns() + 31 * 86_400 * 10**9):
+        assert "dropped" not in _problems(laptop)
     (laptop._folder / "spill/dropped-saves.jsonl").unlink()
     assert "dropped" not in _problems(laptop)
 
@@ -570,3 +589,110 @@ async def an_older_deletion_is_not_taken_for_that_of_an_unsent_save(world):
     with pytest.raises(CloudVergeError, match=f"{NOTES}, which only this device has"):
         await _ask(laptop, "restore", FOLDER)
     assert await laptop.listdir(FOLDER) == []
+
+
+async def _save_twice_offline(world, texts=(b"draft", b"final")):
+    """An editor saves by rename. The last text is uploaded, and the shelf hides the others."""
+    laptop, desktop = await _devices(world)
+    await _leave(laptop)
+    for text in texts:
+        await laptop.write(f"{THESIS}.tmp", text, syncs=True)
+        await laptop.rename(f"{THESIS}.tmp", THESIS)
+        await trio.sleep(70)
+    await _return(world, laptop)
+    return laptop, desktop
+
+
+@cases(in_its_folder={"path": FOLDER})
+async def a_replaced_save_does_not_come_back_for_its_successor(world, path=THESIS):
+    laptop, desktop = await _save_twice_offline(world)
+    await laptop.unlink(THESIS)
+    if path == FOLDER:
+        await laptop.rmdir(FOLDER)
+    await _ask(laptop, "restore", path)
+    assert await desktop.read(THESIS) == b"final"
+
+
+@case
+async def a_replaced_save_is_the_version_before_its_successor(world):
+    laptop, _ = await _save_twice_offline(world)
+    assert await _restored(laptop, THESIS) == b"draft"
+
+
+@case
+async def a_save_does_not_come_back_for_an_old_file_that_was_moved_to_its_name(world):
+    laptop, _ = await _devices(world)
+    await laptop.write("videos/old", b"old", syncs=True)
+    await _work_offline(laptop)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    await laptop.rename("videos/old", THESIS)
+    await trio.sleep(70)
+    await laptop.unlink(THESIS)
+    (row,) = (await _ask(laptop, "restore", THESIS))["on_device"]
+    assert await laptop.read(THESIS) == b"old"
+    await _ask(laptop, "restore", THESIS, at=row["at"], to="videos")
+    assert await laptop.read("videos/thesis") == WORK
+
+
+@case
+async def a_save_does_not_come_back_for_a_later_deletion_of_its_inode(world):
+    laptop, desktop = await _devices(world)
+    await _work_offline(laptop)
+    await _edit(desktop)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    await trio.sleep(70)
+    await desktop.unlink(THESIS), await desktop.sync()
+    assert await _restored(laptop, THESIS) == b"theirs"
+
+
+@cases(in_its_folder={"path": FOLDER})
+async def a_database_does_not_get_the_log_of_an_earlier_one(world, path=f"{FOLDER}/app.db"):
+    laptop, desktop = await _devices(world)
+    database, log = f"{FOLDER}/app.db", f"{FOLDER}/app.db-wal"
+    await laptop.write(database, b"1" * 4096, syncs=True)
+    await trio.sleep(65)
+    await _leave(laptop)
+    await laptop.write(log, WORK)
+    await laptop.unlink(database), await laptop.unlink(log)
+    await trio.sleep(70)
+    await laptop.write(database, b"2" * 4096, syncs=True)
+    await trio.sleep(70)
+    await laptop.unlink(database)
+    if path == FOLDER:
+        await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
+    await _return(world, laptop)
+    await _ask(laptop, "restore", path)
+    assert "app.db-wal" not in await desktop.listdir(FOLDER)
+    assert await desktop.read(database) == b"2" * 4096
+
+
+@case
+async def a_purge_of_a_later_name_erases_the_replaced_saves(world):
+    laptop, _ = await _save_twice_offline(world, (b"secret 1", b"secret 2", b"clean"))
+    await laptop.rename(THESIS, NOTES), await laptop.sync()
+    await trio.sleep(70)
+    await laptop.unlink(NOTES)
+    assert _is_on_disk(laptop, b"secret")
+    await _ask(laptop, "purge", NOTES)
+    assert not _is_on_disk(laptop, b"secret")
+
+
+@case
+async def a_restore_does_not_publish_a_replaced_save_after_a_purge_on_another_device(world):
+    laptop, desktop = await _save_twice_offline(world, (b"secret", b"clean"))
+    await _ask(desktop, "purge", THESIS)
+    await trio.sleep(70)
+    await laptop.unlink(THESIS)
+    assert await _restored(laptop, THESIS) == b"clean"
+
+
+@case
+async def a_short_lived_save_expires_after_a_day(world):
+    laptop, _ = await _save_twice_offline(world)
+    shelf = laptop.space.content.shelf
+    (save,) = shelf.saves()
+    for hours, count in ((23, 1), (23, 1), (25, 1), (25, 0)):
+        shelf.expire(save.at_ns + hours * 3600 * 10**9)
+        assert len(shelf.saves()) == count

@@ -3,9 +3,9 @@
 Nothing may wait for the upload of a deleted file (I29), so its deletion is sent at once, and the save is not sent at
 all. Its bytes stay where they are, in the spill file, and ``cv restore`` finds them (``space/shelvedsaves``).
 
-A save leaves the shelf when it is restored or purged, after ``KEPT_NS``, or when its name has ``PER_NAME`` newer ones.
-Deleting files must also end a lack of space (I23). So saves are *dropped*, the largest first, if new bytes do not fit
-the spill file, and ``droppedlist`` names them.
+A save leaves the shelf when it is restored or purged, after ``KEPT_NS`` or ``SHORT_LIVED_NS``, or when its name has
+``PER_NAME`` newer ones. Deleting files must also end a lack of space (I23). So saves are *dropped*, the largest first,
+if new bytes do not fit the spill file, and ``droppedlist`` names them.
 
 Example: offline, Ann deletes a video and her thesis, and copies another video until the spill is full. The first video
 is dropped, and ``cv status`` names it. Online again, ``cv restore`` gives her the last save of the thesis.
@@ -30,12 +30,18 @@ from cloudverge_protocol import jsontext
 from cloudverge_protocol.errors import CloudVergeError
 
 KEPT_NS: Final = 30 * 86_400 * 10**9
+SHORT_LIVED_NS: Final = 86_400 * 10**9
 PER_NAME: Final = 5
 SAVES_MAX: Final = 100_000
 # The smallest saves stay if space is needed, as long as they would free next to nothing.
 SPARED_BYTES: Final = 8 << 20
 SPARED_SHARE: Final = 0.01  # of the spill file
 STEP_BYTES: Final = 16 << 20  # dropped at least at a time, because each step syncs the local disk
+
+
+def end_ns(save: Save) -> int:
+    """When this save expires."""
+    return save.at_ns + (SHORT_LIVED_NS if save.is_short_lived else KEPT_NS)
 
 
 def expendable(sizes: Mapping[int, int], spared_bytes: float) -> list[int]:
@@ -138,7 +144,7 @@ class Shelf:
 
     def expire(self, now_ns: int) -> None:
         """Remove the saves whose time had ended at the last call, too, so that a wrong clock deletes nothing (I22)."""
-        expired = {number for number, save in self._saves.items() if save.at_ns + KEPT_NS < now_ns}
+        expired = {number for number, save in self._saves.items() if end_ns(save) < now_ns}
         self.purge([self._saves[number] for number in expired & self._expired])
         self._expired = expired
 
