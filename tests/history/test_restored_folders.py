@@ -169,12 +169,9 @@ def test_a_folder_that_a_rename_has_replaced_gives_versions_to_its_old_path_unti
     (deleted / "site").rename(deleted / "old")
     (deleted / "new").rename(deleted / "site")
     remove(deleted, "old")
-    ask(
-        deleted,
-        "restore",
-        path="site/key",
-        item=ask(deleted, "history", path="site/key")["versions"][-1]["item"],
-    )
+    # A moment may also have the file between its creation and its first write.
+    *_, first = (each for each in ask(deleted, "history", path="site/key")["versions"] if each["size"])
+    ask(deleted, "restore", path="site/key", item=first["item"])
     assert (deleted / "site/key").read_text() == "site"
     done = try_program("cv", "purge", deleted / "site/key", "--yes")
     assert done.stdout.startswith("all earlier versions")
