@@ -56,10 +56,14 @@ def boot(folder: Path, module: Path) -> Path:
     init.write_text(INIT.format(pytest=shlex.join(command), **quoted))
     init.chmod(0o755)
     arguments = ["mem=1G", "rootfstype=hostfs", "rootflags=/", "ro", f"init={init}", f"uml_dir={folder}"]
+    environment = {**os.environ, "TMPDIR": str(folder)}  # for its memory, which must be executable
+    if "amx_tile" in Path("/proc/cpuinfo").read_text():
+        source, environment["LD_PRELOAD"] = Path(__file__).with_name("xstate.c"), str(folder / "xstate.so")
+        subprocess.run(["gcc", "-shared", "-fPIC", "-o", environment["LD_PRELOAD"], source], check=True)
     with subprocess.Popen(
         ["linux.uml", *arguments, "con=null", "con0=null,fd:1"],
         stdin=subprocess.DEVNULL,
-        env={**os.environ, "TMPDIR": str(folder)},  # for its memory, which must be executable
+        env=environment,
         start_new_session=True,  # at its end, it signals its whole process group
     ) as kernel:
         try:
