@@ -25,10 +25,13 @@ SKEW_S: Final = 60.0  # between the clocks of this device and of the servers
 
 
 def saves_of(inodes: Iterable[int], saves: Iterable[Save]) -> list[Save]:
-    """The saves of these inodes, and of the files that they have replaced in turn. ``saves`` is newest first. Pure."""
+    """The saves of these inodes, and the short-lived ones that they have replaced in turn. Pure.
+
+    ``saves`` is newest first. Any other replaced save can be the only copy of another file, as after a mistaken ``mv``.
+    """
     chain, found = set(inodes), list[Save]()
     for save in saves:
-        if save.ino in chain or save.replaced_by in chain:
+        if save.ino in chain or (save.is_short_lived and save.replaced_by in chain):
             chain.add(save.ino)
             found.append(save)
     return found
