@@ -208,10 +208,9 @@ def restore(
         say(f"{each}: its last save was dropped before the upload, so this gives at most an older one")
     if answer.get("older_count", 0) > SHOWN:
         say(f"and {answer['older_count'] - SHOWN} more: see cv status")
-    for each in (others := answer.get("on_device", ()))[:SHOWN]:
-        say(f"{each['path']}: this device has another save. Restore it with --at {each['version']} --to NEW")
-    if len(others) > SHOWN:
-        say("and more: cv trash lists them")
+    _name_saves(path, answer.get("on_device", []))
+    if answer.get("is_part"):
+        say("this is only a part of a database with its logs, so it may be damaged or lack its last changes")
     _name_spared(answer["spared"], answer["spared_count"])
     if count := answer["short_lived_count"]:
         files = ", ".join(answer["short_lived"][:3]) + (f" and {count - 3} more" if count > 3 else "")
@@ -219,13 +218,28 @@ def restore(
             f"not restored, because deleted in the first minute: {files}. cv restore PATH brings back each. "
             "If its name is in use, add --to NEW, and --at with its time from cv history"
         )
+    if answer.get("missing"):
+        raise Refused(Code.NOT_FOUND, f"nothing was restored. On the servers, {answer['missing']}")
     if stayed and not answer["restored"]:
         raise Refused(Code.EXISTS, "nothing was restored, because the names are in use: add --to PATH")
     if answer["restored"]:
         where = "" if to is None else f" to {clean(str(to))}"
         typer.echo(f"{what}: {answer['restored']} restored{version}{where}")
+    elif answer.get("on_device") and not paths:
+        raise Refused(Code.NOT_FOUND, "nothing was restored, because a database needs all of its logs")
     else:
         typer.echo(clean(f"nothing to restore: {path} is as it was then{version}"))
+
+
+def _name_saves(path: Path, saves: list[dict[str, Any]]) -> None:
+    for each in saves[:SHOWN]:
+        old, new = (quoted(located(path)[0].mountpoint + each[key]) for key in ("path", "to"))
+        say(
+            f"{each['path']} has a save that only this device has, and that was not restored. "
+            f"To get it: cv restore {old} --at {each['version']} --to {new}"
+        )
+    if len(saves) > SHOWN:
+        say("and more: cv trash lists them, and cv restore FOLDER --since WHEN takes the last of each name")
 
 
 def _name_spared(spared: list[dict[str, Any]], count: int) -> None:

@@ -78,7 +78,8 @@ class Save(msgspec.Struct, frozen=True):
     They are its uploaded ``extents``, overlaid with the ``pieces``: ranges of the file, each with the record that has
     its bytes. ``deletion`` is as in ``Unlink``, or 0 for a rename. Lists and the status leave out a save that
     ``is_short_lived``. ``is_in_trash``: the servers will put an earlier state of this inode into their trash.
-    ``replaced_by`` is the inode that a rename has put in its place.
+    ``replaced_by`` is the inode that a rename has put in its place. For a database or one of its logs, ``group`` has
+    the mtime that each of these files had then, by the end of its name, which is empty for the database.
     """
 
     ino: int
@@ -97,6 +98,7 @@ class Save(msgspec.Struct, frozen=True):
     pieces: tuple[tuple[int, int, Spilled], ...] = ()
     number: int = 0  # rises with each save
     replaced_by: int = 0
+    group: tuple[tuple[str, int], ...] = ()
 
     @property
     def records(self) -> set[Spilled]:

@@ -42,7 +42,9 @@ class DeletedSaves:
         self._folders: LRUCache[int, tuple[int, str]] = LRUCache(FOLDERS_MAX)
 
     @contextmanager
-    def shelving(self, last: LastSave | None, parent: int, name: bytes, deletion: int = 0) -> Iterator[None]:
+    def shelving(
+        self, last: LastSave | None, parent: int, name: bytes, group: dict[str, int], deletion: int = 0
+    ) -> Iterator[None]:
         """The block removes this name. The save is on the shelf first, so that a kill cannot lose it."""
         if last is None:
             yield
@@ -51,7 +53,9 @@ class DeletedSaves:
         path = self._path(parent, now_ns) + os.fsdecode(name)
         attributes = file.size, file.mode, file.uid, file.gid, file.mtime_ns
         save = Save(file.ino, parent, path, now_ns, deletion, *attributes, (), last.is_short_lived)
-        save = replace(save, is_in_trash=last.is_in_trash, replaced_by=last.replaced_by)
+        save = replace(
+            save, is_in_trash=last.is_in_trash, replaced_by=last.replaced_by, group=tuple(group.items())
+        )
         self._content.save_locally(file.ino)
         pieces, extents = self._content.spilled_ranges(file.ino), self.uploaded_parts(file)
         if pieces is None or extents is None:

@@ -21,7 +21,14 @@ from cachetools import LRUCache
 from cloudverge_client.filedata.interface import FileData
 from cloudverge_client.journal.accept import Ledger
 from cloudverge_client.journal.merging.outcome import SAVE_GAP_NS, YOUNG_NS
-from cloudverge_client.journal.merging.programfiles import INDEX, JOURNAL, LOGS, PAGE_BYTES_MIN, database_of
+from cloudverge_client.journal.merging.programfiles import (
+    INDEX,
+    JOURNAL,
+    LOGS,
+    PAGE_BYTES_MIN,
+    database_of,
+    group_of,
+)
 from cloudverge_client.journal.outbox import entry_of
 from cloudverge_client.journal.sender import Shipper
 from cloudverge_client.operations.context import NotStored
@@ -61,6 +68,8 @@ class Preserver:
         self._handles, self._shipper = handles, shipper
         # The names of deleted old files that may have been databases.
         self._databases: LRUCache[tuple[int, bytes], None] = LRUCache(NAMES_MAX)
+        # By folder, database and deletion: the result of ``group``, which still has the files that are deleted by now.
+        self._groups: LRUCache[tuple[int, bytes, int], dict[str, int]] = LRUCache(NAMES_MAX)
         self._ledger, self._view, self._guard, self._content = ledger, view, guard, content
         self._skip_until, self._started_ns = float("-inf"), ledger.clock_ns()
         # Files that a rename has put in the place of another one, as editors do when they save.
@@ -104,6 +113,20 @@ class Preserver:
         is_old = self._old_file(parent, name) is not None
         is_kept = is_old or row.ino in self._successors or not self._is_temporary(row)
         return LastSave(row, not is_old, replaced_by=by.ino) if is_kept else None
+
+    def group(self, parent: int, name: bytes, deletion: int) -> dict[str, int]:
+        """``Save.group`` for this name. Call it before each unlink, because the next file may have an unsent save."""
+        if not self._ledger.pendings:
+            return {}
+        names = group_of(name)
+        rows = {end: row for end, each in names.items() if (row := self._file(parent, each))}
+        key = parent, names[""], deletion
+        if len(rows) < 2 and key not in self._groups:
+            return {}
+        found = self._groups.get(key, {}) | {end: self._view.shown(row).mtime_ns for end, row in rows.items()}
+        if deletion:
+            self._groups[key] = found
+        return found
 
     def _unsent_file(self, parent: int, name: bytes) -> Inode | None:
         """The file with this name as programs see it, if it has dirty bytes and no other name."""

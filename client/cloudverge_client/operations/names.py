@@ -302,7 +302,8 @@ class Names:
         last = self._preserver.deleted_save(parent, name)
         if last is not None and not last.is_short_lived and self._deleted.uploaded_parts(last.file):
             is_saved = self._preserver.has_uncommitted_write(ino)  # the save needs these parts from the trash
-        with self._deleted.shelving(last, parent, name, deletion):
+        group = self._preserver.group(parent, name, deletion)
+        with self._deleted.shelving(last, parent, name, group, deletion):
             self._ledger.accept(
                 Unlink(InodeId(parent), name, ino, keep, now_ns, trashed or is_saved, trashed, deletion)
             )
@@ -501,7 +502,8 @@ class Names:
             by_user,
         )
         sources = self._sources(ino, target if exchange else 0)
-        with self._deleted.shelving(last, new_parent, new_name):
+        group = self._preserver.group(new_parent, new_name, 0) if last else {}
+        with self._deleted.shelving(last, new_parent, new_name, group):
             self._ledger.accept(op, sources=sources)
         self._pages.drop(parent)
         self._pages.drop(new_parent)

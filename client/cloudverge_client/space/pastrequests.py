@@ -18,7 +18,7 @@ A restore runs in these steps:
    sqlite databases.
 5. ``history/restore`` does the jobs. Existing files are replaced only if the user has named a time or snapshot, or the
    file itself. If the command has ended before the first change, nothing changes (``abandonment``).
-6. ``shelvedsaves`` adds the last saves that were never uploaded.
+6. ``shelvedsaves`` adds the last saves that were never uploaded, or names them.
 7. ``_commit`` waits until the result is visible and committed. If jobs are left, it raises an error that lists them.
 
 Example: Ann has deleted /docs/report.odt, and runs ``cv restore docs``. She names no time, so the sources are the files
@@ -82,10 +82,8 @@ from cloudverge_client.space.requests import (
 from cloudverge_client.space.restoreplaces import RestorePlaces
 from cloudverge_client.space.shelvedsaves import (
     ShelfRestore,
-    last_unsent,
     listed,
     saves_below,
-    saves_for,
     saves_to_purge,
 )
 from cloudverge_client.space.vfs import Vfs
@@ -323,38 +321,34 @@ class PastRequests:
         moment = await self._called(request, request.at)
         since_s, rest = math.inf if request.since is None else request.since, Left()
         is_timed = moment is not None or request.at is not None
-        saves = [] if moment is not None or request.item else await saves_for(self._vfs, path, request.at)
+        await self._vfs.shelf_care.follow_purges()
+        shelved = ShelfRestore(self._vfs, self._files, path, to)
         sources, missing = ScratchList[Source](), None
         try:
-            if not (saves and is_timed):
-                named = await self._source(request, path, moment)
-                sources = named or await self._files.lost(
-                    path, rest, since_s, request.deletion, last_unsent(saves)
+            if moment is not None or request.item or request.at is None or not shelved.pick(request.at):
+                sources = await self._source(request, path, moment) or await self._files.lost(
+                    path, rest, since_s, request.deletion, shelved.last_listed()
                 )
         except Refused as error:
-            if error.code != Code.NOT_FOUND or not saves:
+            if error.code != Code.NOT_FOUND or not shelved.others():
                 raise
             missing = error
+        if not is_timed and not request.item:
+            await shelved.choose(rest.deletion, since_s, is_unknown=missing is not None)
         first = next(iter(sources), None)
         is_version = first is not None and first.path == path and not first.inode.is_dir
         restoring = self._restoring(
             Manner(is_timed or is_version, to is None, bool(request.item), since_s=since_s)
         )
-        shelved = ShelfRestore(
-            self._vfs, self._files, restoring, path, to, await self._files.now(path) if saves else None
-        )
         try:
             jobs = await self._places.jobs(restoring, sources, path, to) if sources else ScratchList[Job]()
             left = await restoring.run(jobs) if sources else Leftovers()
-            left = await shelved.run(saves, jobs, left, since_s, rest.deletion)
+            left = await shelved.run(restoring, jobs, left)
         finally:
             restoring.notices.finish()
         await self._commit(restoring, "restore", left, but)
-        if missing and not (shelved.restored or restoring.stayed):
-            raise missing
         if to is None:
             self._vfs.content.shelf.remove(shelved.restored)
-        rest.spared.extend(shelved.spared)
         added, older = shelved.beside(sources), [] if is_timed else await shelved.lacking(sources)
         outdated = {job.source for job in restoring.logs.outdated}
         told = list(islice((each for each in sources if each.inode.ino not in outdated), SHOWN_MAX))
@@ -365,7 +359,9 @@ class PastRequests:
             "at": None if shelved.restored or not told else told[0].at_s or None,
             "older": older[:SHOWN_MAX],
             "older_count": len(older),
-            "on_device": [listed(each) for each in shelved.passed_over[:SHOWN_MAX]],
+            "on_device": shelved.others()[:SHOWN_MAX],
+            "is_part": shelved.is_part,
+            "missing": missing.message if missing and not shelved.restored else "",
             "name": request.name if moment else "",
             "stayed": list(islice(restoring.stayed, SHOWN_MAX)),
             "stayed_count": len(restoring.stayed),

@@ -8,7 +8,7 @@ Reading order:
 - the machine: clock, processes, network, database;
 - the product on it: cluster, device;
 - the checks: oracle, leasecheck;
-- the test: programs, world, scenarios, turns, openfiles, runs;
+- the test: programs, world, scenarios, turns, openfiles, restores, runs;
 - single cases: cases, backlogcases, chunkcases, claimcases, databasecases, fsynccases, idlecases, pincases,
   reusecases, greetingcases, holdcases, wakecases, deletioncases, refusalcases;
 - mutations: takes a fix out of the product, to show that seeds find the fault.

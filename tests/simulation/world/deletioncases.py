@@ -10,15 +10,18 @@ import pytest
 import trio
 
 from cloudverge_client.filedata.limits import Limits
+from cloudverge_client.filedata.upload.shelf import Shelf
 from cloudverge_client.servers.metaserver import MetaClient
-from cloudverge_protocol.errors import CloudVergeError, Code, Denied, NoRoom
+from cloudverge_protocol.errors import ChunkFault, CloudVergeError, Code, Denied, NoRoom
 from tests.simulation.world.cases import ask_past
 from tests.simulation.world.clock import now
 from tests.simulation.world.device import MIB
+from tests.simulation.world.restores import by_listed_command
 
 CASES = {}
 FOLDER = "videos/trip"
 THESIS, NOTES = f"{FOLDER}/thesis", f"{FOLDER}/notes"
+DATABASE, LOG = f"{FOLDER}/app.db", f"{FOLDER}/app.db-wal"
 BEFORE, WORK = b"before the trip", b"a week of work"
 FILM = random.Random(1).randbytes(12 * MIB)
 
@@ -73,6 +76,12 @@ async def _ask(device, command, path="", **arguments):
 async def _restored(device, path):
     await _ask(device, "restore", path)
     return await device.read(path)
+
+
+async def _named(device, path, **arguments):
+    """Restore, and return the texts of the saves that the answer names."""
+    rows = (await _ask(device, "restore", path, **arguments))["on_device"]
+    return [await by_listed_command(device, row) for row in rows]
 
 
 async def _on_device(device):
@@ -135,8 +144,8 @@ async def mv_over_offline(world, is_killed=False):
     await laptop.rename("videos/junk", THESIS)
     await _return(world, laptop, is_killed=is_killed)
     assert await desktop.read(THESIS) == b"junk"
-    assert await _restored(laptop, THESIS) == await desktop.read(THESIS) == WORK
-    assert len(await desktop.listdir(FOLDER)) == 2
+    assert await _named(laptop, THESIS) == [WORK]
+    assert await desktop.read(THESIS) == b"junk"
 
 
 @case
@@ -154,21 +163,29 @@ async def rm_after_saves_by_rename_offline(world):
     assert await _restored(laptop, NOTES) == await desktop.read(NOTES) == b"save 19"
 
 
-@cases(by_rm={"is_renamed": False}, from_its_folder={"path": FOLDER})
-async def rm_after_an_old_file_was_replaced_offline(world, is_renamed=True, path=THESIS):
+async def _delete_first(laptop):
+    await laptop.unlink(THESIS)
+
+
+async def _make_backup(laptop):
+    await laptop.rename(THESIS, f"{THESIS}~")
+
+
+@cases(by_rm={"step": _delete_first}, with_a_backup={"step": _make_backup}, from_its_folder={"path": FOLDER})
+async def rm_after_an_old_file_was_replaced_offline(world, step=None, path=THESIS):
     """The servers have only the old inode, and nothing for the last deletion."""
     laptop, desktop = await _devices(world)
     await _leave(laptop)
     for text in (b"draft", b"final"):
         await laptop.write(f"{THESIS}.tmp", text)
-        if not is_renamed:
-            await laptop.unlink(THESIS)
+        if step:
+            await step(laptop)
         await laptop.rename(f"{THESIS}.tmp", THESIS)
         await trio.sleep(70)
     await laptop.unlink(THESIS)
     await _return(world, laptop, is_killed=True)
-    await _ask(laptop, "restore", path)
-    assert await desktop.read(THESIS) == b"final"
+    named = await _named(laptop, path)
+    assert b"final" in ([await desktop.read(THESIS)] if path == THESIS else named)
 
 
 @cases(guest={"guests": ("laptop",)})
@@ -225,22 +242,24 @@ async def a_restore_takes_back_one_deletion(world):
     await laptop.unlink(THESIS)
     await _return(world, laptop)
     answer = await _ask(laptop, "restore", FOLDER)
-    assert (answer["paths"], [each["path"] for each in answer["spared"]]) == ([f"/{THESIS}"], [f"/{NOTES}"])
+    assert (answer["paths"], [each["path"] for each in answer["on_device"]]) == (
+        [f"/{THESIS}"],
+        [f"/{NOTES}"],
+    )
     assert (len(await laptop.listdir(FOLDER)), await laptop.read(THESIS)) == (1, WORK)
 
 
 @case
 async def a_database_comes_back_with_the_last_save_of_its_log(world):
     laptop, _ = await _devices(world)
-    database, log = f"{FOLDER}/app.db", f"{FOLDER}/app.db-wal"
-    await laptop.write(database, b"d" * 4096, syncs=True)
+    await laptop.write(DATABASE, b"d" * 4096, syncs=True)
     await trio.sleep(62)
     await _leave(laptop)
-    await laptop.write(log, WORK)
-    await laptop.unlink(database), await laptop.unlink(log)
+    await laptop.write(LOG, WORK)
+    await laptop.unlink(DATABASE), await laptop.unlink(LOG)
     await _return(world, laptop)
-    await _ask(laptop, "restore", database)
-    assert await laptop.read(log) == WORK
+    await _ask(laptop, "restore", DATABASE)
+    assert await laptop.read(LOG) == WORK
 
 
 @case
@@ -573,7 +592,7 @@ async def a_folder_returns_without_an_unsent_save_that_was_deleted_before(world)
     await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
     answer = await _ask(laptop, "restore", FOLDER)
     assert await laptop.listdir(FOLDER) == ["thesis"]
-    assert {each["path"] for each in answer["spared"]} == {f"/{NOTES}"}
+    assert {each["path"] for each in answer["on_device"]} == {f"/{NOTES}"}
 
 
 @case
@@ -614,9 +633,10 @@ async def a_replaced_save_does_not_come_back_for_its_successor(world, path=THESI
 
 
 @case
-async def a_replaced_save_is_the_version_before_its_successor(world):
+async def a_replaced_save_is_only_named(world):
     laptop, _ = await _save_twice_offline(world)
-    assert await _restored(laptop, THESIS) == b"draft"
+    assert await _named(laptop, THESIS) == [b"draft"]
+    assert await laptop.read(THESIS) == BEFORE
 
 
 @case
@@ -648,24 +668,23 @@ async def a_save_does_not_come_back_for_a_later_deletion_of_its_inode(world):
 
 
 @cases(in_its_folder={"path": FOLDER})
-async def a_database_does_not_get_the_log_of_an_earlier_one(world, path=f"{FOLDER}/app.db"):
+async def a_database_does_not_get_the_log_of_an_earlier_one(world, path=DATABASE):
     laptop, desktop = await _devices(world)
-    database, log = f"{FOLDER}/app.db", f"{FOLDER}/app.db-wal"
-    await laptop.write(database, b"1" * 4096, syncs=True)
+    await laptop.write(DATABASE, b"1" * 4096, syncs=True)
     await trio.sleep(65)
     await _leave(laptop)
-    await laptop.write(log, WORK)
-    await laptop.unlink(database), await laptop.unlink(log)
+    await laptop.write(LOG, WORK)
+    await laptop.unlink(DATABASE), await laptop.unlink(LOG)
     await trio.sleep(70)
-    await laptop.write(database, b"2" * 4096, syncs=True)
+    await laptop.write(DATABASE, b"2" * 4096, syncs=True)
     await trio.sleep(70)
-    await laptop.unlink(database)
+    await laptop.unlink(DATABASE)
     if path == FOLDER:
         await laptop.unlink(THESIS), await laptop.rmdir(FOLDER)
     await _return(world, laptop)
     await _ask(laptop, "restore", path)
     assert "app.db-wal" not in await desktop.listdir(FOLDER)
-    assert await desktop.read(database) == b"2" * 4096
+    assert await desktop.read(DATABASE) == b"2" * 4096
 
 
 @case
@@ -696,3 +715,159 @@ async def a_short_lived_save_expires_after_a_day(world):
     for hours, count in ((23, 1), (23, 1), (25, 1), (25, 0)):
         shelf.expire(save.at_ns + hours * 3600 * 10**9)
         assert len(shelf.saves()) == count
+
+
+async def _overwrite(desktop):
+    await desktop.write(THESIS, b"a mistake", syncs=True)
+
+
+@cases(since={"path": FOLDER, "since": 0.0}, overwritten={"mistake": _overwrite})
+async def a_save_does_not_come_back_for_the_file_that_outlived_its_deletion(
+    world, mistake=_delete, path=THESIS, **arguments
+):
+    laptop, desktop = await _devices(world)
+    await _leave(laptop)
+    await laptop.write(THESIS, WORK, syncs=True)
+    await trio.sleep(62)
+    own = THESIS if mistake is _overwrite else NOTES
+    await desktop.write(own, b"theirs", syncs=True)
+    if own != THESIS:
+        await desktop.rename(own, THESIS)
+    await trio.sleep(70)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    await trio.sleep(70)
+    await mistake(desktop), await desktop.sync()
+    named = await _named(laptop, path, **arguments)
+    assert (await desktop.read(THESIS), named) == (b"theirs", [WORK])
+
+
+@case
+async def a_save_does_not_come_back_for_a_newer_text_that_another_device_has_deleted(world):
+    laptop, desktop = await _devices(world)
+    await _work_offline(laptop)
+    await _edit(desktop), await _delete(desktop), await desktop.sync()
+    await trio.sleep(20)
+    await laptop.unlink(THESIS)
+    await _return(world, laptop)
+    named = await _named(laptop, THESIS)
+    assert (await desktop.read(THESIS), named) == (b"theirs", [WORK])
+
+
+async def _delete_database_offline(world, texts, *, is_crowded=False):
+    """The servers have a database without a log. Offline, these files get these texts, and the folder is deleted."""
+    laptop, desktop = await _devices(world)
+    await laptop.write(DATABASE, b"1" * 4096, syncs=True)
+    await trio.sleep(65)
+    laptop.space.content.set_limits(Limits(unsent=20 * MIB))
+    await _leave(laptop)
+    for path, text in texts.items():
+        await laptop.write(path, text, syncs=True)
+    await trio.sleep(62)
+    for path in (*texts, THESIS):
+        await laptop.unlink(path)
+    await laptop.rmdir(FOLDER)
+    if is_crowded:
+        await laptop.write("videos/next", FILM, syncs=True)
+    await _return(world, laptop, is_killed=True)
+    return laptop, desktop
+
+
+@cases(log_first={"order": -1}, by_its_name={"path": DATABASE})
+async def a_database_and_its_log_come_back_together(world, order=1, path=FOLDER):
+    texts = dict([(DATABASE, b"2" * 4096), (LOG, WORK)][::order])
+    laptop, desktop = await _delete_database_offline(world, texts)
+    await _ask(laptop, "restore", path, to="videos/copy")
+    copy = "videos/copy/app.db" if path == FOLDER else "videos/copy"
+    assert [await desktop.read(each) for each in (copy, f"{copy}-wal")] == [texts[DATABASE], WORK]
+    assert await _named(laptop, path) == []
+    assert {each: await desktop.read(each) for each in texts} == texts
+
+
+@cases(or_its_log={"texts": {DATABASE: b"2" * 4096, LOG: FILM}})
+async def nothing_comes_back_of_a_database_that_was_dropped(world, texts=None):
+    texts = texts or {DATABASE: FILM, LOG: WORK}
+    laptop, desktop = await _delete_database_offline(world, texts, is_crowded=True)
+    (laptop._folder / "spill/dropped-saves.jsonl").unlink()
+    answer = await _ask(laptop, "restore", FOLDER)
+    assert (await desktop.listdir(FOLDER), await desktop.read(DATABASE)) == (
+        ["app.db", "thesis"],
+        b"1" * 4096,
+    )
+    (row,) = answer["on_device"]
+    assert (await _ask(laptop, "restore", row["path"], at=row["at"], to=row["to"]))["is_part"]
+    assert await desktop.read(row["to"]) == min(texts.values(), key=len)
+
+
+@cases(or_its_log={"damaged": LOG})
+async def nothing_comes_back_of_a_database_that_cannot_be_read(world, damaged=DATABASE):
+    laptop, desktop = await _delete_database_offline(world, {DATABASE: b"2" * 4096, LOG: WORK})
+
+    def read(shelf, save, read=Shelf.read):
+        if save.path == f"/{damaged}":
+            raise ChunkFault(Code.DAMAGED, "a bad block")
+        return read(shelf, save)
+
+    with patch.object(Shelf, "read", read), pytest.raises(CloudVergeError, match="a bad block"):
+        await _ask(laptop, "restore", FOLDER)
+    assert (await desktop.listdir(FOLDER), await desktop.read(DATABASE)) == (
+        ["app.db", "thesis"],
+        b"1" * 4096,
+    )
+    assert await _on_device(laptop) == [f"/{DATABASE}", f"/{LOG}"]
+
+
+@case
+async def a_database_comes_back_beside_its_own_uploaded_log(world):
+    laptop, desktop = await _devices(world)
+    await laptop.write(DATABASE, b"1" * 4096, syncs=True), await laptop.write(LOG, WORK, syncs=True)
+    await trio.sleep(65)
+    await laptop.listdir(FOLDER)
+    await _leave(laptop)
+    await laptop.write(DATABASE, b"2" * 4096, syncs=True)
+    await laptop.unlink(LOG), await laptop.unlink(DATABASE)
+    await _return(world, laptop)
+    await _ask(laptop, "restore", DATABASE)
+    assert [await desktop.read(path) for path in (DATABASE, LOG)] == [b"2" * 4096, WORK]
+
+
+@case
+async def a_database_does_not_come_back_beside_the_log_of_a_later_one(world):
+    laptop, desktop = await _devices(world)
+    await _leave(laptop)
+    await laptop.write(DATABASE, b"1" * 4096, syncs=True)
+    await trio.sleep(70)
+    await laptop.unlink(DATABASE)
+    await _return(world, laptop)
+    (row,) = (await _ask(laptop, "trash"))["on_device"]
+    await laptop.write(DATABASE, b"2" * 4096, syncs=True), await laptop.write(LOG, WORK, syncs=True)
+    await trio.sleep(70)
+    await laptop.unlink(DATABASE)
+    answer = await _ask(laptop, "restore", DATABASE, at=row["at"])
+    assert (await desktop.listdir(FOLDER), answer["stayed"]) == (["app.db-wal", "thesis"], [f"/{LOG}"])
+
+
+@case
+async def a_save_in_a_subfolder_is_only_named(world):
+    laptop, desktop = await _devices(world)
+    await _work_offline(laptop)
+    await laptop.unlink(NOTES)
+    await _return(world, laptop)
+    answer = await _ask(laptop, "restore", "videos")
+    assert await desktop.listdir(FOLDER) == ["thesis"]
+    assert answer["missing"]
+    assert [await by_listed_command(laptop, row) for row in answer["on_device"]] == [WORK]
+
+
+@case
+async def a_purge_spares_the_save_that_its_file_has_replaced_by_mistake(world):
+    laptop, _ = await _devices(world)
+    await laptop.write("videos/secret", b"secret", syncs=True)
+    await trio.sleep(65)
+    await _work_offline(laptop)
+    await laptop.rename("videos/secret", THESIS), await laptop.rename(THESIS, "videos/secret")
+    await _return(world, laptop)
+    await laptop.unlink("videos/secret")
+    await _ask(laptop, "purge", "videos/secret")
+    assert await _on_device(laptop) == [f"/{THESIS}"]
+    assert await _named(laptop, THESIS) == [WORK]

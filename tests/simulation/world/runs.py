@@ -41,6 +41,7 @@ from tests.simulation.world import (
     leasecheck,
     pincases,
     refusalcases,
+    restores,
     reusecases,
     wakecases,
 )
@@ -60,6 +61,7 @@ CASES = (
     | holdcases.CASES
     | pincases.CASES
     | refusalcases.CASES
+    | {"restores": restores.restores}
     | reusecases.CASES
     | wakecases.CASES
     | idlecases.CASES

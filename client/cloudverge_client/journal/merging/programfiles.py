@@ -33,6 +33,16 @@ def logs_of(database: Place) -> list[Place]:
     return [(folder, name + end) for end in LOGS if len(name + end) <= NAME_MAX]
 
 
+def group_of(name: bytes) -> dict[str, bytes]:
+    """The names of a database and of its logs, by their ends, if one of them has this name.
+
+    The index is left out, because sqlite builds it again.
+    """
+    database = name if name.endswith(INDEX) else database_of((0, name))[1]
+    names = (database, *(log for _, log in logs_of((0, database)) if not log.endswith(INDEX)))
+    return {each.removeprefix(database).decode(): each for each in names}
+
+
 def refs_start(folders: Sequence[bytes]) -> int | None:
     """The position of git's folder ``refs`` in a path, if it has one."""
     for at, name in enumerate(folders):
