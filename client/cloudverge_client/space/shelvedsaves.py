@@ -200,7 +200,8 @@ class ShelfRestore:
             names = _names(save)
             is_near = names == self._path or 0 < save.deletion == self._deletion
             if save.number not in done and (is_near or not save.is_short_lived):
-                found.append({**listed(save), "to": shown((*names[:-1], numbered(names[-1], save.number)))})
+                name = numbered(names[-1], save.number % 100_000)  # a whole number has 16 digits
+                found.append({**listed(save), "to": shown((*names[:-1], name))})
         return found
 
     def beside(self, sources: Iterable[Source]) -> list[str]:
