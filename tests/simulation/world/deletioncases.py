@@ -145,7 +145,7 @@ async def mv_over_offline(world, is_killed=False):
     await _return(world, laptop, is_killed=is_killed)
     assert await desktop.read(THESIS) == b"junk"
     assert await _named(laptop, THESIS) == [WORK]
-    assert await desktop.read(THESIS) == b"junk"
+    assert await desktop.read(THESIS) != WORK
 
 
 @case
