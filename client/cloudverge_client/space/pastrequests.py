@@ -330,7 +330,7 @@ class PastRequests:
                     path, rest, since_s, request.deletion, shelved.last_listed()
                 )
         except Refused as error:
-            if error.code != Code.NOT_FOUND or not shelved.others():
+            if error.code != Code.NOT_FOUND or request.item or not shelved.others():
                 raise
             missing = error
         if not is_timed and not request.item:

@@ -285,16 +285,19 @@ class ShelfRestore:
     async def _put(self, restoring: Restoring, puts: Sequence[_Put]) -> None:
         """Write the saves of one group into new files, and give these their names when all are whole and uploaded."""
         vfs, folder = self._vfs, await self._folder(restoring, puts[0].place[:-1])
+        # The upload takes a while, in which a program can open the earlier database, and begin a log for it.
+        expected = await self._states(folder, group_of(puts[0].place[-1]).values())
+        for _, place, there in puts:
+            expected[place[-1]] = (there.ino, restoring.made[there.ino].mtime_ns) if there else None
         async with AsyncExitStack() as stack:
             stack.enter_context(vfs.content.shelf.restoring())
             copies = [await self._copy(stack, folder, each.save, each.there) for each in puts]
-            for _, place, there in puts:
-                now = await self._files.now(place[-1:], folder)
-                state = there and (there.ino, restoring.made[there.ino].mtime_ns)
-                if (now and (now.ino, now.mtime_ns)) != state:
-                    raise Refused(
-                        Code.BUSY, "the file was changed meanwhile, so its last save stays on this device"
-                    )
+            if await self._states(folder, expected) != expected or any(
+                vfs.handles.has_writer(each.there.ino) for each in puts if each.there
+            ):
+                raise Refused(
+                    Code.BUSY, "the file was changed meanwhile, so its last save stays on this device"
+                )
             # The database is first, so its earlier logs must leave before it changes.
             for _, place, there in puts[1:]:
                 if there is not None:
@@ -307,6 +310,11 @@ class ShelfRestore:
                 restoring.note(folder, name)
                 await vfs.names.rename(folder, own, folder, name, 0)
                 await vfs.names.forget([(there.ino, 1)])
+
+    async def _states(self, folder: int, names: Iterable[bytes]) -> dict[bytes, tuple[int, int] | None]:
+        """The inode and the mtime that each of these names has now."""
+        rows = {name: await self._files.now((name,), folder) for name in names}
+        return {name: (row.ino, row.mtime_ns) if row else None for name, row in rows.items()}
 
     async def _copy(self, stack: AsyncExitStack, folder: int, save: Save, there: Inode | None) -> InodeId:
         """An uploaded file without a name, which has this save. It stays open until the ``stack`` ends."""

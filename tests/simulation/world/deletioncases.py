@@ -871,3 +871,27 @@ async def a_purge_spares_the_save_that_its_file_has_replaced_by_mistake(world):
     await _ask(laptop, "purge", "videos/secret")
     assert await _on_device(laptop) == [f"/{THESIS}"]
     assert await _named(laptop, THESIS) == [WORK]
+
+
+@case
+async def a_save_does_not_replace_a_database_that_a_program_has_opened_during_the_restore(world):
+    laptop, desktop = await _devices(world)
+    await laptop.write(DATABASE, BEFORE, syncs=True)
+    await trio.sleep(65)
+    await _leave(laptop)
+    await laptop.write(DATABASE, FILM[:MIB], syncs=True)
+    await trio.sleep(65)
+    await laptop.unlink(DATABASE)
+    await _return(world, laptop)
+    laptop.link.bytes_per_s = 100e3
+
+    async def begin_a_log():
+        await trio.sleep(3)
+        await laptop.write(LOG, b"a log of the earlier state")
+
+    async with trio.open_nursery() as nursery:
+        nursery.start_soon(begin_a_log)
+        with pytest.raises(CloudVergeError, match="its last save stays on this device"):
+            await _ask(laptop, "restore", DATABASE)
+    assert await desktop.read(DATABASE) == BEFORE
+    assert len(laptop.space.content.shelf.saves()) == 1
