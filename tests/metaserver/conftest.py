@@ -77,12 +77,13 @@ async def keep_history(world: World, space: int = 1) -> None:
 
 
 async def empty(database: Database) -> None:
-    """Remove every row."""
+    """Remove every row, except the one that the migrations make for the retention."""
     async with database.connection() as connection:
         tables = await connection.fetch(
             "select tablename from pg_tables where schemaname = 'meta' and tablename <> 'migrations'"
         )
         await connection.execute(";".join(f'delete from meta."{table[0]}"' for table in tables))
+        await connection.execute("insert into meta.cluster_trash (default_days) values (30)")
 
 
 def identity(space: int = 1, user: int = 1, device: int = 1, role: str = "owner", **more) -> Identity:

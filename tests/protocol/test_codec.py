@@ -13,6 +13,7 @@ from hypothesis import strategies as st
 from cloudverge_protocol import codec, messages, operations
 from cloudverge_protocol.errors import Code, ProtocolFault
 from cloudverge_protocol.frames import FrameReader, encode_frame
+from cloudverge_protocol.ids import ID_MAX
 from cloudverge_protocol.inodes import Extent
 from cloudverge_protocol.messages import REPLIES, REQUESTS, ErrorReply, FrameType, Message
 
@@ -26,6 +27,7 @@ LONG_WRITE = operations.Write(1, (Extent(0, 1, 1, 0),) * 100_001, 1, 1, 1)
 
 LEAVES: dict[object, st.SearchStrategy[Any]] = {
     int: st.integers(-(1 << 63), (1 << 64) - 1),
+    operations.DeletionNumber: st.integers(0, ID_MAX),
     bool: st.booleans(),
     float: st.floats(allow_nan=False),
     str: st.text(max_size=20),
@@ -41,13 +43,15 @@ def values(kind: Any) -> st.SearchStrategy[Any]:
     if kind in LEAVES:
         return LEAVES[kind]
     origin, arguments = typing.get_origin(kind), typing.get_args(kind)
+    if origin is typing.Annotated:
+        return values(arguments[0])
     if origin is tuple and arguments[-1] is Ellipsis:
         return st.lists(values(arguments[0]), max_size=3).map(tuple)
     if origin is tuple:
         return st.tuples(*map(values, arguments))
     if origin in (typing.Union, types.UnionType):
         return st.one_of(*map(values, arguments))
-    hints = typing.get_type_hints(kind)
+    hints = typing.get_type_hints(kind, include_extras=True)
     return st.builds(kind, **{name: values(hints[name]) for name in kind.__struct_fields__})
 
 

@@ -5,11 +5,13 @@ import json
 import os
 from functools import partial
 from pathlib import Path
+from unittest.mock import create_autospec
 
 import pytest
 import trio
 from pyfuse3 import FUSEError
 
+from cloudverge_client.filedata.upload.shelf import Shelf
 from cloudverge_client.metadata.knownpaths import KnownPaths
 from cloudverge_client.operations.filesystem import FileSystem
 from cloudverge_client.space.revoked import GIVEN, Eviction
@@ -32,6 +34,7 @@ class Unstored:
 
     def __init__(self, done=None, **pieces):
         self.pieces = {}
+        self.shelf = create_autospec(Shelf, instance=True)
         self.done = done if done is not None else []
 
     def dirty_inodes(self):
@@ -214,6 +217,7 @@ async def test_after_revocation_requests_fail_first_and_the_cache_is_deleted_las
     eviction.lost(LOST)
     await eviction.run(cache, lambda: done.append("barred") or [77], vfs, content, drop)
     assert done == ["barred", "kernel told", "work ended", "bytes closed"]
+    content.shelf.purge.assert_called_once_with(content.shelf.saves())
     ((inodes, names),) = dropped
     assert set(inodes) >= {1, opened.ino, 77}
     assert set(names) >= {(1, b"seen"), (1, b"open")}
