@@ -107,6 +107,10 @@ async def record(
     in_place = frozenset(ino for ino, needs_moment in wanted.items() if needs_moment)
     if count >= (MOST if in_place else MANY if wanted else FOR_TURNS):
         return admitted, in_place
+    if not wanted:
+        # The regular moment is due at once. So the commit records it, unless it refuses the operation: the caller may
+        # have no right to this file.
+        return replace(admitted, moment_due_s=0.0), frozenset()
     await moment_now(connection, admitted.space)
     due_s = max(admitted.moment_due_s, time.monotonic() + admitted.moment.every_s)
     moment = admitted.moment._replace(seq=admitted.seq)
