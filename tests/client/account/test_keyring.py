@@ -21,8 +21,6 @@ def test_a_keyring_is_asked_again_after_the_user_has_unlocked_it(monkeypatch):
     assert keyring.get("profile") is None
     unlocked.set()
     assert answered.wait(10)
-    for thread in threading.enumerate():
-        if thread.name == "keyring":
-            thread.join(10)
+    keyring._waiting.join(10)  # ``threading.enumerate`` leaves out a thread a moment before it ends
     monkeypatch.setattr(keyring, "_wait_s", 60.0)
     assert keyring.get("profile") == "secret"
