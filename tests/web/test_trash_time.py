@@ -111,8 +111,7 @@ def test_the_page_says_how_much_the_history_holds_until_the_trash_is_emptied(sit
     cluster.sql("update auth.spaces set quota_bytes = 1 << 20")
     cluster.down()  # so that the web server gets a new ticket, and has cached nothing
     up(cluster)
-    # The web server remembers for a minute that there is no warning, so it must not ask too early.
-    wait_until(lambda: cluster.sql("select 1 from meta.history_sizes"), 60, "the history is measured")
+    # The history is measured after the first ticket, and the web server remembers "no warning" for a minute.
     wait_until(lambda: "holds 3 MiB" in ann.get(ann.home).text, 120, "the page warns", every_s=1)
     for page in (ann.home, f"/trash/{ann.space}"):
         assert "holds 3 MiB" in ann.get(page).text
