@@ -83,7 +83,8 @@ def test_a_folder_comes_back_completely_although_the_file_manager_is_killed(
     assert os.listdir(trash / "files") == ["one"]
     ino, names = inode_at(trash / "files" / "one"), "select 1 from meta.dentries where space = $1 limit 1"
     with subprocess.Popen(["mv", "-T", trash / "files" / "one", mount / "one"]) as moving:
-        wait_until(lambda: cluster.sql(names, space_of(mount)), what="the restore has begun")
+        # With tiny caps, the mount first needs thousands of requests to read the folder.
+        wait_until(lambda: cluster.sql(names, space_of(mount)), 200, "the restore has begun")
         moving.kill()
     wait_for_new_inode(mount / "one", ino)
     assert len(os.listdir(mount / "one")) == 3_000
